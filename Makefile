@@ -110,7 +110,7 @@ footprint: ## what the agent takes of the processors, beside release 0.2.0 (root
 # Flags of scripts/judge; -h lists them: JUDGE='-old HEAD -v'
 JUDGE ?=
 
-judge: go ## does this tree's score block fewer honest hosts, and more attackers, than release 0.2.0's? On ten new made-up weeks
+judge: go ## compare this tree's false positives and misses with those of release 0.3.0, on ten new synthetic logs
 	"$(GO)" run ./scripts/judge $(JUDGE)
 	$(call give_back,bin)
 

@@ -1,7 +1,7 @@
 // Command judge says which of two builds of mxshield-agent tells attackers from honest hosts better. It makes up logs with loggen,
 // lets both builds replay them, and compares whom they would have blocked with the truth:
 //
-//	go run ./scripts/judge                           # release 0.2.0 against this working tree, ten new seeds
+//	go run ./scripts/judge                           # release 0.3.0 against this working tree, ten new seeds
 //	go run ./scripts/judge -old HEAD -seeds 20 -v    # what have I changed since the last commit, for each kind of host?
 //	go run ./scripts/judge -seed 7 -kind newsletter  # each of them in the log of seed 7, and why it was blocked
 //	go run ./scripts/judge -seed 7 -host 198.18.3.4  # its lines, and what both builds make of it
@@ -28,8 +28,8 @@ import (
 // errWorse ends a run in which the new build did worse.
 var errWorse = errors.New("the new build is worse")
 
-// released is the commit of release 0.2.0.
-const released = "074afcb"
+// released is the commit of release 0.3.0.
+const released = "3087e3ec"
 
 type options struct {
 	old, new string

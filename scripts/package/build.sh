@@ -8,7 +8,7 @@ out=$(cd "$1" && pwd)
 work=$out/work
 if [ -z "$VERSION" ]; then
 	echo 'error: without git the version is not known' >&2
-	echo 'hint: make packages VERSION=0.3.0' >&2
+	echo 'hint: make packages VERSION=0.4.0' >&2
 	exit 1
 fi
 export SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-0}"

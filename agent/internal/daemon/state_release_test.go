@@ -3,20 +3,23 @@ package daemon
 import (
 	"compress/gzip"
 	"io"
+	"math"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
 	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
 )
 
-// TestStateOfFirstRelease: the agent opens a state file of 0.1.0 without refusing a record, and uses its content.
-// testdata/state-0.1.0.db.gz was written by an agent of that release. It read a made-up log, and got one command of each kind.
-func TestStateOfFirstRelease(t *testing.T) {
-	f, err := os.Open("testdata/state-0.1.0.db.gz")
+// openFixture starts an agent on a copy of a compressed state file. No record may be rejected.
+func openFixture(t *testing.T, path string) *agent {
+	t.Helper()
+	f, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,6 +40,69 @@ func TestStateOfFirstRelease(t *testing.T) {
 	if w := d.Alarms.Warnings()["state"]; w != "" {
 		t.Errorf("%s", w)
 	}
+	return d
+}
+
+// TestStateOfRelease030 opens a state file that commit 3087e3ec wrote after it had read four days of a synthetic log and
+// run block, unblock and allow.
+func TestStateOfRelease030(t *testing.T) {
+	d := openFixture(t, "testdata/state-0.3.0.db.gz")
+	then := time.Date(2026, 12, 25, 20, 47, 30, 0, time.UTC)
+	decide := func(a string) block.Decision {
+		return d.Table.Decide(block.SourceOf(netip.MustParseAddr(a), 128), then)
+	}
+	for a, drop := range map[string]bool{
+		"203.0.113.8": true, "203.0.113.9": false, "198.18.7.200": true, "198.18.7.7": false, "198.18.1.1": false,
+	} {
+		if got := decide(a).Drop; got != drop {
+			t.Errorf("%s: dropped %v, want %v", a, got, drop)
+		}
+	}
+
+	// A block keeps the points that it was made with, even if its rule has others now.
+	for a, want := range map[string]string{
+		"198.18.0.1":    "guesses recipients, 100 points: unknown-recipient 10x +100",
+		"2001:db8:5::9": "guesses recipients, 100 points: unknown-recipient 10x +100",
+		"198.18.2.2":    "is no mail server, 100 points: relay 4x +100",
+		"198.18.3.3":    "guesses passwords, 105 points: wrong-login 7x +105",
+	} {
+		x := decide(a)
+		if !x.Drop {
+			t.Errorf("%s is not blocked", a)
+			continue
+		}
+		if g, err := verdict.ReadGrounds(x.By.Grounds); err != nil || g.Words() != want {
+			t.Errorf("%s: reason %q (%v), want %q", a, g.Words(), err, want)
+		}
+	}
+
+	evidence := func(a string) verdict.Evidence {
+		x, _ := d.Scorer.Lookup(netip.MustParseAddr(a), then)
+		return x.Evidence
+	}
+	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
+		t.Errorf("source with three failed logins: %s, score %v", e.Words(), e.Score)
+	}
+	if e := evidence("192.0.2.99"); e.Logins == 0 {
+		t.Errorf("address with users: %s", e.Words())
+	}
+	if got, want := d.Known.Of(netip.MustParseAddr("192.0.2.10"), then).String(), "mail accepted on 4 days"; got != want {
+		t.Errorf("known sender: %q, want %q", got, want)
+	}
+
+	// This message was not yet in the queue when the agent stopped.
+	var e maillog.Event
+	const line = "2026-12-25T20:47:29+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
+	d.Parser.Switch("file:/srv/mail.log", maillog.Auto)
+	if !d.Parser.Parse([]byte(line), then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
+		t.Errorf("the parser's state is lost: %+v", e)
+	}
+}
+
+// TestStateOfFirstRelease: the agent opens a state file of 0.1.0 without refusing a record, and uses its content.
+// testdata/state-0.1.0.db.gz was written by an agent of that release. It read a made-up log, and got one command of each kind.
+func TestStateOfFirstRelease(t *testing.T) {
+	d := openFixture(t, "testdata/state-0.1.0.db.gz")
 	if at := d.Scorer.Began(); !at.IsZero() {
 		t.Errorf("an upgraded installation counts as new: %v", at)
 	}
