@@ -44,6 +44,12 @@ func describe(e *Event, ok bool) string {
 	if e.Submission {
 		s += " submission"
 	}
+	if e.WithMessage {
+		s += " with-message"
+	}
+	if e.SameMessage {
+		s += " same-message"
+	}
 	if e.Temporary {
 		s += " temporary"
 	}

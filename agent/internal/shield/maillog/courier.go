@@ -32,6 +32,7 @@ func (p *courier) parse(h *header, e *Event) bool {
 		}
 		return false
 	}
+	e.mailbox = true
 	return p.mailbox(h, tag, e)
 }
 
@@ -59,10 +60,12 @@ func (p *courier) smtp(m []byte, e *Event) bool {
 	if b, ok = firstIP(b, ',', e); !ok {
 		return false
 	}
+	var session uint64
 	if c, ok := cut(b, "port="); ok {
-		if _, b, ok = bytes.Cut(c, []byte(",")); !ok {
+		if c, b, ok = bytes.Cut(c, []byte(",")); !ok {
 			return false
 		}
+		session = p.queueKey(c)
 	}
 	if has(b, "ident=") { // the client's host says this, and may say anything
 		i := bytes.Index(b, []byte(",from=<"))
@@ -88,11 +91,17 @@ func (p *courier) smtp(m []byte, e *Event) bool {
 	if i < 0 {
 		return true
 	}
-	if e.Kind = courierReply(b[i+n:]); e.Kind == UnknownRecipient {
-		e.Automatic = automatic(upTo(b[len("from=<"):]))
-		if _, r, ok := bytes.Cut(b[:i+1], markComma); ok {
-			e.User = p.recipientHash(upTo(r)) // 0 for one that is not all there, since many would look the same
+	_, r, _ := bytes.Cut(b[:i+1], markComma)
+	to := upTo(r) // nil if it is truncated, because many recipients would then look the same
+	switch e.Kind = courierReply(b[i+n:]); e.Kind {
+	case UnknownRecipient:
+		e.Automatic, e.User = automatic(upTo(b[len("from=<"):])), p.recipientHash(to)
+	case RelayDenied:
+		if e.SameMessage = p.relay.repeats(e, session); len(to) > 0 {
+			e.User = p.relayedHash(to, lastAt(to))
 		}
+	case ProtocolError:
+		e.Kind = Other // a mistyped address
 	}
 	return true
 }
@@ -104,6 +113,9 @@ func (p *courier) command(b []byte, e *Event) {
 		return
 	}
 	if e.Kind = courierReply(b); e.Kind != AuthFailure {
+		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && inTransaction(cmd) {
+			e.Kind = Other
+		}
 		return
 	}
 	if _, login, ok := bytes.Cut(b, []byte(`",cmd: AUTH `)); ok {
@@ -157,9 +169,9 @@ func courierReply(b []byte) Kind {
 // queue reads "newmsg,id=ID: ..." and "started,id=ID,from=<S>,module=M,host=H,addr=<R>", which is a delivery.
 func (p *courier) queue(m []byte, e *Event) bool {
 	if b, ok := cut(m, "newmsg,id="); ok {
-		id, ok := newMessage(b, e)
+		id, ok := p.newMessage(b, e)
 		if ok {
-			p.transit.follow(p.queueKey(id), e, false)
+			p.transit.follow(p.queueKey(id), e, e.Submission)
 		}
 		if p.out.wanted {
 			p.noteSender(b, e)
@@ -189,17 +201,18 @@ func (p *courier) queue(m []byte, e *Event) bool {
 
 // newMessage reads "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". HELO is the client's. NAME is not, and the
 // line ends with Courier's own words. If HELO is so long that they are missing, nobody gets the credit.
-func newMessage(b []byte, e *Event) (id []byte, ok bool) {
+func (p *courier) newMessage(b []byte, e *Event) (id []byte, ok bool) {
 	n := bytes.IndexAny(b[:min(len(b), 80)], ":,")
 	if n < 0 || len(b) > whole {
 		return nil, false
 	}
 	id, b = b[:n], b[n:]
-	if has(b, ", auth=") {
-		if n = bytes.IndexByte(b, ':'); n < 0 {
+	user, login := cut(b, ", auth=")
+	if login {
+		if n = bytes.IndexByte(user, ':'); n < 0 {
 			return nil, false
 		}
-		b = b[n:]
+		user, b = user[:n], user[n:]
 	}
 	if b, ok = cut(b, ": dns; "); !ok {
 		return nil, false
@@ -225,7 +238,10 @@ func newMessage(b []byte, e *Event) (id []byte, ok bool) {
 	if !bytes.HasSuffix(c, []byte(" (")) {
 		return nil, false
 	}
-	e.Kind, e.Count = Delivered, 1
+	if e.Kind, e.Count = Delivered, 1; login {
+		e.Kind, e.WithMessage, e.Submission, e.loginOnMX = AuthSuccess, true, true, true // the log does not name the port
+		p.setLogin(user, e)
+	}
 	e.Source, ok = parseAddr(b[i+1:])
 	return id, ok
 }

@@ -86,14 +86,14 @@ func cyrusFailure(b []byte) (user, why []byte) {
 
 var noMechanism = []byte("no mechanism available")
 
-// cyrusReason says what a failure is. It is Other if the server could not ask who knows the passwords.
+// cyrusReason says what a failure is. It is Other if no password was checked.
 func cyrusReason(why []byte) Kind {
 	if has(why, "SASL(") {
 		_, why, _ = bytes.Cut(why, []byte("): "))
 	}
 	switch {
-	case has(why, string(noMechanism)):
-		return ProtocolError
+	case passwordUnchecked(why):
+		return Other
 	case has(why, "generic failure: All-whitespace username"):
 		return AuthFailure
 	case has(why, "generic failure"), has(why, "remote authentication server unavailable"), has(why, "no memory available"):

@@ -13,6 +13,9 @@ import (
 type dovecot struct {
 	*shared
 	driver driverCache
+	// methodOmitted is set when a successful login was logged without method=. The administrator has then removed that
+	// field from login_log_format_elements, and its absence means nothing.
+	methodOmitted bool
 }
 
 // loginServices are the login processes as they begin a message.
@@ -145,7 +148,7 @@ func (p *dovecot) login(b []byte, e *Event) bool {
 	if i < 0 {
 		return false
 	}
-	head, user := b[:i], []byte(nil)
+	head, user, fields := b[:i], []byte(nil), []byte(nil)
 	j := bytes.IndexByte(head, ':')
 	if j >= 0 && !has(head[j:], ": user=<") {
 		j = bytes.Index(head, []byte(": user=<"))
@@ -154,21 +157,46 @@ func (p *dovecot) login(b []byte, e *Event) bool {
 		user = head[j+len(": user=<"):]
 		head = head[:j]
 		if k := bytes.LastIndexByte(user, '>'); k >= 0 {
-			user = user[:k]
+			user, fields = user[:k], b[i-len(user)+k:]
 		}
 	}
 	if string(head) == "Login" || string(head) == "Logged in" { // the latter since 2.4
-		e.Kind = AuthSuccess
+		e.Kind, p.methodOmitted = AuthSuccess, !hasMethod(fields)
 		p.setLogin(user, e)
 		return true
 	}
 	kind, n := loginEnded(head)
+	if kind == AuthFailure && p.cleartextRejected(head, user, fields) {
+		kind = Other
+	}
 	if e.Kind = kind; kind == AuthFailure {
 		p.setLogin(user, e)
 		e.Count *= max(1, n)
 	}
 	return true
 }
+
+// cleartextRejected reports whether a session that ended with "auth failed" only tried to log in without TLS where that
+// is not allowed. No password was checked then. fields is the part of the line after the user name.
+//
+// Dovecot 2.3 and 2.4 reject IMAP's LOGIN and POP3's USER before they choose a mechanism, so the line has no method=.
+// With ssl = required, 2.3 rejects AUTHENTICATE at once and before it reads the user name.
+func (p *dovecot) cleartextRejected(head, user, fields []byte) bool {
+	if fields == nil || !bytes.Contains(head, []byte(" secs)")) { // versions before 2.1 are not known to do this
+		return false
+	}
+	for _, secure := range [...]string{", TLS", ", SSL", ", secured"} {
+		if last(fields, secure) >= 0 {
+			return false
+		}
+	}
+	if !hasMethod(fields) {
+		return !p.methodOmitted
+	}
+	return len(user) == 0 && bytes.Contains(head, []byte(" in 0 secs)"))
+}
+
+func hasMethod(fields []byte) bool { return last(fields, ", method=") >= 0 }
 
 // loginSource finds " rip=IP" and returns where it stands, -1 if nowhere. U may hold another one. But nothing of the
 // client's stands behind the true one, so the last of the line counts.

@@ -81,10 +81,17 @@ type Event struct {
 	MTA    MTA        // whose line it is
 	// Submission says that it happened on a service where users log in (465, 587), or is about a message of somebody who logged in.
 	Submission bool
-	// Automatic says that the refused recipient was asked for by a bounce or a verification callback. Others may be one
-	// too: Sendmail and OpenSMTPD do not always name the sender.
+	loginOnMX  bool // Submission is set only because the client logged in; the port is 25 or was not logged
+	mailbox    bool // the line is from the IMAP or POP3 server of Courier or Cyrus
+	// WithMessage reports that an AuthSuccess also stands for an accepted message. Exim and Courier log both in one
+	// line, so no Delivered follows.
+	WithMessage bool
+	// SameMessage reports that a RelayDenied is for a further recipient of a message that already had one.
+	SameMessage bool
+	// Automatic reports that an UnknownRecipient or DNSBLReject is about a bounce or a sender verification callout. It
+	// may be false for these too: Sendmail and OpenSMTPD do not always log the sender.
 	Automatic bool
-	// Temporary says that Postfix refused it temporarily (4xx), so that the client tries again.
+	// Temporary reports that Postfix or Sendmail replied with 4xx, so that the client tries again.
 	Temporary bool
 	// Midway says that another recipient of the same message was accepted before. Only Postfix tells.
 	Midway bool
@@ -127,4 +134,26 @@ type Event struct {
 	// Asked is a hash of the recipient as the sender wrote it, in front of any alias. The upper half equals that of User
 	// when the same address is refused, the lower half is the domain's. A Written has only the lower half.
 	Asked uint64
+}
+
+// A Service is the group of ports on which an event happened.
+type Service uint8
+
+// The services. Blocks close them separately.
+const (
+	ServiceMX         Service = iota // port 25, or an SMTP port that the log does not name
+	ServiceSubmission                // ports 465 and 587
+	ServiceMailbox                   // IMAP, POP3 and ManageSieve
+)
+
+// Service returns the service that the client was connected to. Dovecot's auth process does not log it, so its lines
+// count as ServiceMailbox even if it checked a password for the MTA.
+func (e *Event) Service() Service {
+	switch {
+	case e.Submission && !e.loginOnMX:
+		return ServiceSubmission
+	case e.mailbox || e.MTA == Dovecot:
+		return ServiceMailbox
+	}
+	return ServiceMX
 }

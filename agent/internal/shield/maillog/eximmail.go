@@ -25,6 +25,7 @@ func (p *exim) accepted(id, b []byte, e *Event) bool {
 	if p.mailLogin(b, e); e.Kind == Delivered {
 		e.User = p.senderHash(sender)
 	}
+	e.WithMessage = e.Kind == AuthSuccess
 	if !p.transit.follows {
 		return true
 	}
@@ -40,7 +41,7 @@ func (p *exim) accepted(id, b []byte, e *Event) bool {
 		}
 	}
 	w := p.transit.remember(p.queueKey(id), e, quiet)
-	w.submission = ours
+	w.submission, w.loginOnMX = ours, ours && !e.Submission
 	if p.transit.noteWriter(w, login, sender, e.Source); p.out.wanted && e.Login != nil {
 		p.out.writers.note(w.writer, e.Login)
 		w.tool = eximTool(b)
@@ -180,7 +181,8 @@ func (p *exim) delivery(id, b []byte, e *Event) bool {
 		if w.noTraps {
 			return false
 		}
-		e.Kind, e.Count, e.Source, e.Submission, e.Undone = Other, 1, w.source(), w.submission, true
+		w.fill(e)
+		e.Kind, e.Count, e.Undone = Other, 1, true
 		p.transit.remove(key)
 		return true
 	}

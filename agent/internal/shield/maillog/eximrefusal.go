@@ -23,11 +23,16 @@ func (p *exim) refused(id, b []byte, e *Event) bool {
 	if p.out.wanted {
 		p.refusedOurs(id, to, c, e)
 	}
-	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && (p.traps == nil || e.Submission) {
+	if e.Kind == RelayDenied {
+		e.SameMessage = p.relay.repeats(e, 0)
+	}
+	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (p.traps == nil || e.Submission) {
 		return true
 	}
 	bounce, at := hasSender && automatic(from), lastAt(to)
 	switch {
+	case e.Kind == DNSBLReject:
+		e.Automatic = bounce
 	case e.Kind == UnknownRecipient:
 		if e.Automatic = bounce; len(to) > 0 {
 			e.User = p.recipientHashAt(to, at)
@@ -231,7 +236,7 @@ func eximReject(b []byte, hard bool) Kind {
 			return HeloReject
 		case "MAIL":
 			return SenderReject
-		case "VRFY", "EXPN", "ETRN":
+		case "VRFY", "EXPN":
 			return ProtocolError
 		}
 	}
@@ -371,10 +376,10 @@ func (p *exim) scanned(b []byte, e *Event) bool {
 	if b, ok = p.hostText(b, e); !ok {
 		return false
 	}
-	b, _, _ = eximFields(b, e)
+	b, _, login := eximFields(b, e)
 	e.Kind = Other
 	c, hard, ok := eximRejected(b)
-	if hard {
+	if hard && !login {
 		e.Kind = eximReject(c, true)
 	}
 	return ok && has(c, "by local_scan()")

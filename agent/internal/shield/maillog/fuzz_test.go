@@ -305,6 +305,15 @@ func TestRedact(t *testing.T) {
 		`cmd: AUTH PLAIN AGpvZQBwdw== joe@example.org`:     `cmd: AUTH PLAIN *** j***@example.org`,
 		`"AUTH LOGIN am9l" given password: a)b`:            `"AUTH LOGIN *** given password: ***`,
 		"":                                                 "",
+
+		`SMTP syntax error in "c2VjcmV0LTE=" H=(x) [192.0.2.1] unrecognized command`: `SMTP syntax error in "***" H=(x) [192.0.2.1] unrecognized command`,
+		`SMTP syntax error in "hunter2!" H=[192.0.2.1]`:                              `SMTP syntax error in "***" H=[192.0.2.1]`,
+		`SMTP syntax error in "GET / HTTP/1.1" H=[192.0.2.1]`:                        `SMTP syntax error in "GET / HTTP/1.1" H=[192.0.2.1]`,
+		`too many unrecognized commands (last was "cHc=")`:                           `too many unrecognized commands (last was "***")`,
+		`msg="502 ESMTP command error",cmd: C2VJCMV0LTE=`:                            `msg="502 ESMTP command error",cmd: ***`,
+		`failed-command command="auth plain AGpvZQBwdw== x"`:                         `failed-command command="auth plain *** x"`,
+		`after AUTH from x[192.0.2.1]: am9lQGV4\r\nZ3LDvMOfZQ==\r\n`:                 `after AUTH from x[192.0.2.1]: ***\r\n***\r\n`,
+		`SASL LOGIN authentication failed: UGFzc3dvcmQ6`:                             `SASL LOGIN authentication failed: UGFzc3dvcmQ6`,
 	} {
 		if got := Redact([]byte(in)); got != want {
 			t.Errorf("%q:\nwant %q\ngot  %q", in, want, got)

@@ -71,6 +71,10 @@ func (p *opensmtpd) parse(h *header, e *Event) bool {
 		if w := p.sessions.entry(key); w != nil && w.noTraps { // it has logged in: a mistake of one of our users
 			e.Kind, e.User = Other, 0
 		}
+	case Delivered:
+		if w := p.sessions.entry(key); w != nil {
+			w.fill(e)
+		}
 	}
 	return true
 }
@@ -250,6 +254,7 @@ func (p *opensmtpd) loggedIn(key uint64, e *Event) {
 		return
 	}
 	w.noTraps, w.from, w.writer = true, ByLogin, uint32(e.User>>32)
+	w.submission, w.loginOnMX = true, true // the log does not name the port
 	if p.out.wanted {
 		p.out.writers.note(w.writer, e.Login)
 	}
@@ -267,10 +272,14 @@ func (p *opensmtpd) failed(command, result []byte, e *Event) {
 		e.Kind, e.Untried = AuthFailure, true
 		return
 	}
-	if e.Kind = failedCommand(command, result); e.Kind == UnknownRecipient {
-		if _, r, ok := bytes.Cut(command, []byte(":<")); ok {
-			e.User = p.recipientHash(upTo(r))
-		}
+	e.Kind = failedCommand(command, result)
+	_, r, _ := bytes.Cut(command, []byte(":<"))
+	switch to := upTo(r); {
+	case len(to) == 0:
+	case e.Kind == UnknownRecipient:
+		e.User = p.recipientHash(to)
+	case e.Kind == RelayDenied:
+		e.User, e.SameMessage = p.relayedHash(to, lastAt(to)), p.relay.repeats(e, 0)
 	}
 }
 
@@ -300,6 +309,9 @@ func failedCommand(command, result []byte) Kind {
 	case "500", "501", "502", "503", "504", "555":
 		if has(command, "EHLO") || has(command, "HELO") {
 			return HeloReject
+		}
+		if inTransaction(command) || has(command, "AUTH ") { // AUTH: a mechanism that is not offered, or not without TLS
+			return Other
 		}
 		return ProtocolError
 	}

@@ -64,9 +64,10 @@ type Parser struct {
 // shared is what the readers of all mail servers have in common.
 type shared struct {
 	names
-	transit transit // accepted messages whose recipients are to come
-	logins  logins  // failed logins that have counted
-	traps   *Traps  // nil if there are none
+	transit transit  // accepted messages whose recipients are to come
+	logins  logins   // failed logins that have counted
+	traps   *Traps   // nil if there are none
+	relay   lastSeen // RelayDenied, see Event.SameMessage
 	out     *outgoing
 	told    bool // the line being read tells of an Outgoing, which is out.one
 	helps   bool // ... or something that makes later lines clearer

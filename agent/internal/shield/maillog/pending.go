@@ -26,6 +26,7 @@ type waiting struct {
 	addr       [16]byte
 	at         int64 // seconds since 1970
 	submission bool  // came in on a submission service, or after a login; of sendmail.refused: one of the recipients is a trap
+	loginOnMX  bool  // see Event.loginOnMX; it is not saved
 	// What is known of a message beside its client:
 	noTraps bool       // no trap counts: its client logged in, or its sender answers other mail
 	single  bool       // it has one recipient
@@ -202,4 +203,9 @@ func (t *pending) drop(i int) {
 		}
 	}
 	t.index[i] = 0
+}
+
+// fill sets the client and the service of an event that is about the message w.
+func (w *waiting) fill(e *Event) {
+	e.Source, e.Submission, e.loginOnMX = w.source(), w.submission, w.loginOnMX
 }

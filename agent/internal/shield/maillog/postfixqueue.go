@@ -42,6 +42,9 @@ func (p *postfix) cleanup(m []byte, e *Event) bool {
 	case !byRule || !contentReject(rule, e):
 		return false
 	}
+	if known && w.source() == e.Source {
+		w.fill(e)
+	}
 	if known && p.out.wanted {
 		_, to, _, _ := envelope(reply)
 		result := Refused

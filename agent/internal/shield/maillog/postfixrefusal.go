@@ -36,6 +36,7 @@ func (p *postfix) acted(id, b []byte, refused, content bool, e *Event) bool {
 	if !ok {
 		return false
 	}
+	authenticated := p.authenticated(id, e)
 	if refused {
 		e.Temporary = len(reply) > 0 && reply[0] == '4'
 		if content {
@@ -53,11 +54,14 @@ func (p *postfix) acted(id, b []byte, refused, content bool, e *Event) bool {
 	if refused && p.out.wanted {
 		p.refusedOurs(id, reply, login, e)
 	}
-	if login != nil {
+	if login != nil || authenticated {
 		e.Kind = Other // a mistake of one of our users
 		return true
 	}
-	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && (e.Submission || p.traps == nil) {
+	if c := p.peer; e.Kind == RelayDenied && c.connected {
+		e.SameMessage, c.relayDenied = c.relayDenied, true
+	}
+	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (e.Submission || p.traps == nil) {
 		return true
 	}
 	from, to, rest, ok := envelope(reply)
@@ -66,6 +70,8 @@ func (p *postfix) acted(id, b []byte, refused, content bool, e *Event) bool {
 	}
 	bounce, at := automatic(from), lastAt(to)
 	switch e.Kind {
+	case DNSBLReject:
+		e.Automatic = bounce
 	case UnknownRecipient:
 		e.Automatic, e.Midway = bounce, !content && len(id) > 0 && string(id) != "NOQUEUE"
 		if len(to) > 0 {
@@ -80,6 +86,16 @@ func (p *postfix) acted(id, b []byte, refused, content bool, e *Event) bool {
 		e.Kind = Trap // also if nothing was refused: people discard or hold the mail of a trap
 	}
 	return true
+}
+
+// authenticated reports whether the message with this queue ID came from a client that logged in, or on a submission
+// service. A message has an ID from its first accepted recipient on.
+func (p *postfix) authenticated(id []byte, e *Event) bool {
+	if len(id) == 0 || string(id) == "NOQUEUE" {
+		return false
+	}
+	w := p.accepted.entry(p.queueKey(id))
+	return w != nil && w.submission && w.source() == e.Source
 }
 
 // refusedOurs notes a refusal of mail of our own side. Only Postfix 3.10 and later name the login in the line, but one who

@@ -20,7 +20,7 @@ var postscreenLines = [...]struct {
 	{"COMMAND TIME LIMIT from ", nil, ProtocolError},
 	{"COMMAND COUNT LIMIT from ", nil, ProtocolError},
 	{"COMMAND LENGTH LIMIT from ", nil, ProtocolError},
-	{"COMMAND PIPELINING from ", nil, ProtocolError},
+	{postscreenPipelining, nil, ProtocolError},
 	{"NON-SMTP COMMAND from ", nil, ProtocolError},
 	{"DATA without valid RCPT from ", nil, ProtocolError},
 	{"BDAT without valid RCPT from ", nil, ProtocolError},
@@ -30,6 +30,15 @@ var postscreenLines = [...]struct {
 	{"DENYLISTED ", nil, Other},
 	{"WHITELIST VETO ", nil, Other},
 	{"ALLOWLIST VETO ", nil, Other},
+}
+
+const postscreenPipelining = "COMMAND PIPELINING from "
+
+// pipelinedProbe reports whether " after CMD: TEXT" is from a client that sent nothing but QUIT too early.
+func pipelinedProbe(b []byte) bool {
+	b, ok := cut(b, " after ")
+	text, hasText := cut(b[command(b):], ": ")
+	return ok && hasText && isProbe(text)
 }
 
 func (p *postfix) postscreen(m []byte, e *Event) bool {
@@ -67,8 +76,10 @@ func (p *postfix) postscreen(m []byte, e *Event) bool {
 			return false
 		}
 		e.Kind, e.Source, e.Rank = l.kind, a, l.kind == DNSBLReject
-		if l.kind == Pregreet && has(rest, ": ") && quits(rest[2:]) {
-			e.Kind = Other // a monitor
+		if l.kind == Pregreet && has(rest, ": ") && isProbe(rest[2:]) {
+			e.Kind = Other
+		} else if l.words == postscreenPipelining && pipelinedProbe(rest) {
+			e.Kind = Other
 		}
 		return true
 	}

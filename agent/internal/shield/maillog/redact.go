@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"encoding/base64"
 	"unicode"
 	"unicode/utf8"
 )
@@ -15,7 +16,7 @@ const (
 //
 //   - Control bytes, bytes that are not UTF-8 and invisible characters become \xNN or \u{N}.
 //   - The local part of every mail address and every SASL user name is cut to its first letter and "***".
-//   - Passwords become "***". Courier logs them behind AUTH PLAIN, Dovecot if it is told to.
+//   - Passwords become "***", see secret.
 //   - The result has at most 300 characters.
 func Redact(line []byte) string {
 	line = bytes.TrimRight(line, "\r\n")
@@ -49,7 +50,7 @@ func Redact(line []byte) string {
 				out = append(out, shortened(line[i:i+n])...)
 				i += n
 			}
-			if c == ' ' {
+			if c == ' ' || c == '"' || c == 'n' && bytes.HasSuffix(out, []byte(`\n`)) {
 				if n := secret(out, line[i:]); n > 0 {
 					out = append(out, "***"...)
 					i += n
@@ -86,18 +87,59 @@ func Redact(line []byte) string {
 	return string(out)
 }
 
-// secret is the length of the password at the start of rest, which follows out; 0 if there is none.
+// secret returns the length of the password at the start of rest, which follows out, or 0 if there is none.
+//
+// Dovecot logs passwords if it is configured to. The other servers log them by accident: as the argument of a failed
+// AUTH, or as an unrecognized command if the client sends its credentials although AUTH has failed.
 func secret(out, rest []byte) int {
-	switch {
-	case bytes.HasSuffix(out, []byte("given password: ")):
-		return len(rest)
-	case bytes.HasSuffix(out, []byte("AUTH PLAIN ")), bytes.HasSuffix(out, []byte("AUTH LOGIN ")):
-		if n := bytes.IndexByte(rest, ' '); n >= 0 {
-			return n
-		}
+	if bytes.HasSuffix(out, []byte("given password: ")) {
 		return len(rest)
 	}
+	for _, auth := range [...]string{"auth plain ", "auth login "} {
+		if len(out) >= len(auth) && foldEqual(out[len(out)-len(auth):], auth) {
+			return blank(rest)
+		}
+	}
+	word := rest
+	if n := bytes.IndexAny(rest, ` "\`); n >= 0 {
+		word = rest[:n]
+	}
+	if echoesCommand(out) && !isVerb(word) || isEncodedText(word) {
+		return len(word)
+	}
 	return 0
+}
+
+// echoesCommand reports whether out ends with the words after which Exim, OpenSMTPD or Courier repeat a bad command.
+func echoesCommand(out []byte) bool {
+	for _, s := range [...]string{`syntax error in "`, `last command was "`, `last was "`, ` command="`, `",cmd: `} {
+		if bytes.HasSuffix(out, []byte(s)) {
+			return true
+		}
+	}
+	return false
+}
+
+// isVerb reports whether a word is an SMTP command, or an HTTP method as scanners send it.
+func isVerb(word []byte) bool {
+	for _, verb := range [...]string{"auth", "bdat", "connect", "data", "ehlo", "etrn", "expn", "get", "head", "helo", "help",
+		"mail", "noop", "options", "post", "quit", "rcpt", "rset", "starttls", "vrfy"} {
+		if foldEqual(word, verb) {
+			return true
+		}
+	}
+	return false
+}
+
+// isEncodedText reports whether a word is the base64 encoding of at least four bytes of text, other than the two prompts of
+// AUTH LOGIN.
+func isEncodedText(word []byte) bool {
+	if len(word) < 8 || len(word)%4 != 0 || string(word) == "UGFzc3dvcmQ6" || string(word) == "VXNlcm5hbWU6" {
+		return false
+	}
+	text, err := base64.StdEncoding.AppendDecode(nil, word)
+	return err == nil && utf8.Valid(text) &&
+		!bytes.ContainsFunc(text, func(r rune) bool { return r != 0 && r != '\n' && !unicode.IsPrint(r) })
 }
 
 // shorten cuts the local part at the end of out. It reaches back to a delimiter or, if it is quoted, to the other quote.

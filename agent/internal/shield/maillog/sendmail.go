@@ -18,6 +18,8 @@ type sendmail struct {
 	*shared
 	refused pending // queue id -> number of refused recipients, and brokenOff
 	senders pending // process -> who has logged in, if Outgoing is asked for
+
+	pregreet lastSeen
 }
 
 // brokenOff is added to the number of refused recipients if the client hung up in the middle of the message.
@@ -50,7 +52,7 @@ func (p *sendmail) parse(h *header, e *Event) bool {
 			return p.messageRuleset(id, c, e)
 		}
 		if c, ok := cut(b, "rejecting "); ok {
-			return early(c, e)
+			return p.early(c, e)
 		}
 	case 'A':
 		if c, ok := cut(b, "AUTH failure ("); ok {
@@ -106,7 +108,9 @@ func relayFirst(b []byte, e *Event) bool {
 	case has(c, ": probable open proxy: command="):
 		e.Kind = ProtocolError
 	case has(c, ": ") && bytes.HasSuffix(c, []byte(" [rejected]")) && verb(c[2:]):
-		e.Kind = ProtocolError
+		if e.Kind = ProtocolError; inTransaction(c[2:]) {
+			e.Kind = Other
+		}
 	default:
 		return false
 	}
@@ -121,10 +125,15 @@ func verb(b []byte) bool {
 
 // early reads "commands from NAME [IP] ... due to pre-greeting traffic" and "server CMD from NAME [IP] due to traffic
 // before response".
-func early(b []byte, e *Event) bool {
+//
+// Sendmail does not log what the client sent, so isProbe cannot recognize Thunderbird's account wizard, which opens two
+// connections at once. The lines of one client within a second therefore count once.
+func (p *sendmail) early(b []byte, e *Event) bool {
 	if c, ok := cut(b, "commands from "); ok {
 		c, ok = nameAndAddress(c, e)
-		e.Kind = Pregreet
+		if e.Kind = Pregreet; p.pregreet.repeats(e, 0) {
+			e.Kind = Other
+		}
 		return ok && has(c, " due to pre-greeting traffic")
 	}
 	c, ok := cut(b, "server ")
@@ -136,7 +145,9 @@ func early(b []byte, e *Event) bool {
 		return false
 	}
 	c, ok = nameAndAddress(c, e)
-	e.Kind = ProtocolError
+	if e.Kind = ProtocolError; p.pregreet == (lastSeen{e.Source, 0, e.Time.Unix()}) {
+		e.Kind = Other
+	}
 	return ok && has(c, " due to traffic before response")
 }
 
@@ -251,7 +262,7 @@ func (p *sendmail) authFailed(b []byte, e *Event) bool {
 	}
 	e.Kind = AuthFailure
 	if _, why, ok := bytes.Cut(head, []byte("): ")); ok {
-		if ourAuthFault(why) || has(why, "no connection") || has(why, "can't connect") || has(why, "remote authentication server unavailable") {
+		if ourAuthFault(why) || passwordUnchecked(why) || has(why, "no connection") || has(why, "can't connect") || has(why, "remote authentication server unavailable") {
 			e.Kind = Other
 			return true
 		}
@@ -285,6 +296,7 @@ func ruleset(b []byte, e *Event) bool {
 			text = c
 		}
 	}
+	e.Temporary = !rc.hard
 	if e.Kind = sendmailText(rc, text); e.Kind == DNSBLReject {
 		e.List = sendmailZone(text, e.Source)
 	}
@@ -299,10 +311,13 @@ func (p *sendmail) messageRuleset(id, b []byte, e *Event) bool {
 	if !ruleset(b, e) {
 		return false
 	}
-	if e.Kind == UnknownRecipient {
-		if _, r, ok := bytes.Cut(b, []byte("arg1=<")); ok {
-			e.User = p.recipientHash(upTo(r))
-		}
+	_, r, _ := bytes.Cut(b, []byte("arg1=<"))
+	switch to := upTo(r); {
+	case len(to) == 0:
+	case e.Kind == UnknownRecipient:
+		e.User = p.recipientHash(to)
+	case e.Kind == RelayDenied:
+		e.User, e.SameMessage = p.relayedHash(to, lastAt(to)), p.relay.repeats(e, p.queueKey(id))
 	}
 	if r, ok := cut(b, "check_rcpt, arg1=<"); ok && p.traps.match(upTo(r)) {
 		p.refuse(id, 0, 0, true, e) // only the line with the sender tells whether it is a hit
@@ -415,7 +430,11 @@ func (p *sendmail) from(h *header, id, b []byte, e *Event) bool {
 		sender = bare(sender)
 	}
 	bounce := automatic(sender)
-	quiet := bounce || loggedInBy(head)
+	login, msa := submittedBy(head)
+	if login {
+		e.Submission, e.loginOnMX, refused = true, !msa, 0 // an unknown recipient is a mistake of one of our users
+	}
+	quiet := bounce || login || msa
 	switch {
 	case trap && !quiet:
 		e.Kind, e.Count, quiet = Trap, 1, true
@@ -441,7 +460,7 @@ func (p *sendmail) noteSender(h *header, w *waiting, head []byte, e *Event) {
 	if p.out.ours(e.Source) {
 		w.from = ByAddress
 	}
-	if i := last(head, ", proto="); i < 0 || !has(head[i:], ", proto=ESMTPA,") && !has(head[i:], ", proto=ESMTPSA,") {
+	if !e.Submission {
 		return
 	}
 	w.from = ByLogin
@@ -463,11 +482,16 @@ func (p *sendmail) fromLocal(key uint64, b []byte, e *Event) {
 	}
 }
 
-// loggedInBy says that a message came from somebody who had logged in: to the daemon MSA, or as ESMTPA or ESMTPSA. What
-// the client may write stands in front of the last proto=.
-func loggedInBy(head []byte) bool {
+// submittedBy reports whether a message came from a client that logged in, and whether it came to the submission
+// daemon, which is named MSA by default and MSP on Debian. All text that the client controls is before the last proto=.
+func submittedBy(head []byte) (login, msa bool) {
 	i := last(head, ", proto=")
-	return i >= 0 && (bytes.Contains(head[i:], []byte(", daemon=MSA")) || has(head[i:], ", proto=ESMTPA,") || has(head[i:], ", proto=ESMTPSA,"))
+	if i < 0 {
+		return false, false
+	}
+	b := head[i:]
+	login = has(b, ", proto=ESMTPA,") || has(b, ", proto=ESMTPSA,")
+	return login, bytes.Contains(b, []byte(", daemon=MSA")) || bytes.Contains(b, []byte(", daemon=MSP"))
 }
 
 // collect reads "premature EOM: WHY", and "relay=RELAY, from=<S>, info=WHY", which follows it.
@@ -518,7 +542,8 @@ func (p *sendmail) milter(h *header, id, b []byte, e *Event) bool {
 	if w.from != ByNobody {
 		p.recipientOf(&w, id, nil, Refused, e.Time)
 	}
-	e.Kind, e.Source, e.Submission, e.Undone = Other, w.source(), w.submission, true
+	w.fill(e)
+	e.Kind, e.Undone = Other, true
 	if refused {
 		e.Temporary = len(reply) > 0 && reply[0] == '4'
 		// The message is refused, not a recipient.

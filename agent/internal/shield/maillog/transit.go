@@ -28,14 +28,15 @@ func (t *transit) follow(key uint64, e *Event, noTraps bool) {
 
 func (t *transit) remember(key uint64, e *Event, noTraps bool) *waiting {
 	w := t.add(key, e.Source, e.Time.Unix(), e.Submission)
-	w.noTraps = noTraps
+	w.noTraps, w.loginOnMX = noTraps, e.loginOnMX
 	return w
 }
 
 // recipient makes an event of one recipient of message w: Trap, or Recipient if the message was sent. asked is the address
 // that the client gave, to is the one behind the aliases. A trap may be an alias, and a catch-all is one mailbox.
 func (t *transit) recipient(w *waiting, to, asked []byte, sent bool, e *Event) bool {
-	e.Source, e.Submission, e.Count = w.source(), w.submission, 1
+	w.fill(e)
+	e.Count = 1
 	if !w.noTraps && t.traps.match(asked) {
 		w.noTraps = true // one hit a message
 		e.Kind = Trap
