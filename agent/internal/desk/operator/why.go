@@ -55,7 +55,9 @@ func (d *Desk) Why(p netip.Prefix) (control.Why, error) {
 	}
 	if w.Decision.Drop {
 		w.Passes(off != nil, d.Core.Config.DryRun)
-		w.Parole = d.Core.Parole.Words(d.Core.PrefixOf(p.Addr()), now)
+		if by := w.Decision.By; by != nil {
+			w.Parole = d.Core.Parole.Words(by.Prefix, now)
+		}
 		if p.Bits() >= d.Core.PrefixOf(p.Addr()).Bits() {
 			w.Page = d.Core.Page.Link(p.Addr(), w.Decision.Until)
 		}

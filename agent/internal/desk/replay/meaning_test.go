@@ -55,18 +55,6 @@ const (
 // honest are hosts that look bad in a log. They must not be blocked, because their mail would be lost.
 var honest = map[string]func(s *story){
 	// Logins where the server takes none
-	"printer, every quarter of an hour": func(s *story) {
-		s.every(15*time.Minute, 96, func(int) { s.session(" ehlo=1 auth=0/1 quit=1 commands=2/3") })
-	},
-	"printer that tries all mechanisms": func(s *story) {
-		s.every(5*time.Minute, 288, func(int) { s.session(" ehlo=1 auth=0/3 quit=1 commands=2/5") })
-	},
-	"old client, every minute": func(s *story) {
-		s.every(time.Minute, 700, func(int) { s.session(" ehlo=1 auth=0/1 quit=1 commands=2/3") })
-	},
-	"scanner with three tries for each of its jobs": func(s *story) {
-		s.every(10*time.Minute, 60, func(int) { s.every(8*time.Second, 3, func(int) { s.session(" ehlo=1 auth=0/2 quit=1 commands=2/4") }) })
-	},
 	"appliance that tries AUTH and then sends": func(s *story) {
 		s.every(20*time.Second, 900, func(int) { s.session(" ehlo=1 auth=0/1 mail=1 rcpt=1 data=1 quit=1 commands=5/6") })
 	},
@@ -86,17 +74,6 @@ var honest = map[string]func(s *story){
 			s.at = s.at.Add(5 * time.Minute)
 			s.say("postfix/submission/smtpd[7]", "timeout after AUTH from CLIENT")
 			s.say("postfix/submission/smtpd[7]", "disconnect from CLIENT ehlo=2 starttls=1 auth=0/1 commands=3/4")
-		})
-	},
-	"Exim: printer every five minutes": func(s *story) {
-		s.every(5*time.Minute, 288, func(int) {
-			s.say("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=host.example.net [192.0.2.7] AUTH command used when not advertised`)
-		})
-	},
-	"OpenSMTPD: printer every five minutes": func(s *story) {
-		s.every(5*time.Minute, 288, func(i int) {
-			s.say("smtpd[7]", "%016x smtp connected address=192.0.2.7 host=host.example.net", i)
-			s.say("smtpd[7]", `%016x smtp failed-command command="AUTH LOGIN" result="503 5.5.1 Invalid command: Command not supported"`, i)
 		})
 	},
 
@@ -195,6 +172,31 @@ var honest = map[string]func(s *story){
 
 // attackers do almost the same things, and must be blocked.
 var attackers = map[string]func(s *story){
+	// A device that only tries AUTH where it is not offered looks like a slow bot, and delivers nothing.
+	"printer, every quarter of an hour": func(s *story) {
+		s.every(15*time.Minute, 96, func(int) { s.session(" ehlo=1 auth=0/1 quit=1 commands=2/3") })
+	},
+	"printer that tries all mechanisms": func(s *story) {
+		s.every(5*time.Minute, 288, func(int) { s.session(" ehlo=1 auth=0/3 quit=1 commands=2/5") })
+	},
+	"old client, every minute": func(s *story) {
+		s.every(time.Minute, 700, func(int) { s.session(" ehlo=1 auth=0/1 quit=1 commands=2/3") })
+	},
+	"scanner with three tries for each of its jobs": func(s *story) {
+		s.every(10*time.Minute, 60, func(int) { s.every(8*time.Second, 3, func(int) { s.session(" ehlo=1 auth=0/2 quit=1 commands=2/4") }) })
+	},
+	"Exim: printer every five minutes": func(s *story) {
+		s.every(5*time.Minute, 288, func(int) {
+			s.say("exim[7]", `SMTP protocol error in "AUTH LOGIN" H=host.example.net [192.0.2.7] AUTH command used when not advertised`)
+		})
+	},
+	"OpenSMTPD: printer every five minutes": func(s *story) {
+		s.every(5*time.Minute, 288, func(i int) {
+			s.say("smtpd[7]", "%016x smtp connected address=192.0.2.7 host=host.example.net", i)
+			s.say("smtpd[7]", `%016x smtp failed-command command="AUTH LOGIN" result="503 5.5.1 Invalid command: Command not supported"`, i)
+		})
+	},
+
 	"passwords where AUTH is off": func(s *story) {
 		s.every(15*time.Second, 300, func(int) { s.session(" ehlo=1 auth=0/1 rset=1 quit=1 commands=3/4") })
 	},

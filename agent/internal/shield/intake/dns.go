@@ -114,7 +114,8 @@ func (l *dnsLists) queueLocked(e *maillog.Event, now time.Time) (done bool) {
 		}
 		return false
 	}
-	if !old && l.Listed() && l.Engine.Rejected(e.Source, e.Count) {
+	// The mail server may query a list for bounces only, so a rejected bounce does not count.
+	if !old && !e.Automatic && l.Listed() && l.Engine.Rejected(e.Source, e.Count) {
 		l.confirmedLocked(e.Source, e.Count, now)
 	}
 	return true

@@ -18,7 +18,8 @@ import (
 
 // NewJudge creates the gates of the live agent. They are called with d.mu held.
 func (d *Intake) NewJudge() *judge.Judge {
-	return &judge.Judge{Table: d.Table, Score: d.Scorer, Hits: d.hits, Gates: judge.Gates(
+	known := func(a netip.Addr, now time.Time) bool { return d.Known.Of(a, d.Steady(now)).Known() }
+	return &judge.Judge{Table: d.Table, Score: d.Scorer, Hits: d.hits, Known: known, Gates: judge.Gates(
 		d.Lists.askLists,
 		judge.SpareNeighbours(d.holdsOwnLocked, d.PrefixOf),
 		judge.SpareOthers(d.Scorer),
@@ -79,7 +80,7 @@ func (d *Intake) blockedLocked(v *verdict.Verdict, res *block.Result, now time.T
 		d.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
 	words := v.Evidence.Words()
-	ev := reason.Evidence(v.Prefix, &v.Evidence, d.Samples.Get(v.Source))
+	ev := reason.Evidence(v.Prefix, &v.Evidence, d.Samples.Get(d.PrefixOf(v.Source.Addr())))
 	if b, err := json.Marshal(ev); err == nil && v.List == 0 { // a list alone says it all, and another block may stand on the evidence there
 		d.Keeper.KeepEvidence(v.Prefix, b)
 	}

@@ -67,6 +67,8 @@ type Judge struct {
 	Score *verdict.Scorer
 	Gates []Gate // in this order; the rules of the table come after them
 	Hits  func(*verdict.Counts) uint32
+	// Known, if not nil, reports whether the source of an address has a known sender that Score may not know of.
+	Known func(netip.Addr, time.Time) bool
 }
 
 // An Outcome is the result of a case.
@@ -79,7 +81,29 @@ type Outcome struct {
 }
 
 // Enter passes a case through all gates, and blocks the source if none spares it.
-func (j *Judge) Enter(c *Case) Outcome { return j.pass(c, j.Gates) }
+func (j *Judge) Enter(c *Case) Outcome {
+	j.narrow(c)
+	return j.pass(c, j.Gates)
+}
+
+// maxSingleBlocks is how many addresses of a shared IPv6 source are blocked singly. The next one blocks the source.
+const maxSingleBlocks = 3
+
+// narrow limits a verdict on an IPv6 source to the offending address, if other hosts may share the source. That is
+// assumed if it has a known sender, or if the only evidence is a DNSBL listing of that one address.
+func (j *Judge) narrow(c *Case) {
+	v := c.Verdict
+	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
+		return
+	}
+	if v.List == 0 && !j.Score.HasHistory(c.Source) && (j.Known == nil || !j.Known(c.Source, c.Now)) {
+		return
+	}
+	single := netip.PrefixFrom(c.Source, c.Source.BitLen())
+	if _, n := j.Table.Inside(v.Prefix, 1, c.Now); n < maxSingleBlocks || j.Table.Blocks(single, block.ScopeMX, c.Now) {
+		v.Prefix, v.Source = single, single
+	}
+}
 
 // Resume continues with a case that waited at a gate.
 func (j *Judge) Resume(c *Case, gate string) Outcome {

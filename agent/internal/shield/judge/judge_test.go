@@ -137,3 +137,29 @@ func TestRefused(t *testing.T) {
 		t.Errorf("%+v", o)
 	}
 }
+
+func TestIPv6SourceIsNarrowed(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		known bool
+		list  uint16
+		want  []int // prefix length of the block for each new address
+	}{
+		{"unknown source", false, 0, []int{64}},
+		{"known to the cluster", true, 0, []int{128, 128, 128, 64}},
+		{"DNSBL listing", false, 7, []int{128, 128, 128, 64}},
+	} {
+		x := newCourt(t)
+		x.Known = func(netip.Addr, time.Time) bool { return c.known }
+		x.Table.SetRefusing([]uint16{7}, now)
+		a := netip.MustParseAddr("2001:db8:2::")
+		source := netip.PrefixFrom(a, 64)
+		for i, bits := range c.want {
+			a = a.Next()
+			v := verdict.Verdict{Prefix: source, Source: source, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour), List: c.list}
+			if o := x.Enter(&Case{Verdict: &v, Source: a, Now: now}); o.Err != nil || o.Result.Entry.Prefix.Bits() != bits {
+				t.Errorf("%s: address %d: blocked %v (%v), want a /%d", c.name, i+1, o.Result.Entry.Prefix, o.Err, bits)
+			}
+		}
+	}
+}

@@ -96,7 +96,7 @@ func may(e *block.Entry) bool {
 
 // Consider takes in a new block.
 func (p *Parole) Consider(e *block.Entry, now time.Time) {
-	if p == nil || !may(e) || e.Prefix.Addr().Is4() && e.Prefix.Bits() != 32 || e.Prefix.Addr().Is6() && e.Prefix.Bits() != 64 {
+	if p == nil || !may(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
 	}
 	days := p.o.Days(e.Prefix.Addr(), now)
@@ -245,7 +245,7 @@ func (p *Parole) Event(e *maillog.Event, weighs bool, now time.Time) {
 	if p == nil || p.open.Load() == 0 || !weighs && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
 	}
-	source := block.SourceOf(e.Source, 64)
+	source := p.sourceOf(e.Source)
 	proven, offended := p.event(e, weighs, source, now)
 	switch {
 	case proven:
@@ -253,6 +253,16 @@ func (p *Parole) Event(e *maillog.Event, weighs bool, now time.Time) {
 	case offended:
 		p.o.End(source)
 	}
+}
+
+// sourceOf returns the prefix under which an address is blocked: its /64, unless it is on probation alone.
+func (p *Parole) sourceOf(a netip.Addr) netip.Prefix {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if single := block.SourceOf(a, 128); p.all[single] != nil {
+		return single
+	}
+	return block.SourceOf(a, 64)
 }
 
 func (p *Parole) event(e *maillog.Event, weighs bool, source netip.Prefix, now time.Time) (proven, offended bool) {

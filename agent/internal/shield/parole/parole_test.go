@@ -155,3 +155,19 @@ func TestNever(t *testing.T) {
 		t.Error("no chance after the flood")
 	}
 }
+
+func TestSingleIPv6AddressOnProbation(t *testing.T) {
+	g := newGate()
+	g.entry.Prefix = netip.MustParsePrefix("2001:db8::25/128")
+	g.Consider(&g.entry, g.now)
+	g.wait(16 * time.Minute)
+	for _, c := range []struct {
+		sender string
+		proven int
+	}{{"2001:db8::26", 0}, {"2001:db8::25", 1}} {
+		g.Event(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
+		if g.proven != c.proven {
+			t.Errorf("after mail from %s, %d blocks have ended, want %d", c.sender, g.proven, c.proven)
+		}
+	}
+}

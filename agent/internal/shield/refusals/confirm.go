@@ -96,6 +96,7 @@ func (b *Book) answer(ctx context.Context, q *question) {
 	}
 	q.list.failed.agreed++
 	s.next = s.last + int64(Lasts/time.Second)/2 // in a dry run it goes on
+	s.blocked = q.a
 	r := q.refusal(s, says)
 	b.mu.Unlock()
 	if known {

@@ -16,7 +16,8 @@ func (b *Book) Note(e *maillog.Event, ends bool, at, now time.Time) {
 	}
 	switch e.Kind {
 	case maillog.DNSBLReject:
-		if e.List != nil || e.Rank {
+		// Lists of backscatter sources are queried for bounces only, and the client's other mail is accepted.
+		if (e.List != nil || e.Rank) && !e.Automatic {
 			b.Refused(e.Source, string(e.List), ends, at, now)
 		}
 	case maillog.Other:

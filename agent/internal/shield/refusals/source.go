@@ -11,11 +11,12 @@ type source struct {
 	list     *list // by which it was refused last
 	first    int64 // refusal
 	last     int64
-	next     int64 // it is not asked about before
-	sessions uint8 // in which it was refused
-	over     bool  // the last of them has ended
-	passed   bool  // since the last refusal its mail was accepted, or somebody logged in
-	exempt   bool  // that happened between two refusals: its refusals are not for good
+	next     int64      // it is not asked about before
+	blocked  netip.Addr // the address that a list has last confirmed; a block covers only this one at first
+	sessions uint8      // in which it was refused
+	over     bool       // the last of them has ended
+	passed   bool       // since the last refusal its mail was accepted, or somebody logged in
+	exempt   bool       // that happened between two refusals: its refusals are not for good
 }
 
 // sources remembers sources for half a day to a day. It has two halves, and forgets the older one when the newer one is full or old.
@@ -107,6 +108,9 @@ func (b *Book) Refused(a netip.Addr, name string, ends bool, at, now time.Time) 
 		s.sessions += min(1, 255-s.sessions)
 	}
 	s.list, s.last, s.over = l, max(s.last, sec), false
+	if s.blocked.IsValid() && s.blocked != a {
+		s.blocked, s.next = netip.Addr{}, 0
+	}
 	if s.sessions < 2 || s.exempt || sec < s.next || now.Unix()-sec > ancient {
 		return
 	}

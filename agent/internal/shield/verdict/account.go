@@ -18,7 +18,7 @@ type Evidence struct {
 	Threshold float64 `json:"threshold"`
 	Counts    Counts  `json:"counts"`           // events since the source began to offend
 	Accepted  uint32  `json:"accepted"`         // messages, without refused spam; halves every 7 days
-	Logins    uint32  `json:"logins,omitempty"` // people who log in; halves too
+	Logins    uint32  `json:"logins,omitempty"` // counts each user once a day; halves too
 	Parts     int     `json:"parts,omitempty"`  // of a /24, /56 or /48: the hosts, /64s or /56s that offended
 	Names     int     `json:"names,omitempty"`  // different login names that failed
 	Lists     string  `json:"lists,omitempty"`  // what DNS lists say, if they led to the verdict
@@ -207,7 +207,7 @@ func (r *record) messages() uint32 {
 	return 0
 }
 
-// logins is how many different people log in from a source. Failed logins are taken off.
+// logins returns the credit for successful logins, in users and days. Failed logins are subtracted.
 func (r *record) logins() uint32 {
 	if b := r.balance[Passwords]; b < 0 {
 		return uint32(max(1, math.Round(float64(b)/float64(rows[login].points[Passwords]))))

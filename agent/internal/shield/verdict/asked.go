@@ -33,7 +33,7 @@ func (s *Scorer) Nameless(source netip.Addr, points float64, now time.Time) (v V
 		return v, false
 	}
 	ok = s.judgeFinding(source, maillog.NoRDNS, now, &v, func(r *record, l *ledger) Charge {
-		if more := points - float64(r.balance[NoServer]); more > 0 && r.balance[NoServer] >= 0 {
+		if more := points - float64(r.balance[NoServer]); more > 0 && r.balance[NoServer] >= 0 && !s.site.hasUsers(s.keys.of(source), r) {
 			s.rules.apply(r, l, noReverseName, more, 1)
 		}
 		return NoServer
@@ -63,5 +63,5 @@ func (s *Scorer) judgeFinding(source netip.Addr, kind maillog.Kind, now time.Tim
 	l.count(kind, 1)
 	before := r.highest()
 	charge := change(r, l)
-	return s.judgeNetworks(k, r, l, before, at, at, now, v) || s.judge(k, r, l, charge, at, at, now, v)
+	return s.judgeNetworks(k, r, l, networkPoints(before, r.highest()-before, false), at, at, now, v) || s.judge(k, r, l, charge, at, at, now, v)
 }

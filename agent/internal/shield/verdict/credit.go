@@ -26,11 +26,16 @@ func (s *Scorer) credit(k key, h uint64, e *maillog.Event, at, now uint32) {
 	}
 	slot, r, _ := s.sources.open(k, h, at, true)
 	worth := s.rules.goodFades.left(s.rules.forward(r, at, now))
+	hadLogin := r.flags&flagLogin != 0
 	s.first = r.firstToday(e, at)
 	s.site.noteGoodNetworks(k, e, at)
 	l := s.sources.ledger(slot, h, r)
 	if e.Kind == maillog.AuthSuccess {
-		s.rules.creditLogin(r, l, e, worth)
+		dailyUsers := 0
+		if !hadLogin && r.flags&flagLogin != 0 {
+			dailyUsers = max(1, s.site.users(k, at))
+		}
+		s.rules.creditLogin(r, l, e, dailyUsers, worth)
 		return
 	}
 	n := min(max(e.Count, 1), maxCount)
@@ -54,6 +59,7 @@ func (s *Scorer) takeBack(k key, h uint64, at, now uint32) {
 // unnamedCredit.
 func (b *rulebook) creditMail(r *record, l *ledger, count int, worth float64) {
 	b.forgive(r, l)
+	r.clearFloor(NoServer)
 	n := float64(count)
 	full := min(n, max(0, unnamedCredit-float64(r.unnamed)))
 	b.apply(r, l, accepted, full, worth)
@@ -67,23 +73,11 @@ func (b *rulebook) forgive(r *record, l *ledger) {
 		return
 	}
 	left := -float32(l.times[forgiven])
-	for _, rule := range [...]Rule{talksFirst, protocolError, tooManyErrors, nameRefused, greetingRefused, senderRefused, overLimit} {
+	for _, rule := range [...]Rule{talksFirst, protocolError, loginNotOffered, tooManyErrors, nameRefused, greetingRefused, senderRefused, overLimit} {
 		left += b.rows[rule].points[NoServer] * float32(l.times[rule])
 	}
 	if off := min(left, r.balance[NoServer], forgivenAtOnce); off >= 1 {
 		b.apply(r, l, forgiven, float64(off), 1)
-	}
-}
-
-// creditLogin takes in a login. The same name once more gives no credit, else a guesser who has an account here would log in after each
-// guess.
-func (b *rulebook) creditLogin(r *record, l *ledger, e *maillog.Event, worth float64) {
-	if e.User != 0 && r.names.Has(e.User) && r.balance[Passwords] > 0 {
-		r.names.Remove(e.User)
-		b.apply(r, l, mistyped, 1, worth)
-	}
-	if r.addReader(e.User) {
-		b.apply(r, l, login, 1, worth)
 	}
 }
 

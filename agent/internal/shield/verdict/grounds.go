@@ -20,7 +20,8 @@ import (
 //	form 4        about how many addresses guess the password of the same account
 //	form 5        how many parts of a network offend
 //
-// The form is also the charge. Without points, they are the sum of the rest. A rule without points has those of the table of rules.
+// The form is also the charge. Without points, they are the sum of the rest. A rule without points has those
+// of impliedPoints.
 type Grounds struct {
 	Charge Charge
 	Points int      // of the charge
@@ -101,12 +102,39 @@ func (r *Ground) accuses() bool {
 	return r.Points > 0 && (r.Rule >= numRules || rows[r.Rule].cause != block.NoCause)
 }
 
-// usual is what the rule adds if the config does not change its points.
+// impliedPoints are the points that the encoding leaves out. Stored blocks and older peers rely on them, so they stay
+// those of release 0.3.0 when the table of rules changes. A rule that is not listed implies none.
+var impliedPoints = [numRules][numCharges]float32{
+	unknownRecipient: on(Guesses, 10), unknownBesideGood: on(Guesses, 5), unknownFormer: on(Guesses, 3),
+	unknownToBounce: on(Guesses, 0.5), unknownFromFriend: on(Guesses, 0.5), unknownInRush: on(Guesses, 5),
+	trap: on(Guesses, 1000), hammersRecipient: on(Guesses, 5), namedLate: on(Guesses, 8),
+
+	spam: on(Spams, 10), listed: on(Spams, 1), complaint: on(Spams, 5),
+
+	talksFirst: on(NoServer, 50), relay: on(NoServer, 25), relaySameDomain: on(NoServer, 12),
+	relayFormer: on(NoServer, 1), tooManyErrors: on(NoServer, 20), protocolError: on(NoServer, 10),
+	noReverseName: on(NoServer, 1), nameRefused: on(NoServer, 1), greetingRefused: on(NoServer, 1),
+	senderRefused: on(NoServer, 1), overLimit: on(NoServer, 0.5), loginNotOffered: on(NoServer, 2),
+	weighted: on(NoServer, 1), forgiven: on(NoServer, -1),
+
+	loginTooEarly: on(Passwords, 2), wrongLogin: on(Passwords, 15), wrongLoginNameless: on(Passwords, 0.7),
+	hammersName: on(Passwords, 5), login: on(Passwords, -20), mistyped: on(Passwords, -15),
+
+	elsewhere:       {Guesses: 1, Spams: 1, NoServer: 1},
+	accepted:        {Guesses: -24, Spams: -20, NoServer: -15},
+	acceptedUnnamed: {Guesses: -8, Spams: -20},
+	newReader:       {Guesses: -24, NoServer: -15},
+	sameReader:      {Guesses: 24, NoServer: 15},
+	regularReader:   {Guesses: 22, NoServer: 14},
+	takenBack:       {Guesses: 24, Spams: 20, NoServer: 15},
+}
+
+// usual returns the points that the encoding implies for r.
 func (r *Ground) usual(c Charge) int {
 	if r.Rule >= numRules {
 		return 0
 	}
-	return round(rows[r.Rule].points[c] * float32(r.Times))
+	return round(impliedPoints[r.Rule][c] * float32(r.Times))
 }
 
 // sum returns what the points are if nothing has faded.

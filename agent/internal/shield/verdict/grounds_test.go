@@ -26,8 +26,8 @@ func TestGrounds(t *testing.T) {
 		{"listed", "09091300c801", "sends spam, 100 points: listed 1x +100", "listed", func(x *server) {
 			x.asked(x.Listed(src, 100, "bl.example.net", x.now))
 		}},
-		{"relays, and is known elsewhere", "", "is no mail server, 125 points: relay 3x +75, elsewhere 1x +50", "relay 3x, elsewhere", func(x *server) {
-			x.do(maillog.RelayDenied, 3, 0)
+		{"relays, and is known elsewhere", "", "is no mail server, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
+			x.do(maillog.RelayDenied, 4, 0)
 			x.asked(x.Elsewhere(src, 50, 0, x.now))
 		}},
 	} {

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"math/bits"
@@ -25,18 +26,22 @@ func (x keys) of(a netip.Addr) key {
 		b := a.As4()
 		return key{hi: v4mark | uint64(b[0])<<24 | uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])}
 	}
-	b := a.As16()
-	var k key
-	for i := range 8 {
-		k.hi = k.hi<<8 | uint64(b[i])
-		k.lo = k.lo<<8 | uint64(b[i+8])
-	}
+	k := addressKey(a)
 	if x.bits6 <= 64 {
 		return key{hi: k.hi &^ (math.MaxUint64 >> x.bits6)}
 	}
 	k.lo &^= math.MaxUint64 >> (x.bits6 - 64)
 	return k
 }
+
+// addressKey returns all 128 bits of an IPv6 address.
+func addressKey(a netip.Addr) key {
+	b := a.As16()
+	return key{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
+}
+
+// coversMany reports whether a source has more than one address.
+func (x keys) coversMany(k key) bool { return k.hi>>32 != v4mark>>32 && x.bits6 < 128 }
 
 func (x keys) prefix(k key) netip.Prefix {
 	if k.hi>>32 == v4mark>>32 {

@@ -25,7 +25,7 @@ type network struct {
 }
 
 const (
-	perSource    = 30            // points that one source adds at most
+	perSource    = 30            // only so many points of one source count for its network
 	networkFull  = 400           // points at which the network is blocked
 	networkFor   = 6 * time.Hour // how long the first block lasts
 	networkPause = 600           // seconds until one that may not be blocked is looked at again
@@ -148,10 +148,19 @@ func (t *networks) due(n *network, now uint32) bool {
 	return n.points >= float32(t.full()) && n.parts.Len()*perSource >= networkFull && (now >= n.checked+networkPause || n.checked > now)
 }
 
-// judgeNetworks adds the points of a source's last offence to the networks in which it lies, and gives the verdict on one of them if that
-// is due. before is the source's highest balance before the offence.
-func (s *Scorer) judgeNetworks(k key, r *record, l *ledger, before float32, at, nowSec uint32, now time.Time, v *Verdict) bool {
-	more := min(perSource, r.highest()) - min(perSource, before)
+// networkPoints returns what an offence adds to the source's networks, given the source's highest balance and its
+// increase. A login name that is new to the network counts double: that is password spraying, whereas a phone that changes its
+// address keeps its name.
+func networkPoints(before, increase float32, newLoginName bool) float32 {
+	points := min(perSource, before+increase) - min(perSource, before)
+	if newLoginName {
+		return min(perSource, 2*points)
+	}
+	return points
+}
+
+// judgeNetworks adds points to the networks that contain a source, and returns a verdict on one of them if that is due.
+func (s *Scorer) judgeNetworks(k key, r *record, l *ledger, more float32, at, nowSec uint32, now time.Time, v *Verdict) bool {
 	if more <= 0 {
 		return false
 	}
@@ -164,7 +173,13 @@ func (s *Scorer) judgeNetworks(k key, r *record, l *ledger, before float32, at, 
 			continue
 		}
 		n.checked = nowSec
-		if s.site.goodNetworks.has(lv.hash()) || s.cfg.tooOld(at, nowSec) || s.young(nowSec) {
+		if s.site.goodNetworks.has(lv.hash()) || s.cfg.tooOld(at, nowSec) {
+			continue
+		}
+		if s.young(nowSec) {
+			if s.cfg.HeldBack != nil {
+				s.cfg.HeldBack(n.prefix())
+			}
 			continue
 		}
 		cause, p := l.cause(&s.rules.rows, r.worstCharge(), 0), n.prefix()

@@ -132,7 +132,7 @@ func parseOldRecord(k key, val []byte) (record, error) {
 	for c := range r.balance {
 		r.balance[c] = min(max(r.balance[c], lowestBalance), 1e6)
 	}
-	r.since = uint16(r.at / 86400)
+	r.since = uint8(r.at / 86400)
 	return r, nil
 }
 

@@ -27,13 +27,13 @@ func TestOwnAccountSends(t *testing.T) {
 		if n := r.tries(func() { r.do(maillog.UnknownRecipient, 1, 0) }); n > 20 {
 			t.Errorf("%s: %d guesses", name, n)
 		}
-		r.each(5, time.Second, func(i int) { // webmail
+		r.each(10, time.Second, func(i int) { // webmail
 			r.read("postfix/", "smtpd[7]: 5E%08d: client=web[10.0.0.7]", i)
 			r.read("postfix/", "qmgr[7]: 5E%08d: from=<a@example.org>, size=1, nrcpt=1 (queue active)", i)
 			r.read("postfix/", "smtp[7]: 5E%08d: to=<u%d@d%d.test>, relay=%s, delay=9, delays=1/0/0/8, dsn=2.0.0, status=sent (250 2.0.0 Ok)", i, i, i, relay)
 		})
 		r.blocks = nil
-		r.each(5, time.Second, func(i int) {
+		r.each(10, time.Second, func(i int) {
 			r.read("postfix/", "smtpd[7]: NOQUEUE: reject: RCPT from unknown[192.0.2.99]: 554 5.7.1 <x@d%d.test>: Relay access denied; from=<a@example.net> to=<x@d%d.test> proto=ESMTP helo=<h>", i, i)
 		})
 		if len(r.blocks) != 1 {

@@ -61,11 +61,11 @@ func (t *recent) add(x uint32, at uint32) {
 	if g.has(x) {
 		return
 	}
+	if t.full() {
+		return
+	}
 	n := len(g.layers)
-	if n == 0 || g.keys >= len(g.layers[n-1])*64/recentBits {
-		if n == recentLayers {
-			return
-		}
+	if n == 0 || g.lastLayerFull() {
 		g.layers, g.keys = append(g.layers, make([]uint64, recentChunk<<n)), 0
 		n++
 		g.growChanged()
@@ -75,6 +75,15 @@ func (t *recent) add(x uint32, at uint32) {
 	g.keys++
 	chunk := 1<<(n-1) - 1 + w/recentChunk
 	g.changed.add(chunk)
+}
+
+// full reports whether add ignores new keys until the next span begins.
+func (t *recent) full() bool {
+	return len(t.gens[0].layers) == recentLayers && t.gens[0].lastLayerFull()
+}
+
+func (g *generation) lastLayerFull() bool {
+	return g.keys >= len(g.layers[len(g.layers)-1])*64/recentBits
 }
 
 // growChanged makes room for the chunks of all layers.

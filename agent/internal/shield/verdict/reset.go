@@ -63,21 +63,32 @@ func (s *Scorer) Halve(p netip.Prefix, now time.Time) {
 		return
 	}
 	r, sec := s.sources.rec(slot), unix(now)
-	half := func(points float32) float32 { return min(points, float32(s.cfg.Threshold)) / 2 }
 	balance, listed := r.balance, r.listed
 	s.rules.forward(r, sec, sec)
 	for c, points := range balance {
 		if points > 0 {
-			r.balance[c] = half(points)
+			r.balance[c] = points
 		}
 	}
-	r.listed, r.row = half(listed), 0
+	r.listed, r.floors = listed, [2]uint8{}
+	s.rules.halve(r)
 	delete(s.peers.views, k)
 	if c, ok := s.complaints.views[k]; ok {
 		c.weight /= 2
 		s.complaints.views[k] = c
 	}
 	s.sources.changed.add(slot)
+}
+
+// halve leaves half of a source's points, and at most half of the threshold.
+func (b *rulebook) halve(r *record) {
+	half := func(points float32) float32 { return min(points, float32(b.cfg.Threshold)) / 2 }
+	for c, points := range r.balance {
+		if points > 0 {
+			r.balance[c] = half(points)
+		}
+	}
+	r.listed, r.row = half(r.listed), 0
 }
 
 // family is 0 for IPv4 and 1 for IPv6.
@@ -99,7 +110,7 @@ func (s *Scorer) reset(slot int) bool {
 	for c := range r.balance {
 		r.balance[c] = min(0, r.balance[c])
 	}
-	r.listed, r.repeat, r.row, r.names = 0, 0, 0, 0
+	r.listed, r.repeat, r.row, r.names, r.floors = 0, 0, 0, 0, [2]uint8{}
 	r.flags &^= flagLedger
 	s.sources.ledgers.drop(slot, s.keys.hash(k))
 	s.sources.changed.add(slot)

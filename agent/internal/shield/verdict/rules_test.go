@@ -64,11 +64,12 @@ var ruleTests = [numRules]struct {
 	relay: {func(x *server) {
 		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(1, 1)})
 		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(2, 2)})
-	}, "is no mail server 2x +50"},
+	}, "is no mail server 2x +30"},
 	relaySameDomain: {func(x *server) {
 		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(1, 1)})
 		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(1, 2)})
-	}, "is no mail server 1x +12"},
+		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(2, 3), SameMessage: true})
+	}, "is no mail server 2x +0.5"},
 	relayFormer: {func(x *server) {
 		friendTries(x, maillog.RelayDenied, at(900, 1))
 		x.see(maillog.Event{Kind: maillog.RelayDenied, User: at(900, 2)})
@@ -90,9 +91,9 @@ var ruleTests = [numRules]struct {
 		for range 3 {
 			x.see(maillog.Event{Kind: maillog.AuthFailure, User: name(1), Untried: true})
 		}
-		x.wait(time.Minute) // a printer tries again when it has something to send
+		x.wait(time.Minute) // a pause does not excuse an unknown client
 		x.see(maillog.Event{Kind: maillog.AuthFailure, User: name(1), Untried: true})
-	}, "is no mail server 2x +4"},
+	}, "is no mail server 4x +60"},
 	weighted: {func(x *server) {
 		cfg := DefaultConfig()
 		cfg.Weights[maillog.Greylisted] = 3
@@ -106,12 +107,12 @@ var ruleTests = [numRules]struct {
 		for range 2 {
 			x.see(maillog.Event{Kind: maillog.AuthFailure, User: name(1), Submission: true, Untried: true})
 		}
-	}, "guesses passwords 1x +2"},
+	}, "is no mail server 1x +2"},
 	hammersName: {func(x *server) {
 		for range 1 + triesPerName + 2 {
 			x.login(1, false)
 		}
-	}, "guesses passwords 2x +10"},
+	}, "guesses passwords 2x +14"},
 	hammersRecipient: {func(x *server) {
 		for range 1 + triesPerName + 2 {
 			x.see(maillog.Event{Kind: maillog.UnknownRecipient, User: name(1)})

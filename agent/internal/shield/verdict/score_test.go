@@ -205,7 +205,7 @@ func TestConfigured(t *testing.T) {
 	w[maillog.UnknownRecipient] *= 2
 	rows := configured(w, map[string]float64{"spam": 33, "accepted": 7, "no such rule": 5})
 	for rule, want := range map[Rule][numCharges]float32{
-		unknownRecipient: {Guesses: 20}, unknownToBounce: {Guesses: 1}, spam: {Spams: 33}, accepted: {-7, -7, -7}, relay: {NoServer: 25},
+		unknownRecipient: {Guesses: 20}, unknownToBounce: {Guesses: 1}, spam: {Spams: 33}, accepted: {-7, -7, -7}, relay: {NoServer: 15},
 	} {
 		if rows[rule].points != want {
 			t.Errorf("%s: %v, want %v", rule, rows[rule].points, want)
@@ -257,7 +257,7 @@ func TestWordsOfAllKinds(t *testing.T) {
 // TestTable: the manual's table has each rule once, with its points.
 func TestTable(t *testing.T) {
 	table := rulesInMarkdown()
-	for _, want := range []string{"| unknown-recipient | +10 guesses recipients | it writes to somebody who is not here |\n", "| again | 0 | "} {
+	for _, want := range []string{"| unknown-recipient | +10 guesses recipients | a recipient does not exist |\n", "| again | 0 | "} {
 		if strings.Count(table, want) != 1 {
 			t.Errorf("%q is missing in\n%s", want, table)
 		}

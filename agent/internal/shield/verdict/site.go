@@ -13,7 +13,8 @@ import (
 type site struct {
 	keys         keys
 	readers      recent // recipients who got mail, and their domains; to write to them is no guess, whatever the user database says now
-	goodNetworks recent // networks from which mail or a login came, see level.hash, and logins, see loginHash
+	goodNetworks recent // networks and IPv6 addresses with mail or logins, and login names; see noteGoodNetworks
+	rejected     recent // failed login names and recipients of bounces; see repeats
 	former       recent // recipients and domains that are not here, and that trusted senders write to
 	share        share
 	crowds       crowds
@@ -25,11 +26,12 @@ type site struct {
 func (x *site) init(k keys) {
 	x.keys, x.share.keys, x.crowds.keys = k, k, k
 	x.readers.name, x.goodNetworks.name, x.former.name, x.written.steps.name = 'r', 'm', 'f', 'w'
+	x.rejected.name = 'l'
 }
 
 // seen are the parts that remember what was seen in the last weeks.
-func (x *site) seen() [4]*recent {
-	return [...]*recent{&x.readers, &x.goodNetworks, &x.former, &x.written.steps}
+func (x *site) seen() [5]*recent {
+	return [...]*recent{&x.readers, &x.goodNetworks, &x.former, &x.written.steps, &x.rejected}
 }
 
 // save calls fn and old as Scorer.Changed does.
@@ -51,6 +53,15 @@ func (x *site) load(name byte, k, val []byte) error {
 	return fmt.Errorf("%w: %x", errRecord, append([]byte{special, name}, k...))
 }
 
+// repeats records that a name was rejected for a source or network, and reports whether that has happened before in the
+// last two to four weeks.
+func (x *site) repeats(name uint64, client uint32, at uint32) bool {
+	k := uint32(name>>32) ^ client
+	seen := x.rejected.has(k)
+	x.rejected.add(k, at)
+	return seen
+}
+
 // noteReader notes who got a message.
 func (x *site) noteReader(e *maillog.Event, at uint32) {
 	x.readers.add(uint32(e.Asked>>32), at)
@@ -66,10 +77,20 @@ func (x *site) noteGoodNetworks(k key, e *maillog.Event, at uint32) {
 			x.goodNetworks.add(l.hash(), at)
 		}
 	}
-	if e.Kind == maillog.AuthSuccess && e.User != 0 {
+	if x.keys.coversMany(k) {
+		x.goodNetworks.add(x.addressHash(e.Source), at)
+	}
+	if e.Kind != maillog.AuthSuccess {
+		return
+	}
+	x.goodNetworks.add(x.keys.levels(k)[0].hash()^loginSalt, at)
+	if e.User != 0 {
 		x.goodNetworks.add(x.loginHash(e), at)
 	}
 }
+
+// loginSalt turns the hash of a network into the key that says that a user has logged in from it.
+const loginSalt = 0x6c6f6769
 
 // loginHash stands in goodNetworks for a login name and the network that it came from. Wrong passwords of that name from there are no
 // guesses: a telephone with an old password tries for days.

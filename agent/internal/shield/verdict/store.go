@@ -17,7 +17,8 @@ import (
 //
 //	version (1), at (4), balances (float32 each), listed (float32), names (8), readers (16), since (2), repeat, row, unnamed, inOld (1 each)
 //
-// and, if it has a ledger,
+// and, in version 3, the two floors and savedFlags (1 each). If these are all zero, the record is written as version 2,
+// which older releases read. Then follows its ledger, if it has one:
 //
 //	first, last (4 each), start (float32 each), number of rules (1), and for each its number (1) and times (2), and the same for kinds of events
 //
@@ -25,6 +26,9 @@ import (
 // of the last two, and those of old.go, are as 0.1.0 reads them, so that people can go back to it.
 const (
 	storeVersion = 2
+	floorVersion = 3
+	floorSize    = 3 // bytes that version 3 adds
+	savedFlags   = flagLogin | flagMixed
 	storeFixed   = 1 + 4 + 4*5 + 3*8 + 2 + 4
 	special      = 0xff // begins the keys of what is no source
 )
@@ -57,7 +61,7 @@ func (s *Scorer) Load(key, val []byte) error {
 // save calls fn and old as Changed does.
 func (t *table) save(fn, old func(key, val []byte)) {
 	var kb [17]byte
-	var vb [storeFixed + 8 + 16 + 2 + 3*(int(numRules)+countKinds)]byte
+	var vb [storeFixed + floorSize + 8 + 16 + 2 + 3*(int(numRules)+countKinds)]byte
 	for _, k := range t.gone {
 		if _, back := t.lookup(k); !back {
 			fn(t.keys.append(kb[:0], k), nil)
@@ -80,11 +84,11 @@ func (t *table) load(key, val []byte) error {
 	if err != nil {
 		return err
 	}
-	r, err := parseRecord(k, val)
+	r, rest, err := parseRecord(k, val)
 	if err != nil {
 		return err
 	}
-	l, ok := parseLedger(val[storeFixed:])
+	l, ok := parseLedger(rest)
 	if !ok {
 		return fmt.Errorf("%w: a damaged ledger", errRecord)
 	}
@@ -97,7 +101,11 @@ func (t *table) load(key, val []byte) error {
 
 func (t *table) appendRecord(b []byte, slot int, k key, r *record) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint32(append(b, storeVersion), r.at)
+	version := byte(storeVersion)
+	if r.floors != [2]uint8{} || r.flags&savedFlags != 0 {
+		version = floorVersion
+	}
+	b = le.AppendUint32(append(b, version), r.at)
 	for _, v := range r.balance {
 		b = le.AppendUint32(b, math.Float32bits(v))
 	}
@@ -105,7 +113,11 @@ func (t *table) appendRecord(b []byte, slot int, k key, r *record) []byte {
 	for _, v := range [...]uint64{uint64(r.names), r.readers[0], r.readers[1]} {
 		b = le.AppendUint64(b, v)
 	}
-	b = append(le.AppendUint16(b, r.since), r.repeat, r.row, r.unnamed, r.inOld)
+	day := uint16(r.at / 86400)
+	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.since)), r.repeat, r.row, r.unnamed, r.inOld)
+	if version == floorVersion {
+		b = append(b, r.floors[0], r.floors[1], r.flags&savedFlags)
+	}
 	l := t.ledger(slot, t.keys.hash(k), r)
 	if l == nil {
 		return b
@@ -145,30 +157,34 @@ func cutTimes(b []byte, times []uint16) ([]byte, bool) {
 	return b, true
 }
 
-func parseRecord(k key, val []byte) (record, error) {
-	if len(val) < storeFixed || val[0] != storeVersion {
-		return record{}, fmt.Errorf("%w of this version", errRecord)
+// parseRecord also returns the bytes of the ledger.
+func parseRecord(k key, val []byte) (r record, rest []byte, err error) {
+	if len(val) < storeFixed || val[0] != storeVersion && (val[0] != floorVersion || len(val) < storeFixed+floorSize) {
+		return record{}, nil, fmt.Errorf("%w of this version", errRecord)
 	}
 	le := binary.LittleEndian
-	r := record{
+	r = record{
 		key: k.hi, at: le.Uint32(val[1:]), names: sketch.Hashes64(le.Uint64(val[25:])),
 		readers: sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
-		since:   le.Uint16(val[49:]), repeat: val[51], row: val[52], unnamed: val[53], inOld: val[54], flags: flagStored,
+		since:   val[49], repeat: val[51], row: val[52], unnamed: val[53], inOld: val[54], flags: flagStored,
+	}
+	if rest = val[storeFixed:]; val[0] == floorVersion {
+		r.floors, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[floorSize:]
 	}
 	for c := range r.balance {
 		r.balance[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
 		if !isBalance(r.balance[c]) {
-			return record{}, fmt.Errorf("%w: impossible number %v", errRecord, r.balance[c])
+			return record{}, nil, fmt.Errorf("%w: impossible number %v", errRecord, r.balance[c])
 		}
 	}
 	r.listed = math.Float32frombits(le.Uint32(val[5+4*numCharges:]))
 	if !isBalance(r.listed) || r.listed < 0 {
-		return record{}, fmt.Errorf("%w: impossible number %v", errRecord, r.listed)
+		return record{}, nil, fmt.Errorf("%w: impossible number %v", errRecord, r.listed)
 	}
 	if !isTime(r.at) {
-		return record{}, fmt.Errorf("%w: impossible field", errRecord)
+		return record{}, nil, fmt.Errorf("%w: impossible field", errRecord)
 	}
-	return r, nil
+	return r, rest, nil
 }
 
 func isBalance(v float32) bool { return v >= lowestBalance && v <= 1e6 } // false for NaN

@@ -79,8 +79,8 @@ func TestAttackers(t *testing.T) {
 			x.do(maillog.UnknownRecipient, 200, time.Second)
 		}},
 
-		{"five domains in five minutes that we do not relay to", block.RelayProbe, func(x *server) { x.do(maillog.RelayDenied, 5, time.Minute) }},
-		{"one domain every minute that we do not relay to", block.RelayProbe, func(x *server) { x.each(12, time.Minute, func(i int) { x.relays(1, i) }) }},
+		{"relay attempts to ten domains in ten minutes", block.RelayProbe, func(x *server) { x.do(maillog.RelayDenied, 10, time.Minute) }},
+		{"relay attempts to one domain every second", block.RelayProbe, func(x *server) { x.each(400, time.Second, func(i int) { x.relays(1, i) }) }},
 		{"talks first", block.ProtocolAbuse, func(x *server) { x.do(maillog.Pregreet, 3, time.Minute) }},
 		{"a web scanner", block.ProtocolAbuse, func(x *server) { x.do(maillog.ProtocolError, 12, time.Second) }},
 		{"thrown out again and again", block.ProtocolAbuse, func(x *server) { x.do(maillog.TooManyErrors, 6, time.Minute) }},

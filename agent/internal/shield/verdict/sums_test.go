@@ -29,9 +29,9 @@ func TestSums(t *testing.T) {
 			})
 		}, "unknown-recipient 1"},
 		{"relays, and is known elsewhere", func(x *server) {
-			x.do(maillog.RelayDenied, 3, time.Minute)
+			x.do(maillog.RelayDenied, 4, time.Minute)
 			x.asked(x.Elsewhere(src, 50, 0, x.now))
-		}, "relay 3x, elsewhere"},
+		}, "relay 4x, elsewhere"},
 		{"listed, and one guess", func(x *server) {
 			x.do(maillog.UnknownRecipient, 1, time.Minute)
 			x.asked(x.Listed(src, 100, "bl.example.net", x.now))

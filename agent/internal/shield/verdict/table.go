@@ -104,7 +104,7 @@ func (t *table) insert(k key, at uint32) int {
 			}
 		}
 	}
-	*t.rec(slot) = record{key: k.hi, at: at, since: uint16(at / 86400)}
+	*t.rec(slot) = record{key: k.hi, at: at, since: uint8(at / 86400)}
 	if t.low != nil {
 		t.low[slot/chunk][slot%chunk] = k.lo
 	}
