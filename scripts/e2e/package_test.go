@@ -190,7 +190,7 @@ func (m *machine) dryRun(old netip.Addr) {
 	m.run("sh", "-ec", "mkdir -p /etc/mxshield && echo 'dry_run: true' | tee /etc/mxshield/mxshield.yaml")
 	at := time.Now()
 	said := m.apt("install", "/root/package.deb")
-	for _, want := range []string{"By your old logs, mxshield would have blocked 1 address in 1 minute. This one has had no mail accepted in that time.", "mxshield is running. To look on: mxshieldctl status, mxshieldctl list"} {
+	for _, want := range []string{"By your old logs, mxshield would have blocked 1 address in 1 minute. This one has had no mail accepted and no successful login in that time.", "mxshield is running. To look on: mxshieldctl status, mxshieldctl list"} {
 		if !strings.Contains(said, want) {
 			m.t.Errorf("installed after %s: no %q in\n%s", time.Since(at).Round(time.Millisecond), want, said)
 		}

@@ -84,14 +84,14 @@ func giveUp(ctx context.Context, dns *resolve.Resolver, cancel func()) {
 	}
 }
 
-// accusedOf returns the sources that their names may spare. Sources with accepted mail come first, because for them it matters
+// accusedOf returns the sources that their names may spare. Sources with accepted mail or logins come first, because for them it matters
 // most if the time is too short for all.
 func accusedOf(all []*replay) []netip.Addr {
 	mail := map[netip.Addr]int{}
 	for _, r := range all {
 		for _, b := range r.blocks {
 			if !b.wide && r.senders.ByName() {
-				mail[b.source] = max(mail[b.source], b.Accepted)
+				mail[b.source] = max(mail[b.source], int(b.Accepted+b.Logins))
 			}
 		}
 	}

@@ -25,7 +25,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			&cli.BoolFlag{Name: "events", Usage: "print the events instead, one per line", Destination: &o.events},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json", Destination: &format},
 			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "`SERVER` whose lines they are: " + maillog.MTAWords(), Destination: &mta},
-			&cli.IntFlag{Name: "year", Usage: "`Y` of stamps without one (default: from the file's time; through a pipe, the last twelve months)", Destination: &o.year},
+			&cli.IntFlag{Name: "year", Usage: "`Y` of the first line, if timestamps have no year (default: from the file's time; through a pipe, the last twelve months)", Destination: &o.year},
 			&cli.BoolFlag{Name: "trust-lists", Usage: "count rejections by DNS lists, although the list may have erred", Destination: &o.trust},
 			&cli.BoolFlag{Name: "no-dns", Usage: "do not ask the DNS about those who would be blocked"},
 			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare with `FILE`, a log of fail2ban or another config: who would be blocked, who let in? (several logs: once for each; without FILE: fail2ban's own log)"},

@@ -43,7 +43,7 @@ func TestReplayFindsLogs(t *testing.T) {
 	if want := "note: reading " + log + " (2 files) and the last 14 days of the journal\n"; code != 0 || errs.String() != want {
 		t.Errorf("exit %d, says %q, want %q", code, errs.String(), want)
 	}
-	if want := "\nIt would have blocked 2 addresses in 24 hours. 1 of them has had mail accepted; look at it: 198.18.0.1.\n"; !strings.HasSuffix(out.String(), want) {
+	if want := "\nIt would have blocked 2 addresses in 24 hours. 1 of them has had mail accepted or has logged in; check it: 198.18.0.1 (1 message).\n"; !strings.HasSuffix(out.String(), want) {
 		t.Errorf("says\n%s\nwant %s", out.String(), want)
 	}
 }
@@ -109,6 +109,8 @@ func TestReplayYearOfPipe(t *testing.T) {
 		{newYear, 0, "Jan  3 10:00:00", "Dec 31 23:00:00", "2026-01-03 2026-12-31"},
 		{newYear.Add(-time.Hour), 0, "Dec 31 10:00:00", "Jan  1 13:30:00", "2026-12-31 2027-01-01"}, // a clock 14 hours ahead
 		{newYear.AddDate(0, 6, 0), 0, "Feb  2 10:00:00", "Jun 30 10:00:00", "2027-02-02 2027-06-30"},
+		{newYear, 2024, "Dec 29 10:00:00", "Jan  1 10:00:00", "2024-12-29 2025-01-01"},
+		{newYear, 2024, "Jan  1 00:00:00", "Dec 31 23:59:59", "2024-01-01 2024-12-31"},
 		{newYear, 2024, "Feb 29 10:00:00", "Dec 31 23:59:59", "2024-02-29 2024-12-31"},
 	} {
 		text := ""

@@ -86,32 +86,17 @@ func (r *replay) event(e *maillog.Event) {
 	if at.After(r.now) {
 		r.now = at
 	}
-	if r.bans != nil && e.Kind == maillog.Delivered {
-		r.bans.delivered(e.Source, at, e.Count)
-	} else if r.bans != nil && e.Undone {
-		r.bans.delivered(e.Source, at, -1)
-	}
-	if len(r.blocked) > 0 && (e.Kind == maillog.Delivered || r.weights[e.Kind] > 0 || e.Undone) {
-		if b := r.blockOf(e.Source); b != nil {
-			if e.Undone {
-				b.Accepted = max(0, b.Accepted-1)
-				b.Lost = min(b.Lost, b.Accepted)
-			}
-			switch {
-			case e.Kind == maillog.Delivered:
-				if b.Accepted += e.Count; at.Before(b.Until) {
-					b.Lost += e.Count
-				}
-			case r.weights[e.Kind] > 0 && at.Before(b.Until):
-				b.Later += e.Count
-			}
-		}
-	}
+	r.count(e, at)
 	v := &r.verdict
 	ok := r.scorer.ObserveInto(e, at, v)
 	r.notices = append(r.notices, r.scorer.News()...)
 	if ok {
 		r.judge(v, e.Source, at)
+	} else {
+		v = nil
+	}
+	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
+		r.countProxyFailures(e.Source, e.Count, v)
 	}
 	r.guessed(e, at)
 	r.refused(e, at)
@@ -147,8 +132,9 @@ func (r *replay) judge(v *verdict.Verdict, source netip.Addr, at time.Time) {
 	}
 	b := &replayBlock{
 		Prefix: v.Prefix, Cause: v.Cause, Scope: v.Scope, At: at.UTC(), First: v.Evidence.First, Until: v.Until,
-		Evidence: v.Evidence.Words(), Rules: v.Evidence.Reason(), Accepted: int(v.Evidence.Accepted), source: source, wide: v.Prefix != v.Source,
+		Evidence: v.Evidence.Words(), Rules: v.Evidence.Reason(), source: source, wide: v.Prefix != v.Source, shortened: v.Shortened,
 	}
+	r.estimateUsage(source, &v.Evidence)
 	if b.First.IsZero() { // with very many sources, the first offence may be forgotten
 		b.First = at.UTC()
 	}
@@ -160,12 +146,9 @@ func (r *replay) judge(v *verdict.Verdict, source netip.Addr, at time.Time) {
 // addBlock adds a block to the index of blockOf.
 func (r *replay) addBlock(b *replayBlock) {
 	r.blocked[b.Prefix], r.wide = b, r.wide || b.wide
-	r.last.addr = netip.Addr{}
+	r.last.addr, r.newest = netip.Addr{}, b
 	a, hosts := b.Prefix.Addr(), 1
-	switch {
-	case b.Prefix.IsSingleIP():
-		r.last.addr, r.last.block = a, b
-	case a.Is4():
+	if a.Is4() {
 		hosts = 1 << (32 - b.Prefix.Bits()) // a /24
 	}
 	for range hosts {
@@ -175,32 +158,36 @@ func (r *replay) addBlock(b *replayBlock) {
 	}
 }
 
-// blockOf finds the block of a source: its own, or that of the /24, /56 or /48 around it. It returns nil if there is none.
+// blockOf returns the narrowest block that covers an address, or nil.
 func (r *replay) blockOf(a netip.Addr) *replayBlock {
+	if list := r.blocksOf(a); len(list) > 0 {
+		return list[0]
+	}
+	return nil
+}
+
+// blocksOf returns the latest block of an address, of its source and of each network around it, in this order and
+// whether expired or not. The list is valid until the next call.
+func (r *replay) blocksOf(a netip.Addr) []*replayBlock {
 	if x := near(a); r.near[x/64]>>(x%64)&1 == 0 {
 		return nil
 	}
-	if a != r.last.addr {
-		r.last.addr, r.last.block = a, r.findBlock(a)
+	if a == r.last.addr {
+		return r.last.blocks
 	}
-	return r.last.block
-}
-
-func (r *replay) findBlock(a netip.Addr) *replayBlock {
-	b := r.blocked[r.prefix(a)]
-	if b != nil || !r.wide {
-		return b
-	}
-	widths := []int{56, 48}
+	r.last.addr, r.last.blocks = a, r.last.blocks[:0]
+	widths := []int{128, 64, 56, 48}
 	if a.Is4() {
-		widths = []int{24}
-	}
-	for _, bits := range widths {
-		if p, err := a.Prefix(bits); err == nil && b == nil {
-			b = r.blocked[p]
+		if widths = []int{32, 24}; !r.wide {
+			widths = widths[:1]
 		}
 	}
-	return b
+	for _, bits := range widths {
+		if p, _ := a.Prefix(bits); r.blocked[p] != nil {
+			r.last.blocks = append(r.last.blocks, r.blocked[p])
+		}
+	}
+	return r.last.blocks
 }
 
 // nearBits is the size of a bitmap that shows whether an address, or any address in its /48, may be blocked. It saves the

@@ -72,6 +72,9 @@ func (r *replay) read() error {
 			return err
 		}
 	}
+	if r.opts.year != 0 {
+		r.alignYears(logs)
+	}
 	if len(logs) > 1 {
 		given := slices.Clone(logs)
 		slices.SortStableFunc(logs, func(a, b *replayLog) int {
@@ -273,13 +276,18 @@ func (r *replay) open(name string, bar *progress) (*replayLog, error) {
 		}
 		l.zip, l.in = z, bufio.NewReaderSize(z, lookAhead)
 	}
+	l.readHead(r.parser, len(r.opts.files) > 1 && name != "-" || r.opts.year != 0)
+	return l, nil
+}
+
+// readHead detects the wrapper of a log that has not been read yet and, if timed is set, its first timestamp.
+func (l *replayLog) readHead(p *maillog.Parser, timed bool) {
 	head, err := l.in.Peek(lookAhead) // the next read returns the same error
-	if len(r.opts.files) > 1 && name != "-" {
+	if timed {
 		l.wrap = maillog.Wrapping(head, err != nil)
-		l.first = l.firstStamp(r.parser, head)
+		l.first = l.firstStamp(p, head)
 	}
 	l.wrap = maillog.Wrapping(head, err != nil) // not the one above, because it remembers lines that come in parts
-	return l, nil
 }
 
 // same reports whether both are the same file.

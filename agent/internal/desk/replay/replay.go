@@ -34,7 +34,7 @@ type replayOptions struct {
 	began    time.Time // when the command was given; default: now
 	events   bool      // print events, not blocks
 	json     bool
-	year     int // the year of stamps without one; 0: see replay.open
+	year     int // the year of the first line, if timestamps have none; 0: see replay.open
 	mta      maillog.MTA
 	trust    bool                     // refusals because of a DNS list count, although nobody has confirmed them
 	nets     []netip.Prefix           // Postfix's mynetworks
@@ -93,33 +93,40 @@ type replay struct {
 	bans    *bans // fail2ban's bans, with --against
 	wide    bool  // a network is blocked, and not only single sources
 	near    [nearBits / 64]uint64
-	last    struct { // the source that blockOf last looked for
-		addr  netip.Addr
-		block *replayBlock
+	last    struct { // the latest result of blocksOf
+		addr   netip.Addr
+		blocks []*replayBlock
 	}
-	notices []verdict.Notice
-	verdict verdict.Verdict // reused for each event
+	newest   *replayBlock
+	heldBack map[netip.Prefix]time.Time // networks that were not blocked in the first three days, and when
+	clients  map[[16]byte]usage
+	total    usage
+	notices  []verdict.Notice
+	verdict  verdict.Verdict // reused for each event
 }
 
 // replayBlock is a block that would have been made. The field names are those of the JSON output.
 type replayBlock struct {
-	Prefix   netip.Prefix `json:"prefix"`
-	Cause    block.Cause  `json:"cause"`
-	Scope    block.Scope  `json:"scope"`
-	At       time.Time    `json:"at"`            // when it would have been made
-	First    time.Time    `json:"first"`         // the first offence of the burst
-	After    float64      `json:"after_seconds"` // from the first offence to the block
-	Until    time.Time    `json:"until"`
-	Evidence string       `json:"evidence"`
-	Later    int          `json:"offences_later"`  // offences that the block would have spared the MTA
-	Rules    string       `json:"rules,omitempty"` // the rules that gave the most points
-	Accepted int          `json:"accepted"`        // messages accepted from it in the files; if there are many, the block may be wrong
-	Lost     int          `json:"accepted_while_blocked"`
+	Prefix     netip.Prefix `json:"prefix"`
+	Cause      block.Cause  `json:"cause"`
+	Scope      block.Scope  `json:"scope"`
+	At         time.Time    `json:"at"`            // when it would have been made
+	First      time.Time    `json:"first"`         // the first offence of the burst
+	After      float64      `json:"after_seconds"` // from the first offence to the block
+	Until      time.Time    `json:"until"`
+	Evidence   string       `json:"evidence"`
+	Later      int          `json:"offences_later"`  // offences at the ports that the block closes, while it lasts
+	Rules      string       `json:"rules,omitempty"` // the rules that gave the most points
+	usage                   // in all the logs; if there is any, the block may be a false positive
+	Lost       int          `json:"accepted_while_blocked"` // counted like Later
+	LostLogins int          `json:"logins_while_blocked"`
 	// Unasked is what the DNS did not answer. The answer might have spared the source.
 	Unasked []string `json:"not_asked,omitempty"`
 
-	source netip.Addr // the address whose offence led to the block
-	wide   bool       // the block covers a network, and not only the source
+	source    netip.Addr             // the address whose offence led to the block
+	wide      bool                   // the block covers a network, and not only the source
+	shortened bool                   // see verdict.Verdict.Shortened
+	inside    map[netip.Prefix]usage // the parts of usage, by source
 }
 
 // replaySpared is a source that a gate spared.
@@ -130,15 +137,22 @@ type replaySpared struct {
 	Cause    block.Cause  `json:"cause"`
 	At       time.Time    `json:"at"` // when it would have been blocked for the first time
 	Evidence string       `json:"evidence"`
+
+	failedLogins int // see countProxyFailures
 }
 
 // replaySummary is the last part of the output.
 type replaySummary struct {
-	Lines    int `json:"lines"`
-	Events   int `json:"events"`
-	Blocks   int `json:"blocks"`
-	Accepted int `json:"blocks_with_accepted_mail"`
-	Spared   int `json:"never_blocked"` // number of sources that a gate spared
+	Lines         int `json:"lines"`
+	Events        int `json:"events"`
+	Blocks        int `json:"blocks"`
+	Accepted      int `json:"blocks_with_accepted_mail"`
+	Spared        int `json:"never_blocked"` // number of sources that a gate spared
+	Logins        int `json:"logins"`        // successful ones, of all clients
+	Authenticated int `json:"authenticated_messages"`
+	WithLogins    int `json:"blocks_with_logins"`
+	// Users are the blocked sources with accepted mail or successful logins.
+	Users []blockedUser `json:"blocked_with_mail_or_logins,omitempty"`
 	// IfListed are further sources that would be blocked, by the DNS list that refused them, if the list still named them. Nobody can ask a
 	// list about the past.
 	IfListed map[string]int `json:"blocks_if_listed,omitempty"`
@@ -162,7 +176,7 @@ func newReplay(cfg *config.Config, o replayOptions, in io.Reader, stdout, stderr
 		opts: o, cfg: cfg, in: in, out: bufio.NewWriterSize(stdout, 1<<16), err: control.Screen(stderr), term: term,
 		parser: maillog.New(maillog.Options{MTA: o.mta, Several: len(o.files) > 1, Formats: cfg.Formats, Traps: traps, Recipients: true}), weights: cfg.Weights,
 		table: block.New(block.Options{Origin: "replay"}), blocked: map[netip.Prefix]*replayBlock{}, spared: map[netip.Prefix]*replaySpared{},
-		accounts: accounts.New(cfg.Privacy.Keep),
+		accounts: accounts.New(cfg.Privacy.Keep), heldBack: map[netip.Prefix]time.Time{}, clients: map[[16]byte]usage{},
 	}
 	if len(ours) > 0 {
 		r.note(neverblock.TrapWarning(ours))
@@ -179,10 +193,15 @@ func newReplay(cfg *config.Config, o replayOptions, in io.Reader, stdout, stderr
 	score.Sources = replaySources
 	score.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most often the newest block is asked for. No person undoes it here.
-		if b := r.last.block; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
+		if b := r.newest; b != nil && b.Prefix == p && b.Scope >= scope && now.Before(b.Until) {
 			return true
 		}
 		return r.table.Blocks(p, scope, now)
+	}
+	score.HeldBack = func(p netip.Prefix) {
+		if r.heldBack[p].IsZero() {
+			r.heldBack[p] = r.now
+		}
 	}
 	r.scorer = verdict.New(score)
 	for k := range maillog.NumKinds {
@@ -218,6 +237,7 @@ func (r *replay) replay() (took time.Duration, err error) {
 	judged := r.startJudging()
 	err = r.read()
 	judged()
+	r.sumUsage()
 	if err == nil && r.lines > 0 && r.found == 0 {
 		fmt.Fprintf(r.err, "note: of %d lines none is an event: a mail log as syslog, the MTA or journalctl (without -o, or with -o short-iso or -o json) writes it is expected, or that of one container (docker logs NAME | mxshield-agent replay -)\n", r.lines)
 	}

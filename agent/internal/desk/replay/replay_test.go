@@ -103,7 +103,8 @@ func TestReplay(t *testing.T) {
 		}
 		lines := strings.Split(strings.TrimSpace(out), "\n")
 		if len(lines) != 2 || !strings.Contains(lines[0], `"prefix":"198.18.0.1/32","cause":"dictionary","scope":"mx"`) ||
-			strings.Contains(lines[0], `"offences_later":0`) || !strings.Contains(lines[0], `,"accepted":1,"accepted_while_blocked":1`) || !strings.Contains(lines[1], `"blocks":1,"blocks_with_accepted_mail":1,"never_blocked":1,"blocks_if_listed":{"zen.example":1},"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allow in config line 1",`) {
+			strings.Contains(lines[0], `"offences_later":0`) || !strings.Contains(lines[0], `,"accepted":1,"authenticated":0,"logins":0,"accepted_while_blocked":1`) || !strings.Contains(lines[1], `"blocks":1,"blocks_with_accepted_mail":1,"never_blocked":1,`) ||
+			!strings.Contains(lines[1], `"blocks_if_listed":{"zen.example":1},"spared":[{"source":"198.18.8.8/32","gate":"never","by":"allow in config line 1",`) {
 			t.Errorf("%v:\n%s", form, out)
 		}
 		switch {
@@ -117,12 +118,12 @@ func TestReplay(t *testing.T) {
 		}
 	}
 	out, _, _ := runReplay(t, "-o", "json", "--year", "2024", "LOG")
-	if !strings.Contains(out, `"at":"2024-01-01T00:00`) {
+	if !strings.Contains(out, `"at":"2025-01-01T00:00:17Z","first":"2024-12-31T`) {
 		t.Errorf("--year 2024:\n%s", out)
 	}
 	out, _, _ = runReplay(t, "LOG")
-	if !strings.Contains(out, "198.18.0.1  dictionary") || !strings.Contains(out, "1 block, 1 of them with accepted mail") || !strings.Contains(out, "198.18.8.8: allow in config line 1 (") ||
-		!strings.Contains(out, "\nIt would have blocked 1 address in 1 minute. This one has had mail accepted; look at it: 198.18.0.1. "+
+	if !strings.Contains(out, "198.18.0.1  dictionary") || !strings.Contains(out, "1 block, 1 of them with accepted mail, 0 with logins") || !strings.Contains(out, "198.18.8.8: allow in config line 1 (") ||
+		!strings.Contains(out, "\nIt would have blocked 1 address in 1 minute. This one has had mail accepted or has logged in; check it: 198.18.0.1 (1 message). "+
 			"Your mail server refuses 1 more address by zen.example: mxshield would block it for some hours, if the list confirms it.\n") {
 		t.Errorf("%s", out)
 	}
@@ -251,7 +252,8 @@ func TestReplayBlockJSON(t *testing.T) {
 	for _, after := range []float64{0, 1, 0.000001, 1e-9, 5e-7, 41.123456, 1e6, 86399.999999, 3e9} {
 		for _, evidence := range []string{"", "10 unknown recipients, 0 accepted, in 41 s", "3 failed logins (about 3 names), 0 accepted; on other nodes 20 points, 1 accepted", `a "b" \ <c> & é` + "\x01\x7f\xff"} {
 			b := replayBlock{Prefix: netip.MustParsePrefix("2001:db8::/64"), Cause: block.Dictionary, Scope: block.ScopeMX, At: at, First: at.Truncate(time.Second),
-				After: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, Later: 3, Accepted: 1, Unasked: unasked[:len(evidence)%3]}
+				After: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, Later: 3, Rules: "relay 7x",
+				usage: usage{5, 2, 4}, Lost: 1, LostLogins: 6, Unasked: unasked[:len(evidence)%3]}
 			want, err := json.Marshal(b)
 			if err != nil {
 				t.Fatal(err)

@@ -68,12 +68,15 @@ func (b *replayBlock) append(to []byte) []byte {
 		evidence, _ := json.Marshal(b.Evidence)
 		to = append(to, evidence...)
 	}
+	to = strconv.AppendInt(append(to, `,"offences_later":`...), int64(b.Later), 10)
 	if b.Rules != "" {
 		to = append(append(append(to, `,"rules":"`...), b.Rules...), '"')
 	}
-	to = strconv.AppendInt(append(to, `,"offences_later":`...), int64(b.Later), 10)
 	to = strconv.AppendInt(append(to, `,"accepted":`...), int64(b.Accepted), 10)
+	to = strconv.AppendInt(append(to, `,"authenticated":`...), int64(b.Authenticated), 10)
+	to = strconv.AppendInt(append(to, `,"logins":`...), int64(b.Logins), 10)
 	to = strconv.AppendInt(append(to, `,"accepted_while_blocked":`...), int64(b.Lost), 10)
+	to = strconv.AppendInt(append(to, `,"logins_while_blocked":`...), int64(b.LostLogins), 10)
 	for i, u := range b.Unasked {
 		if i == 0 {
 			to = append(to, `,"not_asked":[`...)
@@ -104,13 +107,18 @@ func (r *replay) summary(took time.Duration) *replaySummary {
 	slices.SortStableFunc(r.blocks, func(a, b *replayBlock) int {
 		return cmp.Or(a.At.Compare(b.At), a.Prefix.Compare(b.Prefix))
 	})
-	s := &replaySummary{Lines: r.lines, Events: r.found, Blocks: len(r.blocks), Spared: len(r.spared), Notices: r.notices, Seconds: took.Seconds()}
+	s := &replaySummary{Lines: r.lines, Events: r.found, Blocks: len(r.blocks), Spared: len(r.spared), Seconds: took.Seconds()}
+	s.Logins, s.Authenticated, s.Users = int(r.total.Logins), int(r.total.Authenticated), r.blockedUsers()
+	s.Notices = slices.Concat(r.notices, r.newInstallationNote(), r.proxyNotes())
 	if s.Seconds > 0 {
 		s.Rate = float64(r.lines) / s.Seconds
 	}
 	for _, b := range r.blocks {
 		if b.Accepted > 0 {
 			s.Accepted++
+		}
+		if b.Logins > 0 {
+			s.WithLogins++
 		}
 	}
 	for list, sources := range r.ifListed {
@@ -140,15 +148,17 @@ func (r *replay) report(took time.Duration) {
 	}
 	if len(r.blocks) > 0 {
 		w := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "AT\tPREFIX\tCAUSE\tSCOPE\tAFTER\tLATER\tACCEPTED\tEVIDENCE")
+		fmt.Fprintln(w, "AT\tPREFIX\tCAUSE\tSCOPE\tAFTER\tLATER\tACCEPTED\tLOGINS\tEVIDENCE")
 		for _, b := range r.blocks {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s%s%s\n", localTime(b.At), control.ShortPrefix(b.Prefix), b.Cause, b.Scope, time.Duration(b.After*float64(time.Second)).Round(time.Second), b.Later, b.Accepted, b.Evidence, b.rules(), b.unasked())
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s%s%s\n", localTime(b.At), control.ShortPrefix(b.Prefix), b.Cause, b.Scope, time.Duration(b.After*float64(time.Second)).Round(time.Second), b.Later, b.Accepted, b.Logins, b.Evidence, b.rules(), b.unasked())
 		}
 		w.Flush()
 	}
 	r.reportOpen(s)
-	fmt.Fprintf(r.out, "%s, %s, %s, %d of them with accepted mail, %s never blocked by rule; %.1f s, %.0f lines/s\n",
-		hint.Count(s.Lines, "line", "lines"), hint.Count(s.Events, "event", "events"), hint.Count(s.Blocks, "block", "blocks"), s.Accepted, hint.Count(s.Spared, "source", "sources"), s.Seconds, s.Rate)
+	fmt.Fprintf(r.out, "%s, %s, %s, %s; %s, %d of them with accepted mail, %d with logins; %s never blocked by rule; %.1f s, %.0f lines/s\n",
+		hint.Count(s.Lines, "line", "lines"), hint.Count(s.Events, "event", "events"),
+		hint.Count(s.Logins, "successful login", "successful logins"), hint.Count(s.Authenticated, "authenticated message", "authenticated messages"),
+		hint.Count(s.Blocks, "block", "blocks"), s.Accepted, s.WithLogins, hint.Count(s.Spared, "source", "sources"), s.Seconds, s.Rate)
 	r.sayVerdict("It")
 }
 

@@ -43,7 +43,7 @@ func sideOf(r *replay, name string) *side {
 	s := &side{name: name, hosts: map[netip.Prefix]*sideHost{}, spared: r.spared}
 	for _, b := range r.blocks {
 		h := s.host(b.Prefix) // it may have been blocked several times
-		h.accepted = max(h.accepted, b.Accepted)
+		h.accepted = max(h.accepted, int(b.Accepted))
 		h.lost += b.Lost
 		h.why = b.Cause.String() + ": " + b.Evidence + b.unasked()
 	}

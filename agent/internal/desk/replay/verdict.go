@@ -14,23 +14,20 @@ import (
 
 // This file says the result of a replay in words by which a person can decide. The package prints them after the installation.
 
-// friends is how many of the blocked senders with accepted mail are named.
-const friends = 10
-
-// verdictWords says how many would have been blocked, and who of them has sent mail that was accepted. who is "It", or the name of this side
-// of a comparison. If the logs have no event, there is nothing to decide by.
+// verdictWords says how many sources would have been blocked, and names each one that has sent accepted mail or logged
+// in. who is "It", or the name of this side of a comparison. The result is empty if the logs have no event.
 func (r *replay) verdictWords(who string) string {
 	if r.found == 0 {
 		return ""
 	}
-	accepted, networks := map[netip.Prefix]int{}, 0
+	seen, networks := map[netip.Prefix]bool{}, 0
 	for _, b := range r.blocks { // a source may be blocked several times
-		if _, again := accepted[b.Prefix]; !again && b.wide {
+		if !seen[b.Prefix] && b.wide {
 			networks++
 		}
-		accepted[b.Prefix] = max(accepted[b.Prefix], b.Accepted)
+		seen[b.Prefix] = true
 	}
-	all := len(accepted)
+	all := len(seen)
 	var blocked []string
 	if n := all - networks; n > 0 {
 		blocked = append(blocked, count(n, "address", "addresses"))
@@ -40,36 +37,35 @@ func (r *replay) verdictWords(who string) string {
 	}
 	text := fmt.Sprintf("%s would have blocked %s in %s.", who, cmp.Or(and(blocked), "nobody"), spanWords(r.now.Sub(r.since)))
 	if all > 0 {
-		text += " " + friendWords(accepted)
+		text += " " + usersWords(r.blockedUsers(), all == 1 && networks == 0)
 	}
 	return text + r.listWords(all > 0)
 }
 
-// friendWords names those of the blocked sources whose mail was accepted, with the most mail first.
-func friendWords(accepted map[netip.Prefix]int) string {
-	all := len(accepted)
-	sources := slices.SortedFunc(maps.Keys(accepted), func(a, b netip.Prefix) int {
-		return cmp.Or(cmp.Compare(accepted[b], accepted[a]), a.Compare(b))
-	})
-	sources = slices.DeleteFunc(sources, func(p netip.Prefix) bool { return accepted[p] == 0 })
+// usersWords names the blocked sources with accepted mail or logins. single is true if only one address was blocked.
+func usersWords(users []blockedUser, single bool) string {
 	var names []string
-	for _, p := range sources[:min(len(sources), friends)] {
-		names = append(names, control.ShortPrefix(p))
+	for _, u := range users {
+		var counts []string
+		if u.Accepted > 0 {
+			counts = append(counts, count(int(u.Accepted), "message", "messages"))
+		}
+		if u.Logins > 0 {
+			counts = append(counts, count(int(u.Logins), "login", "logins"))
+		}
+		names = append(names, control.ShortPrefix(u.Source)+" ("+strings.Join(counts, ", ")+")")
 	}
-	if more := len(sources) - friends; more > 0 {
-		names = append(names, fmt.Sprintf("%d more", more))
-	}
-	switch n := len(sources); {
-	case n == 0 && all == 1:
-		return "This one has had no mail accepted in that time."
+	switch n := len(users); {
+	case n == 0 && single:
+		return "This one has had no mail accepted and no successful login in that time."
 	case n == 0:
-		return "None of them has had mail accepted in that time."
-	case all == 1:
-		return fmt.Sprintf("This one has had mail accepted; look at it: %s.", names[0])
+		return "None of them has had mail accepted or a successful login in that time."
+	case single:
+		return fmt.Sprintf("This one has had mail accepted or has logged in; check it: %s.", names[0])
 	case n == 1:
-		return fmt.Sprintf("1 of them has had mail accepted; look at it: %s.", names[0])
+		return fmt.Sprintf("1 of them has had mail accepted or has logged in; check it: %s.", names[0])
 	default:
-		return fmt.Sprintf("%d of them have had mail accepted; look at these: %s.", n, and(names))
+		return fmt.Sprintf("%d of them have had mail accepted or have logged in; check these: %s.", n, and(names))
 	}
 }
 

@@ -2,6 +2,7 @@ package replay
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 )
@@ -12,7 +13,7 @@ func TestVerdictWords(t *testing.T) {
 		for i := range sources {
 			b := &replayBlock{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 32)}
 			if i < accepted {
-				b.Accepted = accepted - i
+				b.inside = map[netip.Prefix]usage{b.Prefix: {Accepted: int32(accepted - i), Logins: int32(i)}}
 			}
 			list = append(list, b, b) // blocked twice
 		}
@@ -26,7 +27,6 @@ func TestVerdictWords(t *testing.T) {
 		}
 		return m
 	}
-	const day = 24 * time.Hour
 	for _, c := range []struct {
 		blocks []*replayBlock
 		lists  map[string]map[netip.Addr]bool
@@ -34,22 +34,25 @@ func TestVerdictWords(t *testing.T) {
 		want   string
 	}{
 		{nil, nil, 14*day + time.Hour, "It would have blocked nobody in 14 days."},
-		{blocks(1, 0), nil, time.Second, "It would have blocked 1 address in 1 minute. This one has had no mail accepted in that time."},
-		{blocks(1, 1), nil, time.Hour, "It would have blocked 1 address in 60 minutes. This one has had mail accepted; look at it: 198.18.0.1."},
-		{blocks(4, 0), nil, day, "It would have blocked 4 addresses in 24 hours. None of them has had mail accepted in that time."},
-		{append(blocks(4, 1), network), nil, 2 * day, "It would have blocked 4 addresses and 1 network in 2 days. 1 of them has had mail accepted; look at it: 198.18.0.1."},
-		{blocks(4, 2), nil, 2 * day, "It would have blocked 4 addresses in 2 days. 2 of them have had mail accepted; look at these: 198.18.0.1 and 198.18.0.2."},
-		{blocks(20, 12), nil, 2 * day, "It would have blocked 20 addresses in 2 days. 12 of them have had mail accepted; look at these: 198.18.0.1, 198.18.0.2, 198.18.0.3, " +
-			"198.18.0.4, 198.18.0.5, 198.18.0.6, 198.18.0.7, 198.18.0.8, 198.18.0.9, 198.18.0.10 and 2 more."},
+		{blocks(1, 0), nil, time.Second, "It would have blocked 1 address in 1 minute. This one has had no mail accepted and no successful login in that time."},
+		{blocks(1, 1), nil, time.Hour, "It would have blocked 1 address in 60 minutes. This one has had mail accepted or has logged in; check it: 198.18.0.1 (1 message)."},
+		{blocks(4, 0), nil, day, "It would have blocked 4 addresses in 24 hours. None of them has had mail accepted or a successful login in that time."},
+		{append(blocks(4, 1), network), nil, 2 * day, "It would have blocked 4 addresses and 1 network in 2 days. 1 of them has had mail accepted or has logged in; check it: 198.18.0.1 (1 message)."},
+		{blocks(4, 2), nil, 2 * day, "It would have blocked 4 addresses in 2 days. 2 of them have had mail accepted or have logged in; check these: " +
+			"198.18.0.1 (2 messages) and 198.18.0.2 (1 message, 1 login)."},
 		{nil, map[string]map[netip.Addr]bool{"zen.example": listed(1)}, 2 * day, "It would have blocked nobody in 2 days. " +
 			"Your mail server refuses 1 address by zen.example: mxshield would block it for some hours, if the list confirms it."},
-		{blocks(4, 0), map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)}, 2 * day, "It would have blocked 4 addresses in 2 days. None of them has had mail accepted in that time. " +
+		{blocks(4, 0), map[string]map[netip.Addr]bool{"a.example": listed(2), "zen.example": listed(3)}, 2 * day, "It would have blocked 4 addresses in 2 days. None of them has had mail accepted or a successful login in that time. " +
 			"Your mail server refuses 3 more addresses by a.example and zen.example: mxshield would block them for some hours, if the lists confirm it."},
 	} {
 		r := &replay{found: 1, blocks: c.blocks, ifListed: c.lists, since: time.Unix(0, 0), now: time.Unix(0, 0).Add(c.took)}
 		if got := r.verdictWords("It"); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}
+	}
+	all := (&replay{found: 1, blocks: blocks(40, 30)}).verdictWords("It")
+	if n := strings.Count(all, "198.18.0."); n != 30 {
+		t.Errorf("%d of 30 sources are named: %s", n, all)
 	}
 	if got := (&replay{}).verdictWords("It"); got != "" {
 		t.Errorf("without an event it says %q", got)
