@@ -59,15 +59,15 @@ func (b *builds) behind(ctx context.Context, which int, l *traffic.Log, personas
 }
 
 // door lets in who is not blocked.
-type door map[netip.Prefix][]blocked // by host
+type door map[netip.Prefix][]blocked // by traffic.Area
 
 func newDoor(hosts []traffic.Host, blocks []blocked) door {
 	d := door{}
 	for _, h := range hosts {
 		for _, b := range blocks {
 			b.At = b.At.Add(time.Microsecond) // the line that led to the block is written, and its stamp is rounded down
-			if b.Prefix.Overlaps(h.Prefix) {
-				d[h.Prefix] = append(d[h.Prefix], b)
+			if area := traffic.Area(h.Prefix.Addr()); b.Prefix.Overlaps(h.Prefix) {
+				d[area] = append(d[area], b)
 			}
 		}
 	}
@@ -77,7 +77,7 @@ func newDoor(hosts []traffic.Host, blocks []blocked) door {
 // shut returns the first block that closes a port between two times.
 func (d door) shut(a netip.Addr, login bool, from, to time.Duration) (first blocked, ok bool) {
 	for _, b := range d[traffic.Area(a)] {
-		if (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {
+		if b.Prefix.Contains(a) && (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {
 			first, ok = b, true
 		}
 	}

@@ -39,7 +39,7 @@ func TestMeasure(t *testing.T) {
 	a := netip.MustParsePrefix("198.18.0.1/32")
 	server := traffic.Host{Prefix: a, Role: "k", Messages: []int{10, 20, 30, 40}}
 	people := traffic.Host{Prefix: a, Role: "k", Logins: []int{10, 20, 30}}
-	guesser := traffic.Host{Prefix: a, Role: "k", Attacker: true, Offences: []traffic.Offence{{At: 5, What: "trap"}, {At: 25, What: "trap"}, {At: 35, What: "trap"}}}
+	guesser := traffic.Host{Prefix: a, Role: "k", Attacker: true, UsesMX: true, Offences: []traffic.Offence{{At: 5, What: "trap"}, {At: 25, What: "trap"}, {At: 35, What: "trap"}}}
 	login := traffic.Host{Prefix: a, Role: "k", Attacker: true, Offences: []traffic.Offence{{At: 5, What: "auth_failure"}, {At: 25, What: "auth_failure"}}}
 	for _, c := range []struct {
 		what   string

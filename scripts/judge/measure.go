@@ -97,8 +97,10 @@ func blocksOf(h traffic.Host, blocks []blocked) []blocked {
 }
 
 func onlyLogsIn(h traffic.Host) bool {
-	mail := func(o traffic.Offence) bool { return o.What != "auth_failure" }
-	return len(h.Logins)+len(h.Offences) > 0 && len(h.Messages) == 0 && !slices.ContainsFunc(h.Offences, mail)
+	if h.Attacker {
+		return len(h.Offences) > 0 && !h.UsesMX
+	}
+	return len(h.Logins) > 0 && len(h.Messages) == 0 // an infected PC in an office may be blocked on port 25
 }
 
 // before is how many of the offences came before the first block.

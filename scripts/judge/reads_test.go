@@ -6,7 +6,10 @@ import (
 	"maps"
 	"net/netip"
 	"os/exec"
+	"slices"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
 // readsAll compares the events that the agent finds in a log with the offences of the truth, host by host.
@@ -33,15 +36,12 @@ func (b *builds) readsAll(t *testing.T, o options) {
 		if err := d.Decode(&e); err != nil {
 			t.Fatal(err)
 		}
-		bits := 32
-		if e.Source.Is6() {
-			bits = 64
+		for _, p := range slices.Compact([]netip.Prefix{traffic.Area(e.Source), netip.PrefixFrom(e.Source, e.Source.BitLen())}) {
+			if found[p] == nil {
+				found[p] = map[string]int{}
+			}
+			found[p][e.Event]++
 		}
-		p, _ := e.Source.Prefix(bits)
-		if found[p] == nil {
-			found[p] = map[string]int{}
-		}
-		found[p][e.Event]++
 	}
 	kinds := map[string]bool{}
 	for _, h := range l.Truth.Hosts {

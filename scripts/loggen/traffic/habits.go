@@ -24,7 +24,7 @@ type habit struct {
 }
 
 func allHabits() []habit {
-	return slices.Concat(senderHabits, peopleHabits, guesserHabits, spammerHabits, laterHabits)
+	return slices.Concat(senderHabits, peopleHabits, guesserHabits, spammerHabits, laterHabits, clientHabits)
 }
 
 // Habits makes a log in which nobody was written down line by line: how much a host sends, to how many people, how many of them are

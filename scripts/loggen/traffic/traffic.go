@@ -3,8 +3,8 @@
 // not written down one by one.
 //
 // Stamps are ISO 8601 in UTC, as rsyslog writes them. Attackers are documentation and benchmark addresses (198.18/15,
-// 198.51.100/23, 2001:db8::/32), honest hosts stand in 192.0.2/24, 203.0.113/24, 100.128/9 and 2001:db8:600d::/48. With Habits all
-// stand in 198.18/15 and 2001:db8::/32, side by side.
+// 198.51.100/23, 2001:db8::/32), honest hosts stand in 192.0.2/24, 203.0.113/24, 100.128/9 and 2001:db8:600d::/48. With Habits, hosts
+// of both kinds share 198.18/15 and 2001:db8::/32.
 package traffic
 
 import (
@@ -26,7 +26,7 @@ type Options struct {
 
 // Host is one source of the log. Field names are those of the JSON file.
 type Host struct {
-	Prefix   netip.Prefix `json:"prefix"` // /32 or /64
+	Prefix   netip.Prefix `json:"prefix"` // /32 or /64; /128 if it shares its /64
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
 	Accepted int          `json:"accepted"` // messages
@@ -36,6 +36,7 @@ type Host struct {
 	Logins   []int     `json:"logins,omitempty"`   // of honest people
 	Offences []Offence `json:"offences,omitempty"` // of attackers
 	Late     []Late    `json:"late,omitempty"`     // messages that a shield delayed, see Log.Behind
+	UsesMX   bool      `json:"uses_mx,omitempty"`  // it connects to port 25
 
 	seen bool // it has a line
 }
@@ -152,7 +153,11 @@ type who struct {
 
 func (m *maker) host(addr, role string, attacker bool) *who {
 	a := netip.MustParseAddr(addr)
-	p := Area(a)
+	return m.hostAt(Area(a), a, role, attacker)
+}
+
+// hostAt returns the host that owns the prefix p, at its address a.
+func (m *maker) hostAt(p netip.Prefix, a netip.Addr, role string, attacker bool) *who {
 	h := m.byKey[p]
 	if h == nil {
 		h = &Host{Prefix: p, Role: role, Attacker: attacker}
@@ -203,6 +208,7 @@ func (w *who) arrives(login bool) {
 		w.visit = nil
 		return
 	}
+	w.h.UsesMX = w.h.UsesMX || !login
 	w.visit = &visit{host: w.h, addr: w.addr, begin: w.at, login: login}
 	w.m.visits = append(w.m.visits, w.visit)
 }
