@@ -98,7 +98,11 @@ func (d *daemon) cyrusStory(t *testing.T) {
 			if strings.Contains(text, "\n") && l.what == "POP3 PASS" { // there it would be two commands
 				continue
 			}
-			try(l.what+" as "+text[:min(len(text), 40)], source(), l.to, "auth_failure", lab.MailboxOptions{Attempts: 1, Users: []string{text}, Mechanism: l.mechanism})
+			event := "auth_failure"
+			if l.what == "IMAP AUTHENTICATE PLAIN" && strings.Contains(text, ":") {
+				event = "" // Cyrus rejects the name without checking a password
+			}
+			try(l.what+" as "+text[:min(len(text), 40)], source(), l.to, event, lab.MailboxOptions{Attempts: 1, Users: []string{text}, Mechanism: l.mechanism})
 		}
 	}
 	wg.Wait()
@@ -117,10 +121,10 @@ func (d *daemon) cyrusStory(t *testing.T) {
 			[]string{`a ID ("name" "x [` + v + `] plaintext" "version" "badlogin: evil [` + v + `] plaintext")`, "b LOGIN x x", "c LOGOUT"}},
 		{"IMAP CRAM-MD5, where the reason holds the name", imap, "auth_failure",
 			[]string{"a AUTHENTICATE CRAM-MD5", base64.StdEncoding.EncodeToString([]byte("x) [generic failure[" + v + "] " + digest)), "b LOGOUT"}},
-		{"IMAP, a made-up mechanism", imap, "auth_failure", []string{"a AUTHENTICATE x[" + v + "]", "b LOGOUT"}},
+		{"IMAP, a made-up mechanism", imap, "", []string{"a AUTHENTICATE x[" + v + "]", "b LOGOUT"}},
 		{"POP3 APOP", pop3, "auth_failure", []string{"APOP x)[generic[" + v + "] " + digest, "QUIT"}},
-		{"POP3, a made-up mechanism", pop3, "protocol_error", []string{"AUTH x[" + v + "]", "QUIT"}},
-		{"ManageSieve, a made-up mechanism", sieve, "protocol_error", []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"}},
+		{"POP3, a made-up mechanism", pop3, "", []string{"AUTH x[" + v + "]", "QUIT"}},
+		{"ManageSieve, a made-up mechanism", sieve, "", []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"}},
 	} {
 		from := source()
 		want.add(t, c.what, from, c.event, 1, refusals(t, net, from, c.to, c.lines))

@@ -69,7 +69,7 @@ var daemons = []daemon{
 	},
 	{
 		name: "courier", kind: lab.KindCourier, log: syslogLog, user: "user1@example.org", mailbox: true, slow: true, o: lab.Options{Syslog: "iso"},
-		relay: "relay_denied", syntax: "protocol_error",
+		relay: "relay_denied", syntax: "protocol_error", loggedIn: "auth_success",
 	},
 	{
 		name: "cyrus", kind: lab.KindCyrus, log: syslogLog, story: (*daemon).cyrusStory,
@@ -251,7 +251,7 @@ func (d *daemon) smtpStory(t *testing.T) {
 		x = lab.MailboxBrute(ctx, net, light[6], mailbox(110), lab.MailboxOptions{Attempts: 1, Users: []string{d.user}, Password: "secret"})
 		want[len(want)-1].count += x.Accepted
 	}
-	n := bad(lab.Converse(ctx, net, light[7], mx, lab.Talk{}, []string{"EHLO x", "BLURB x", "DATA", "QUIT"}))
+	n := bad(lab.Converse(ctx, net, light[7], mx, lab.Talk{}, []string{"EHLO x", "BLURB x", "BLURB y", "QUIT"}))
 	expect("syntax errors", light[7], d.syntax, 2, n)
 	if d.pregreet != "" {
 		early := lab.Sources(lab.Waited4, 1)[0]

@@ -1,0 +1,163 @@
+//go:build linux
+
+package e2e
+
+import (
+	"encoding/base64"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestOfficeMistakesDoNotBlock runs a live agent behind Postfix, postscreen and Dovecot. An office makes the mistakes that
+// were found in real logs, each often enough for a block, and keeps sending. A client that guesses login names is
+// blocked although it has a valid account.
+func TestOfficeMistakesDoNotBlock(t *testing.T) {
+	for _, kind := range []lab.Kind{lab.KindDovecot, lab.KindDovecot24} {
+		t.Run(string(kind), func(t *testing.T) {
+			noCleartext := "disable_plaintext_auth = yes\n"
+			if kind == lab.KindDovecot24 {
+				if noCleartext = "auth_allow_cleartext = no\n"; os.Getenv("MXSHIELD_TEST_LONG") == "" {
+					t.Skip("skipped: MXSHIELD_TEST_LONG=1 also runs Dovecot 2.4")
+				}
+			}
+			d := daemon{kind: kind, log: syslogLog, o: lab.Options{
+				Syslog: "iso", Postscreen: true, AuthOnMX: true, Mailboxes: true, Extra: noCleartext, Resolver: wrongPTRServer,
+				Main: map[string]string{
+					"postscreen_greet_wait": "1s", "smtpd_peername_lookup": "yes",
+					"smtpd_relay_restrictions": "permit_sasl_authenticated, reject_unauth_destination",
+					"header_checks":            "regexp:{{/^Subject: offer/ REJECT spam}}",
+				},
+			}}
+			r := d.rig(t)
+			r.serveWrongPTR()
+			r.start()
+			r.officeMistakes()
+		})
+	}
+}
+
+const wrongPTRServer = "127.0.0.53"
+
+// serveWrongPTR gives every client a PTR record whose name does not resolve.
+func (r *rig) serveWrongPTR() {
+	conn, err := r.host.ListenPacket(r.t.Context(), wrongPTRServer+":53")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Cleanup(func() { conn.Close() })
+	server := &dns.Server{PacketConn: conn, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		reply := new(dns.Msg).SetRcode(q, dns.RcodeNameError)
+		if reply.RecursionAvailable = true; q.Question[0].Qtype == dns.TypePTR {
+			header := dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypePTR, Class: dns.ClassINET}
+			reply.Rcode, reply.Answer = dns.RcodeSuccess, []dns.RR{&dns.PTR{Hdr: header, Ptr: "dsl.example.net."}}
+		}
+		_ = w.WriteMsg(reply) // the client retries
+	})}
+	go func() { _ = server.ActivateAndServe() }() // it returns an error when conn is closed
+}
+
+func (r *rig) officeMistakes() {
+	t, ctx, net := r.t, r.t.Context(), r.top.Net
+	sources := lab.Sources(lab.Attack4, 2)
+	office, guesser := sources[0], sources[1]
+	talk := lab.Talk{Reply: patience, Connect: patience}
+	send := func(from netip.Addr, to netip.AddrPort, user int, o lab.HonestOptions) int {
+		o.Talk, o.User, o.Password = talk, fmt.Sprintf("user%d@example.org", user), "secret"
+		return lab.Honest(ctx, net, from, to, o).Accepted
+	}
+	session := func(to netip.AddrPort, lines ...string) {
+		lab.Converse(ctx, net, office, to, talk, slices.Concat([]string{"EHLO pc.example.org"}, lines, []string{"QUIT"}))
+	}
+	numbered := func(n int, format string) (lines []string) {
+		for i := range n {
+			lines = append(lines, fmt.Sprintf(format, i))
+		}
+		return lines
+	}
+	login := "AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00user1@example.org\x00secret"))
+	const mailFrom = "MAIL FROM:<user1@example.org>"
+
+	for _, m := range []struct {
+		logged string // proves that the server has seen the mistake
+		commit func()
+	}{
+		{"we-guess.mozilla.org", func() { // before the first login, and before postscreen knows the address
+			lab.Pregreet(ctx, net, office, mx, lab.PregreetOptions{Talk: talk, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"})
+		}},
+		{"does not resolve to address " + office.String(), func() {
+			for range 110 {
+				session(sub)
+			}
+			for user := 1; user <= 3; user++ {
+				send(office, sub, user, lab.HonestOptions{})
+			}
+		}},
+		{"Illegal address syntax", func() {
+			session(mx, append([]string{login, mailFrom}, numbered(20, "RCPT TO:<'guest%d@partner.example'>")...)...)
+		}},
+		{"Relay access denied", func() {
+			for _, rcpt := range numbered(10, "RCPT TO:<info@partner%d.example>") {
+				session(mx, mailFrom, rcpt)
+			}
+		}},
+		{"User unknown", func() {
+			send(office, mx, 2, lab.HonestOptions{Unknown: 15})
+			session(sub, append([]string{login, mailFrom}, numbered(15, "RCPT TO:<former%d@example.org>")...)...)
+		}},
+		{"ETRN", func() { session(mx, numbered(15, "ETRN domain%d.example")...) }},
+		{"reject: header Subject: offer", func() {
+			send(office, mx, 3, lab.HonestOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
+		}},
+		{"Invalid authentication mechanism", func() {
+			for range 3 {
+				session(sub, append(slices.Repeat([]string{"AUTH CRAM-MD5"}, 15), login)...)
+			}
+		}},
+		{"user=<user20@example.org>", func() {
+			lab.MailboxBrute(ctx, net, office, netip.AddrPortFrom(lab.MX4, 143), lab.MailboxOptions{
+				Talk: talk, Attempts: 21, PerSession: 1, Users: numbered(21, "user%d@example.org"), Password: "secret",
+			})
+		}},
+		{"sasl_username=former@example.org", func() { // a device with a deleted account
+			var devices sync.WaitGroup
+			for range 10 { // Dovecot answers failures only twice a second
+				devices.Go(func() {
+					lab.SASLBrute(ctx, net, office, sub, lab.SASLOptions{Talk: talk, Attempts: 4, Users: []string{"former@example.org"}})
+				})
+			}
+			devices.Wait()
+		}},
+	} {
+		m.commit()
+		r.eventually("the log has "+m.logged, func() bool { return strings.Contains(readFile(t, r.mta.LogPath()), m.logged) })
+		r.awaitLines()
+		if w := r.why(office); w.Decision.Drop {
+			t.Fatalf("blocked after %q: %s", m.logged, w.Words)
+		}
+	}
+
+	for _, name := range numbered(8, "guess%d@example.org") {
+		if send(guesser, sub, 9, lab.HonestOptions{}) != 1 {
+			t.Errorf("blocked before %s", name)
+		}
+		lab.SASLBrute(ctx, net, guesser, sub, lab.SASLOptions{Talk: brief, Attempts: 1, Users: []string{name}})
+	}
+	if w := r.awaitBlock(guesser); w.Decision.By.Cause != block.AuthBrute || !r.timesOut(guesser, sub) {
+		t.Errorf("the guesser is not blocked on port 587: %s", w.Words)
+	}
+	for _, port := range []netip.AddrPort{mx, sub} {
+		if send(office, port, 1, lab.HonestOptions{}) != 1 {
+			t.Errorf("the office cannot send to %v", port)
+		}
+	}
+}
