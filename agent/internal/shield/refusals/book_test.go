@@ -2,6 +2,7 @@ package refusals
 
 import (
 	"context"
+	"encoding/hex"
 	"net/netip"
 	"slices"
 	"strings"
@@ -20,6 +21,7 @@ type lists struct {
 	mu    sync.Mutex
 	code  func(zone string, a netip.Addr) string
 	text  string // of the test entry
+	ipv6  bool   // the lists have IPv6 entries
 	asked map[netip.Addr]int
 }
 
@@ -33,11 +35,10 @@ func (l *lists) FCrDNS(context.Context, netip.Addr) resolve.Names {
 
 func (l *lists) Lookup(_ context.Context, name string, t uint16) (resolve.Answer, error) {
 	labels := dns.SplitDomainName(name)
-	if len(labels) > 32 {
-		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil // it has no IPv6
+	if len(labels) > 32 && !l.ipv6 {
+		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
 	}
-	a := netip.MustParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0])
-	zone := strings.Join(labels[4:], ".")
+	a, zone := parseQuery(labels)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.asked[a]++
@@ -46,7 +47,7 @@ func (l *lists) Lookup(_ context.Context, name string, t uint16) (resolve.Answer
 		return resolve.Answer{Records: []dns.RR{rr}, TTL: time.Minute}, nil
 	}
 	code := l.code(zone, a)
-	if code == "" && a == netip.MustParseAddr("127.0.0.2") {
+	if code == "" && a.Unmap() == netip.MustParseAddr("127.0.0.2") {
 		code = "127.0.0.2"
 	}
 	switch code {
@@ -57,6 +58,17 @@ func (l *lists) Lookup(_ context.Context, name string, t uint16) (resolve.Answer
 	}
 	rr, _ := dns.NewRR(name + " 60 IN A " + code)
 	return resolve.Answer{Records: []dns.RR{rr}, TTL: time.Minute}, nil
+}
+
+// parseQuery splits the labels of a DNSBL query into the address and the zone.
+func parseQuery(labels []string) (netip.Addr, string) {
+	if len(labels) <= 32 {
+		return netip.MustParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0]), strings.Join(labels[4:], ".")
+	}
+	nibbles := slices.Clone(labels[:32])
+	slices.Reverse(nibbles)
+	b, _ := hex.DecodeString(strings.Join(nibbles, ""))
+	return netip.AddrFrom16([16]byte(b)), strings.Join(labels[32:], ".")
 }
 
 // host is a mail host with a book.
@@ -200,6 +212,26 @@ func TestSecondSession(t *testing.T) {
 		}
 		if h.trouble() != "" {
 			t.Error(h.trouble())
+		}
+	})
+}
+
+// The first block covers only one address of a /64, so another listed address must be confirmed without waiting for that block to end.
+func TestNextAddressOfPrefixIsConfirmed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second := netip.MustParseAddr("2001:db8:1::7"), netip.MustParseAddr("2001:db8:1::8")
+		h := newHost(t, only("127.0.0.4", first, second))
+		h.dns.ipv6 = true
+		defer h.start(nil).stop()
+		for range 4 {
+			h.session(first, zen, 1)
+		}
+		if n := h.blocks(); n != 1 {
+			t.Fatalf("the first address was confirmed %d times, want once", n)
+		}
+		time.Sleep(time.Minute)
+		if h.session(second, zen, 1); h.blocks() != 2 || h.blocked[1].Source != second {
+			t.Errorf("confirmed %+v, want both addresses", h.blocked)
 		}
 	})
 }
