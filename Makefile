@@ -134,6 +134,7 @@ files: build
 
 install: pages files ## install into PREFIX (/usr/local); starts nothing
 	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && make_action '$(DESTDIR)' scripts/fail2ban/mxshield.conf
+	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/hooks; }
 	@echo 'installed; next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
 
 uninstall: ## undo install: the filter leaves the kernel, the programs go; config and state stay

@@ -78,7 +78,9 @@ type Table struct {
 	allows   allowList
 	enforcer enforcer
 	watched  watched
-	wall     wallClock
+
+	watchPaused chan struct{} // not nil while Watch reports an empty set; closed when that ends
+	wall        wallClock
 
 	keep    int    // how many entries of people are kept after their end
 	merged  []pkey // memory that mergeSome uses again

@@ -47,6 +47,12 @@ func (t *Table) Watch(after string, most int, now time.Time) (list []Change, pla
 	t.trust.boot(now)
 	at := unix32(now)
 	t.tally.update(at)
+	if t.watchPaused != nil {
+		if after != pausedPlace {
+			list = []Change{{What: WatchAll, At: now, Place: pausedPlace}, {What: WatchNow, At: now, Place: pausedPlace}}
+		}
+		return list, pausedPlace, t.watchPaused
+	}
 	w := &t.watched
 	w.begin(now)
 	w.tell(nil, at)
@@ -69,6 +75,27 @@ func (t *Table) Watch(after string, most int, now time.Time) (list []Change, pla
 		list = append(list, Change{What: WatchNow, At: now, Place: p.String()})
 	}
 	return list, p.String(), w.bell
+}
+
+// pausedPlace is the place after the empty set that Watch reports while it is paused.
+const pausedPlace = "paused"
+
+// PauseWatch makes Watch report an empty set, as it must while no packets are to be dropped. After PauseWatch(false), Watch reports the
+// full set again.
+func (t *Table) PauseWatch(pause bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case pause == (t.watchPaused != nil):
+	case pause:
+		t.watchPaused = make(chan struct{})
+		if t.watched.asked != 0 {
+			t.watched.end()
+		}
+	default:
+		close(t.watchPaused)
+		t.watchPaused = nil
+	}
 }
 
 // watched notes changes of what is in force while somebody watches.
@@ -98,6 +125,12 @@ func (w *watched) begin(now time.Time) {
 	w.asked = unix32(now)
 }
 
+// end discards the recorded changes, which invalidates all places, and wakes the watchers.
+func (w *watched) end() {
+	close(w.bell)
+	*w = watched{decider: w.decider}
+}
+
 // note must be called when node n comes into effect, or is about to leave it.
 func (w *watched) note(n *node, inEffect bool) {
 	if w.asked == 0 || n.kind == Clear && !inEffect || n.kind == Disallow {
@@ -113,8 +146,7 @@ func (w *watched) tell(keys []pkey, at uint32) {
 		return
 	}
 	if at > w.asked+watchIdle {
-		close(w.bell)
-		*w = watched{decider: w.decider}
+		w.end()
 		return
 	}
 	for _, k := range keys {

@@ -96,3 +96,40 @@ func RemoveMarker(dir string) error {
 	}
 	return nil
 }
+
+// watchersOffFile is the path of an empty file beside the sockets. While it exists, `mxshieldctl watch` reports an empty set without asking
+// the agent. Watchers cannot read the Marker, because the state directory is closed to them.
+func watchersOffFile(socket string) string { return filepath.Join(filepath.Dir(socket), "watch.off") }
+
+// PauseWatchers makes the watchers of the agent at socket report an empty set, even if that agent hangs or does not run.
+func PauseWatchers(socket string) (err error) {
+	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(socket), 0o755) })
+	if err != nil {
+		return err
+	}
+	// The directory belongs to the agent's user. O_EXCL does not follow a symbolic link.
+	f, err := os.OpenFile(watchersOffFile(socket), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if errors.Is(err, os.ErrExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
+// ResumeWatchers undoes PauseWatchers.
+func ResumeWatchers(socket string) error {
+	if !WatchersPaused(socket) {
+		return nil
+	}
+	if err := os.Remove(watchersOffFile(socket)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// WatchersPaused reports whether PauseWatchers is in effect.
+func WatchersPaused(socket string) bool {
+	_, err := os.Lstat(watchersOffFile(socket))
+	return err == nil
+}

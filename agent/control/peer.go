@@ -18,11 +18,12 @@ import (
 type peer struct {
 	known bool
 	uid   uint32
+	pid   int
 }
 
 func peerOf(c net.Conn) peer {
-	uid, known := door.User(c)
-	return peer{known, uid}
+	uid, pid, known := door.Credentials(c)
+	return peer{known, uid, pid}
 }
 
 // gone says whether the peer of a request has closed the connection. Its order was taken while the agent hung, and has been left for it in

@@ -214,7 +214,7 @@ func TestKeysAreRoots(t *testing.T) {
 	for _, c := range []struct {
 		p    peer
 		want int
-	}{{peer{true, 0}, 200}, {peer{true, 1_000_001}, 403}, {peer{}, 403}} {
+	}{{peer{known: true}, 200}, {peer{known: true, uid: 1_000_001}, 403}, {peer{}, 403}} {
 		f := &fake{}
 		for _, body := range []string{`{"do":"add","key":"k"}`, `{"do":"use","id":"i"}`, `{"do":"remove","id":"i","force":true}`} {
 			r, err := http.NewRequestWithContext(context.WithValue(t.Context(), peerKey{}, c.p), "POST", "/v1/cluster/key", strings.NewReader(body))

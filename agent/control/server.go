@@ -227,6 +227,7 @@ func (s *Server) Handler() http.Handler {
 	s.orders(mux)
 	s.history(mux)
 	s.watch(mux)
+	s.watchFailure(mux)
 	s.ask(mux)
 	s.notify(mux)
 	s.abuseReport(mux)

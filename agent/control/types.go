@@ -11,7 +11,8 @@
 //	GET  /v1/lookup?address=192.0.2.7
 //	GET  /v1/reputation?address=192.0.2.25&limit=100
 //	GET  /v1/history
-//	GET  /v1/watch?after=...&wait=50
+//	GET  /v1/watch?after=...&wait=50&program=/etc/mxshield/hooks/nft.sh
+//	POST /v1/watch/failure {"program": "/etc/mxshield/hooks/nft.sh", "error": "exit status 1"}
 //	POST /v1/block     {"prefix": "192.0.2.7", "for": "72h", "reason": "..."}
 //	POST /v1/unblock   {"prefixes": ["192.0.2.7"], "hold": "1h", "allow": "30d"}, or {"cause": "dnsbl", "since": "...", "count": true}
 //	POST /v1/allow     {"prefix": "192.0.2.0/24", "for": "", "reason": "..."}, or "prefix": "spf:example.org" and the like
@@ -95,6 +96,7 @@ type Status struct {
 	Notes    []string          `json:"notes,omitempty"` // good to know, and no reason to do anything
 
 	Complaints *Complaints `json:"complaints,omitempty"` // set: somebody complained
+	Watchers   []Watcher   `json:"watchers,omitempty"`
 
 	FloodSubmission *Flood `json:"flood_submission,omitempty"` // what Flood tells of the mx ports, of the submission ports
 }

@@ -40,7 +40,7 @@ func WatchSocket(control string) Socket {
 
 // watcher may watch, and does not learn what people wrote, nor who they are.
 var watcher = Rights{
-	requests:  []string{"GET /v1/watch"},
+	requests:  []string{"GET /v1/watch", "POST /v1/watch/failure"},
 	anonymous: true,
 	refusal:   Error{Status: http.StatusForbidden, Text: "on this socket you may only watch", Hint: "all else takes root or a member of the group mxshield"},
 }
@@ -64,6 +64,9 @@ func (s *Server) watch(mux *http.ServeMux) {
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), time.Duration(seconds)*time.Second)
 		defer cancel()
+		if registry, ok := agent.(WatcherRegistry); ok {
+			defer registry.WatchStarted(peerIn(ctx).watcher(r.URL.Query().Get("program")))()
+		}
 		for {
 			give, err := s.turns.take(r.Context())
 			if err != nil {

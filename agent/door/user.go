@@ -8,18 +8,24 @@ import (
 
 // User returns the user at the other end of a unix socket, as the kernel knows him (SO_PEERCRED, unix(7)).
 func User(c net.Conn) (uid uint32, known bool) {
+	uid, _, known = Credentials(c)
+	return uid, known
+}
+
+// Credentials returns the user ID and process ID of the peer of a unix socket. pid is 0 if the process is outside this PID namespace.
+func Credentials(c net.Conn) (uid uint32, pid int, known bool) {
 	u, ok := c.(*net.UnixConn)
 	if !ok {
-		return 0, false
+		return 0, 0, false
 	}
 	raw, err := u.SyscallConn()
 	if err != nil {
-		return 0, false
+		return 0, 0, false
 	}
 	_ = raw.Control(func(fd uintptr) {
 		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			uid, known = cred.Uid, true
+			uid, pid, known = cred.Uid, int(cred.Pid), true
 		}
 	})
-	return uid, known
+	return uid, pid, known
 }

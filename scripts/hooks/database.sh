@@ -14,18 +14,20 @@ trap 'exit 1' HUP INT TERM
 exec 3>&1 >"$batch"
 
 while read -r what prefix seconds scope cause host reason; do
-	[ -s "$batch" ] || {
+	if [ "$what" = all ]; then
+		exec >"$batch"
+		# This precedes the transaction, because in MySQL it commits implicitly.
+		echo 'create table if not exists blocked (prefix varchar(50) primary key, ends bigint, scope varchar(10), cause varchar(20), host varchar(255), reason varchar(500));'
+	fi
+	if [ "$what" = all ] || [ ! -s "$batch" ]; then
 		time=$(date +%s)
 		echo 'begin;'
-	}
+	fi
 	# What a person wrote, or another host, could be SQL.
 	case $host in *[!A-Za-z0-9.-]*) host= ;; esac
 	case $reason in *[!A-Za-z0-9.,\ -]*) reason= ;; esac
 	case $what in
-	all)
-		echo 'create table if not exists blocked (prefix varchar(50) primary key, ends bigint, scope varchar(10), cause varchar(20), host varchar(255), reason varchar(500));'
-		echo 'delete from blocked;'
-		;;
+	all) echo 'delete from blocked;' ;;
 	now)
 		echo 'commit;'
 		"$@" <"$batch" >&3 || exit # then everything begins anew

@@ -1,86 +1,109 @@
 #!/bin/sh
-# Keeps those who are blocked in sets of nftables, and drops their packets to port 25: in the firewall of this host, or of a router.
+# Drops TCP packets from blocked sources to port 25 with nftables, on this host or on a router:
 #
 #     mxshieldctl watch -- ./nft.sh ssh router nft -f -
 #
-# The service calls it without a command, and then this one reads what nftables has to do:
+# The arguments are the command that reads the ruleset. The service passes none, so change the default here:
 [ $# -gt 0 ] || set -- nft -f -
 
-# The other ports stay open: a home user whose computer sends spam may still write mail through his provider.
+# Other ports stay open, because a user who shares an address with an infected machine must still be able to submit mail.
+#
+# There is one set per action, address family and prefix length, such as block4_24. Unlike an interval set, these take nested networks, a
+# timeout per network, and single updates. The rules test the longest prefixes first, so the most specific entry decides.
+# The table is deleted when the hook ends.
+
+drop_table='add table inet mxshield
+delete table inet mxshield'
+
 batch=$(mktemp) || exit
-trap 'rm -f "$batch"' EXIT
-trap 'exit 1' HUP INT TERM
 exec 3>&1 >"$batch"
+status=0
+trap 'status=1' HUP INT TERM # this also interrupts read
 
-begin() {
-	cat <<-'END'
-		add table inet mxshield
-		delete table inet mxshield
-		table inet mxshield {
-			set source4 { type ipv4_addr; flags timeout; }
-			set source6 { type ipv6_addr; flags timeout; }
-			set block4 { type ipv4_addr; flags interval; auto-merge; }
-			set block6 { type ipv6_addr; flags interval; auto-merge; }
-			set allow4 { type ipv4_addr; flags interval; auto-merge; }
-			set allow6 { type ipv6_addr; flags interval; auto-merge; }
-			chain mail {
-				type filter hook prerouting priority -10;
-				tcp dport != 25 accept
-				ip saddr @allow4 accept
-				ip6 saddr @allow6 accept
-				ip saddr @source4 drop
-				ip6 saddr & ffff:ffff:ffff:ffff:: @source6 drop
-				ip saddr @block4 drop
-				ip6 saddr @block6 drop
-			}
-		}
-	END
-}
-
-# Networks and allows are few, and may lie in one another. nft cannot take one out of a set that has merged them, so it gets all anew.
-nets=' '
-networks() {
-	for set in block4 block6 allow4 allow6; do
-		echo "flush set inet mxshield $set"
-	done
-	for net in $nets; do
-		echo "add element inet mxshield ${net%=*} { ${net#*=} }"
-	done
-}
-
-while read -r what prefix seconds _; do
-	case $prefix in
-	*:*) v=6 source=${prefix%/64} ;;
-	*) v=4 source=${prefix%/32} ;;
+# name_set ACTION FAMILY BITS sets $name. Single sources, which are most entries, are in source4 and source6.
+name_set() {
+	case $1$2/$3 in
+	block4/32 | block6/64) name=source$2 ;;
+	*) name=$1$2_$3 ;;
 	esac
-	for old in "block$v=$prefix" "allow$v=$prefix"; do
-		case $nets in *" $old "*) nets="${nets%%" $old "*} ${nets#*" $old "}" changed=1 ;; esac
+}
+
+# make_mask BITS GROUPS WIDTH FORMAT SEPARATOR sets $mask to a netmask of GROUPS groups of WIDTH bits.
+make_mask() {
+	mask='' group=0
+	while [ $group -lt "$2" ]; do
+		ones=$(($1 - group * $3))
+		ones=$((ones < 0 ? 0 : ones > $3 ? $3 : ones))
+		# shellcheck disable=SC2059 # the format is one of two constants
+		mask=$mask${mask:+$5}$(printf "$4" $(((1 << $3) - (1 << ($3 - ones)))))
+		group=$((group + 1))
 	done
+}
+
+# write_rules replaces the rules with a lookup in each set of $in_use.
+write_rules() {
+	echo 'flush chain inet mxshield clients'
+	for entry in $(echo "$in_use" | tr ' ' '\n' | sort -t / -k 3,3nr); do
+		action=${entry%%/*} length=${entry##*/} verdict=drop
+		[ "$action" = block ] || verdict=accept
+		case $entry in
+		*/4/*) match=ip && name_set "$action" 4 "$length" && make_mask "$length" 4 8 %d . ;;
+		*) match=ip6 && name_set "$action" 6 "$length" && make_mask "$length" 8 16 %x : ;;
+		esac
+		echo "add rule inet mxshield clients $match saddr & $mask @$name $verdict"
+	done
+}
+
+in_use=' ' # the sets that exist, each as ACTION/FAMILY/BITS
+while [ $status = 0 ] && read -r what prefix seconds scope _; do
 	case $what in
 	all)
-		begin
-		nets=' '
+		exec >"$batch"
+		echo "$drop_table"
+		echo 'add table inet mxshield'
+		echo 'add chain inet mxshield clients'
+		echo 'add chain inet mxshield mail { type filter hook prerouting priority -10; }'
+		echo 'add rule inet mxshield mail tcp dport 25 jump clients'
+		in_use=' ' new_sets='' initial=1
+		continue
 		;;
 	now)
-		[ -z "$changed" ] || networks
-		"$@" <"$batch" >&3 || exit # then everything begins anew
+		[ -z "$new_sets" ] || write_rules
+		"$@" <"$batch" >&3 || status=$? # the service restarts the hook
 		exec >"$batch"
-		changed=
+		new_sets='' initial=''
 		continue
 		;;
 	esac
-	if [ "$source" != "$prefix" ]; then
-		echo "add element inet mxshield source$v { $source }" # nothing may be deleted that is not there
-		echo "delete element inet mxshield source$v { $source }"
-	fi
-	case $what in
-	block | allow)
-		if [ "$what" = block ] && [ "$source" != "$prefix" ]; then
-			[ "$seconds" = 0 ] || source="$source timeout ${seconds}s"
-			echo "add element inet mxshield source$v { $source }"
-		else
-			nets="$nets$what$v=$prefix " changed=1
-		fi
+
+	address=${prefix%/*} bits=${prefix#*/} family=4
+	case $address in *:*) family=6 ;; esac
+	for action in block allow; do
+		case $initial$in_use in " "*"$action/$family/$bits "*)
+			name_set $action $family "$bits"
+			echo "add element inet mxshield $name { $address }" # deleting an element that does not exist is an error
+			echo "delete element inet mxshield $name { $address }"
+			;;
+		esac
+	done
+	case $what/$scope in
+	allow/* | block/mx | block/all) name_set "$what" $family "$bits" ;;
+	*) continue ;;
+	esac
+	case $in_use in
+	*" $what/$family/$bits "*) ;;
+	*)
+		echo "add set inet mxshield $name { type ipv${family}_addr; flags timeout; }"
+		in_use="$in_use$what/$family/$bits " new_sets=1
 		;;
 	esac
+	if [ "$what" = block ] && [ "$seconds" != 0 ]; then
+		address="$address timeout $((seconds / 86400))d$((seconds % 86400))s" # nft rejects more than eight digits of seconds
+	fi
+	echo "add element inet mxshield $name { $address }"
 done
+
+trap '' HUP INT TERM
+rm -f "$batch"
+echo "$drop_table" | "$@" >&3 || exit
+exit $status

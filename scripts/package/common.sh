@@ -47,6 +47,21 @@ make_config() {
 	if [ -e "$file" ]; then narrow "$file" 0644 0640; else install -m 0640 "$2" "$file" && give "$file"; fi
 }
 
+# update_hooks DIRECTORY replaces unedited copies of the hooks of release 0.3.0 in /etc/mxshield/hooks with those in DIRECTORY.
+update_hooks() {
+	for shipped in 'nft.sh 3632637132 2566' 'database.sh 1066938785 1366'; do
+		copy=/etc/mxshield/hooks/${shipped%% *}
+		if [ -f "$copy" ] && [ "$(cksum <"$copy")" = "${shipped#* }" ]; then
+			cat "$1/${shipped%% *}" >"$copy.new" && chmod --reference="$copy" "$copy.new" && chown --reference="$copy" "$copy.new" && mv "$copy.new" "$copy"
+		fi
+	done
+}
+
+# disable_watchers removes the links of the enabled mxshield-watch@ units. deb-systemd-helper does not know instances of a template.
+disable_watchers() {
+	[ ! -d /etc/systemd/system ] || find /etc/systemd/system -type l -name "$watch" -lname '*/mxshield-watch@.service' -delete
+}
+
 give() { chgrp mxshield "$1" 2>/dev/null || true; }
 
 # narrow PATH OLD NEW changes the mode, if it is still the old one.
@@ -107,9 +122,11 @@ old_logs_say() {
 stop_shielding() {
 	! ischroot 2>/dev/null || return 0 # an image that is made on a mail host
 	stop_agent
+	nft delete table inet mxshield 2>/dev/null || true # of a hook that was killed, or an edited copy of an older nft.sh
 	pins=$(configured_pins)
 	if mxshieldctl off --purge ${pins:+--pins "$pins"} >/dev/null; then
-		rm -f /var/lib/mxshield/off
+		rm -f /var/lib/mxshield/off /run/mxshield/watch.off
+		rmdir /run/mxshield 2>/dev/null || true
 	else
 		echo 'mxshield: the filter may still be in the kernel; a reboot ends it. After a new installation: mxshieldctl on' >&2
 	fi
@@ -145,6 +162,7 @@ uninstall() {
 		PATH=$2/sbin:$2/bin:$PATH
 		[ ! -d /run/systemd/system ] || systemctl --quiet disable "$unit" "$web" "$sender" || true
 		stop_shielding
+		disable_watchers
 	fi
 	remove_files "$1$2"
 	remove_action "$1"

@@ -3,6 +3,7 @@
 
 make_config '' /usr/share/mxshield/mxshield.yaml
 make_action '' /usr/share/mxshield/fail2ban/mxshield.conf
+update_hooks /usr/share/mxshield/hooks
 
 # Release 0.1.0 was installed below /usr/local, where systemd and the shell look first.
 old=/usr/local

@@ -11,6 +11,7 @@ purge)
 	# Somebody has gone from the package to `make install`: then all this is still in use.
 	[ ! -e /usr/local/sbin/mxshield-agent ] || exit 0
 	remove_action '' purge
+	disable_watchers
 	rm -rf /etc/mxshield /var/lib/mxshield /var/lib/mxshield-hook /var/lib/mxshield-watch
 	remove_people
 	;;

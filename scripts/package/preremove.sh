@@ -6,6 +6,7 @@ remove) stop_shielding ;;
 0)
 	stop_shielding
 	systemctl --no-reload disable "$unit" "$web" "$sender" || true
+	disable_watchers
 	;;
 esac
 exit 0

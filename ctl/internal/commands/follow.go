@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
@@ -29,17 +30,25 @@ func watchCommand(c *ctl) *cli.Command {
 		Name: "watch", Usage: "print who is blocked, freed and allowed, as it happens", ArgsUsage: "[-- PROGRAM ARGUMENTS...]",
 		Description: "A line is WHAT PREFIX SECONDS SCOPE CAUSE HOST REASON. WHAT is block, allow or clear. 0 SECONDS is no end.\n" +
 			"The line `all` comes first: forget everything you know. All blocks in force follow, and then the line `now`.\n" +
+			"In a dry run and after `off` the set is empty.\n" +
 			"PROGRAM gets the lines on its standard input. The command ends when PROGRAM does. `mxshieldctl manual watch` has examples.",
 		Flags: []cli.Flag{&cli.StringFlag{Name: "after", Usage: "go on behind the `PLACE` of a line of -o json"}},
 		Action: func(x *cli.Context) error {
 			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
 			defer stop()
 			if x.NArg() == 0 {
-				return c.follow(ctx, x.String("after"), c.out)
+				return c.follow(ctx, x.String("after"), "", c.out)
 			}
-			return feed(ctx, x.Args().Slice(), c.out, c.err, func(ctx context.Context, to io.Writer) error {
-				return c.follow(ctx, x.String("after"), to)
+			program := x.Args().First()
+			err := feed(ctx, x.Args().Slice(), c.out, c.err, func(ctx context.Context, to io.Writer) error {
+				return c.follow(ctx, x.String("after"), program, to)
 			})
+			if err != nil && !errors.Is(err, control.ErrUnreachable) {
+				// If the agent does not take the report, the error is still printed.
+				failure := control.WatchFailure{Program: program, Error: strings.TrimPrefix(err.Error(), program+" ended: ")}
+				_ = control.NewClient(watchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
+			}
+			return err
 		},
 	}
 }
@@ -78,47 +87,101 @@ func feed(ctx context.Context, program []string, stdout, stderr io.Writer, write
 }
 
 const (
-	watchWaits = 50 * time.Second // for a change
-	watchAgain = time.Second      // between attempts to reach the agent
+	watchWaits    = 50 * time.Second       // for a change
+	watchAgain    = time.Second            // between attempts to reach the agent
+	pauseInterval = 250 * time.Millisecond // between checks whether `off` has paused the watchers
 )
 
-// follow writes changes until ctx ends or nobody reads them. If the agent goes, it waits for the next one.
-func (c *ctl) follow(ctx context.Context, place string, to io.Writer) error {
-	client := control.NewClient(watchSocket(c.socket), watchWaits+10*time.Second)
-	out, told, lost := bufio.NewWriter(to), false, false
-	for {
+// follow writes changes until ctx ends or the reader goes away. It reports an empty set while `off` has paused the watchers, which it does
+// if the agent does not answer. program is the name of the hook, for the agent's status.
+func (c *ctl) follow(ctx context.Context, place, program string, to io.Writer) error {
+	f := follower{ctl: c, out: bufio.NewWriter(to), program: program}
+	for ; ctx.Err() == nil; place = "" {
+		paused := control.WatchersPaused(c.socket)
+		phase, cancel := context.WithCancel(ctx)
+		go func() {
+			for sleep(phase, pauseInterval) && control.WatchersPaused(c.socket) == paused {
+			}
+			cancel()
+		}()
+		var err error
+		if paused {
+			err = f.writeEmptySet(phase)
+		} else {
+			err = f.poll(phase, place)
+		}
+		if cancel(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sleep reports whether d has passed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+type follower struct {
+	*ctl
+	out     *bufio.Writer
+	program string
+	started bool // it has written a set, so it waits for an agent that does not answer
+}
+
+// writeEmptySet writes the empty set and waits until ctx ends.
+func (f *follower) writeEmptySet(ctx context.Context) error {
+	now := time.Now().UTC()
+	err := f.write(&control.Watched{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
+	if err == nil {
+		<-ctx.Done()
+	}
+	return err
+}
+
+// poll writes the agent's changes after place until ctx ends.
+func (f *follower) poll(ctx context.Context, place string) error {
+	client := control.NewClient(watchSocket(f.socket), watchWaits+10*time.Second)
+	for lost := false; ; {
 		var w control.Watched
-		err := c.tame(client.Get(ctx, "/v1/watch", url.Values{"after": {place}, "wait": {fmt.Sprint(int(watchWaits.Seconds()))}}, &w), &w)
+		query := url.Values{"after": {place}, "wait": {fmt.Sprint(int(watchWaits.Seconds()))}, "program": {f.program}}
+		err := f.tame(client.Get(ctx, "/v1/watch", query, &w), &w)
 		var answer *control.Error
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case told && errors.Is(err, control.ErrUnreachable), errors.As(err, &answer) && answer.Status == http.StatusServiceUnavailable:
+		case f.started && errors.Is(err, control.ErrUnreachable), errors.As(err, &answer) && answer.Status == http.StatusServiceUnavailable:
 			if !lost {
-				fmt.Fprintln(c.err, "no agent answers; waiting for one")
+				fmt.Fprintln(f.err, "no agent answers; waiting for one")
 			}
 			lost = true
-			select {
-			case <-ctx.Done():
-			case <-time.After(watchAgain):
-			}
+			sleep(ctx, watchAgain)
 			continue
 		case errors.As(err, &answer) && answer.Status == http.StatusNotFound:
 			return hint.New("systemctl restart mxshield-agent", "the agent is older than this program, and cannot be watched")
 		case err != nil:
 			return err
 		}
-		told, lost = true, false
-		for i := range w.Changes {
-			if err := c.writeChange(out, &w.Changes[i], w.Now); err != nil {
-				return err
-			}
-		}
-		if err := out.Flush(); err != nil {
+		if err := f.write(&w); err != nil {
 			return err
 		}
-		place = w.Place
+		place, lost = w.Place, false
 	}
+}
+
+func (f *follower) write(w *control.Watched) error {
+	f.started = true
+	for i := range w.Changes {
+		if err := f.writeChange(f.out, &w.Changes[i], w.Now); err != nil {
+			return err
+		}
+	}
+	return f.out.Flush()
 }
 
 // watchSocket is the socket for watching, if this user may not use the given one.

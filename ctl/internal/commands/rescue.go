@@ -22,8 +22,8 @@ const agentPatience = 3 * time.Second
 func rescueCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{
 		{
-			Name: "off", Usage: "stop dropping now, with or without an agent, until `on`",
-			Description: "Detaches the program from all interfaces and leaves a marker, so that an agent that starts stays detached.\nBlocks are kept. With --purge the pinned maps go too, unless an agent is using them: the next one fills new ones from its state file.",
+			Name: "off", Usage: "stop dropping on this host now, with or without an agent, until `on`",
+			Description: "Detaches the program from all interfaces and leaves a marker, so that an agent that starts stays detached.\nWatch hooks get an empty set. Other hosts of the cluster keep dropping.\nBlocks are kept. With --purge the pinned maps go too, unless an agent is using them: the next one fills new ones from its state file.",
 			Flags: append([]cli.Flag{
 				reasonFlag,
 				&cli.BoolFlag{Name: "purge", Usage: "remove the pinned maps and programs too (mends foreign or stale pins)"},
@@ -64,15 +64,22 @@ func switchOff(c *ctl, x *cli.Context) error {
 	if oerr != nil {
 		return onlyRoot("take the shield off without an agent", oerr)
 	}
+	var unpaused error
+	if err != nil {
+		unpaused = control.PauseWatchers(c.socket)
+	}
 	if x.Bool("purge") && !purge {
 		return refused("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "the shield is off, but its pinned objects stay: an agent is using them")
 	}
-	d.Words = fmt.Sprintf("off: %s; %s; `mxshieldctl on` ends it", fromWhere("detached from", was), agent)
+	d.Words = fmt.Sprintf("off: %s on this host only; %s; `mxshieldctl on` ends it", fromWhere("detached from", was), agent)
 	if len(was) == 0 && err != nil {
 		d.Words += fmt.Sprintf("\nnothing of mxshield is attached by way of %s: if the config has other pins, name them with --pins", c.pins)
 	}
 	if unwritten != nil {
 		d.Words += "\nWARNING: " + control.OffUntilStart + ": " + unwritten.Error()
+	}
+	if unpaused != nil {
+		d.Words += "\nWARNING: watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`: " + unpaused.Error()
 	}
 	if purge {
 		d.Words += "\nthe pinned objects are gone; an agent that starts makes new ones and fills them from its state file"
@@ -143,6 +150,9 @@ func switchOn(c *ctl, x *cli.Context) error {
 func attachAlone(c *ctl) (string, error) {
 	m, err := control.ReadMarker(c.stateDir)
 	if err != nil {
+		return "", err
+	}
+	if err := control.ResumeWatchers(c.socket); err != nil {
 		return "", err
 	}
 	if m == nil {

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -229,6 +230,9 @@ func partLines(s *control.Status, p line) {
 	feedLines(s, p)
 	if k := s.Complaints; k != nil {
 		p("complaints", "%s", complaintWords(k))
+	}
+	for _, w := range s.Watchers {
+		p("watcher", "%s, pid %d, run by %s, connected for %s", cmp.Or(w.Program, "no hook"), w.PID, w.User, ago(s.Now.Sub(w.Since)))
 	}
 	notifyLines(s.Notify, p)
 	if s.AbuseIPDB != nil {

@@ -141,6 +141,9 @@ func (d *Desk) Off(who, reason string) (string, error) {
 		on = "detached from " + strings.Join(names, ", ")
 	}
 	words := "off: " + on + "; blocks are kept and go on being made; `mxshieldctl on` ends it"
+	if d.Core.Config.Cluster != nil {
+		words += "; this applies to this host only: its peers keep dropping, and `mxshieldctl unblock` lets a sender in on all of them"
+	}
 	if unwritten != nil {
 		words += "; WARNING: " + control.OffUntilStart + ": " + unwritten.Error()
 	}

@@ -36,6 +36,7 @@ type Desk struct {
 	control.ClusterAgent
 	control.FeedAgent
 	control.NetworkAgent
+	*watchers
 	Core       *office.Office
 	log        *slog.Logger
 	alarms     *alarms.Board
@@ -64,7 +65,7 @@ func New(core *office.Office, first *firstlook.FirstLook, own *ownaddresses.Watc
 		drops = newDropCounts(core.Shield)
 	}
 	return &Desk{
-		ClusterAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks,
+		ClusterAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks, watchers: newWatchers(),
 		Core: core, log: core.Log, alarms: core.Alarms, keeper: core.Keeper, power: core.Power, shield: core.Shield,
 		firstLook: first, reputation: own, Samples: newDropSamples(core.Shield, core.Alarms), Drops: drops, Counts: NewCounts(core),
 		Networks: networks, Complaints: core.OpenComplaints(),
@@ -134,6 +135,7 @@ func (d *Desk) Collect() (control.Status, map[string]string) {
 			warnings["samples lost"] = "the number of lost samples cannot be read: " + err.Error()
 		}
 	}
+	d.watchers.report(&s, warnings)
 	for _, tell := range d.Reports {
 		tell(&s, warnings)
 	}

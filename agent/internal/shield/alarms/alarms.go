@@ -62,6 +62,15 @@ func (a *Board) Set(key, text string, err error) bool {
 	return true
 }
 
+// Check calls Warn if err is not nil, and otherwise removes the warning.
+func (a *Board) Check(key, text string, err error) {
+	if err != nil {
+		a.Warn(key, text, err)
+	} else {
+		a.Clear(key)
+	}
+}
+
 // Clear removes a warning.
 func (a *Board) Clear(key string) { a.Set(key, "", nil) }
 

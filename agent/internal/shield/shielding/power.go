@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
 	"github.com/mxshield/mxshield/bpf"
@@ -21,7 +22,9 @@ type Power struct {
 	shield  *bpf.Shield // nil in a dry run
 	generic bool        // the config asks for generic XDP
 	dir     string      // the folder of the marker that says that the shield is off
-	fresh   func()      // called when packets are dropped again, because blocked sources may have open sessions by now
+	socket  string      // the path of the control socket
+	table   *block.Table
+	fresh   func() // called when packets are dropped again, because blocked sources may have open sessions by now
 
 	mu     sync.Mutex // held while the program is attached or detached
 	next   time.Time  // when to look at the interfaces again even if nothing has happened; guarded by mu
@@ -34,9 +37,19 @@ type Power struct {
 func newPower(o *Options, fresh func()) *Power {
 	p := &Power{
 		log: o.Log, alarms: o.Alarms, shield: o.Shield, generic: o.Config.Attach == string(bpf.Generic), dir: filepath.Dir(o.Config.State), fresh: fresh,
+		socket: o.Config.Socket, table: o.Table,
 	}
-	p.marker.Store(o.Off)
+	p.setMarker(o.Off)
 	return p
+}
+
+// setMarker records the state, and makes watchers follow it.
+func (p *Power) setMarker(m *control.Marker) {
+	p.marker.Store(m)
+	p.table.PauseWatch(m != nil || p.shield == nil)
+	if m == nil {
+		p.alarms.Check("watchers off", "watchers still report an empty set, although mxshield is on", control.ResumeWatchers(p.socket))
+	}
 }
 
 // Off returns who switched the shield off and when, or nil if it is on. Any lock may be held.
@@ -90,7 +103,7 @@ func (p *Power) Look(happened bool) {
 	defer p.mu.Unlock()
 	was := p.Off()
 	m := p.markerLocked()
-	p.marker.Store(m)
+	p.setMarker(m)
 	if m != nil {
 		if was == nil {
 			p.log.Warn("the shield was switched OFF while this agent did not answer", "since", m.Since, "by", m.By, "reason", m.Reason)
@@ -185,7 +198,7 @@ func (p *Power) SwitchOff(who, reason string) (names []string, unwritten, err er
 	// Write the marker first, because an agent that starts now must find it. Detach even if it cannot be written.
 	unwritten = control.WriteMarker(p.dir, m)
 	p.inMind = unwritten != nil
-	p.marker.Store(m)
+	p.setMarker(m)
 	if p.shield != nil {
 		if err := p.shield.Detach(); err != nil {
 			return nil, unwritten, err
@@ -202,7 +215,7 @@ func (p *Power) AllowOn() (was bool, err error) {
 	if err := control.RemoveMarker(p.dir); err != nil {
 		return was, err
 	}
-	p.marker.Store(nil)
+	p.setMarker(nil)
 	p.inMind = false
 	return was, nil
 }
