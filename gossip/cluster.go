@@ -5,7 +5,7 @@
 //		Name: "mx1", Bind: "0.0.0.0:7946", Peers: []string{"mx2.example.org"}, KeyFile: "/etc/mxshield/cluster.key",
 //		Handler: func(peer string, msg []byte) { ... },
 //	})
-//	c.Send("mx2", msg)      // by UDP: fast, but the message may be lost
+//	c.Send("mx2", msg)      // by UDP: fast, but the message may be lost; by TCP if UDP does not work
 //	c.Stream("mx2", msg)    // by TCP: queued, and sent again if that fails
 //
 // The library github.com/hashicorp/memberlist does membership, failure detection and encryption. Our messages do not use
@@ -61,6 +61,13 @@ type Options struct {
 	Join  func(peer string)
 	Leave func(peer string, left bool)
 
+	// Query, if set, answers the Query of another member with at most MaxQuery bytes. Up to two calls run at the same time, each in a
+	// goroutine of its own. It must return when ctx ends.
+	Query func(ctx context.Context, peer string, request []byte) (response []byte)
+
+	// SaveKeys, if set, gets the new content of KeyFile when this process may not write the file. See ReplaceKeyFile.
+	SaveKeys func(text []byte) error
+
 	// Now is the wall clock. Members compare their clocks. Default time.Now.
 	Now func() time.Time
 
@@ -93,7 +100,10 @@ type Cluster struct {
 	in    *inbox
 	out   *outbox
 	seek  *seeker
+	udp   *udpPaths
 	room  int
+
+	queries *queries
 
 	session session
 
@@ -136,7 +146,7 @@ func (n networkError) Is(target error) bool { return target == ErrNetwork }
 // Open listens and begins to call the peers. It does not wait for them: a node whose peers do not answer is a cluster of
 // one. The caller must call Close.
 func Open(o Options) (*Cluster, error) {
-	c := &Cluster{opt: o, tell: make(chan struct{}, 1)}
+	c := &Cluster{opt: o, tell: make(chan struct{}, 1), queries: newQueries()}
 	_, _ = rand.Read(c.session[:]) // never fails
 	if err := c.settings(); err != nil {
 		return nil, err
@@ -148,7 +158,7 @@ func Open(o Options) (*Cluster, error) {
 	c.stop = stop
 	c.in = newInbox()
 	c.out = &outbox{
-		send: c.sendBatch, alive: func(p string) bool { return c.table.wireOf(p) != 0 },
+		send: c.sendBatch, alive: func(p string) bool { return c.table.wireOf(p) != 0 }, delay: c.udp.batchDelay,
 		start: appendEnvelope(nil, kindBatch, o.Name), count: &c.count, ctx: ctx, peers: map[string]*lane{},
 	}
 	c.trans.start()
@@ -162,6 +172,7 @@ func Open(o Options) (*Cluster, error) {
 	c.run(func() { c.in.run(c.deliver) })
 	c.run(func() { c.seek.run(ctx) })
 	c.run(func() { c.announcer(ctx) })
+	c.run(func() { c.udp.run(ctx) })
 	return c, nil
 }
 
@@ -211,6 +222,7 @@ func (c *Cluster) Close() error {
 	c.in.close()
 	err := c.list.Shutdown() // also ends the connections that the workers wait for
 	c.out.wait()
+	c.queries.wait()
 	c.wg.Wait()
 	return err
 }
@@ -232,8 +244,8 @@ func (c *Cluster) WireVersion(peer string) uint32 { return c.table.wireOf(peer) 
 // headers included.
 func (c *Cluster) PacketRoom() int { return c.room }
 
-// Send sends a message of at most MaxPacket bytes by UDP. It returns false if the message was not sent. The caller may
-// reuse msg.
+// Send sends a message of at most MaxPacket bytes by UDP, or like Stream if UDP to the peer does not work. It returns false
+// if the message was not sent. The caller may reuse msg.
 func (c *Cluster) Send(peer string, msg []byte) bool {
 	if len(msg) == 0 || len(msg) > MaxPacket {
 		return false
@@ -243,6 +255,11 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 		return false
 	}
 	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindOne, c.opt.Name), msg...)
+	msg = b[len(b)-len(msg):]
+	if c.udp.usesTCP(peer) {
+		return c.Stream(peer, msg)
+	}
+	c.udp.sent(peer, msg, packetOverhead+len(c.opt.Label)+len(b)) // also after an error, which a local firewall rule causes
 	if err := c.list.SendBestEffort(&n, b); err != nil {
 		c.count.sendErrors.Add(1)
 		return false
@@ -281,6 +298,9 @@ func (c *Cluster) Members() []Member {
 	list := c.table.snapshot()
 	for i := range list {
 		list[i].Queued = c.out.queued(list[i].Name)
+		if list[i].State == Alive {
+			list[i].UDP = c.udp.fault(list[i].Name, time.Now())
+		}
 	}
 	return append(list, c.seek.unreached(list)...)
 }
@@ -334,6 +354,12 @@ func (c *Cluster) accept(b []byte, wait bool) {
 		if len(payload) == len(session{}) {
 			c.table.goodBye(e.from, session(payload))
 		}
+		return
+	case kindQuery:
+		c.onQuery(e.from, payload)
+		return
+	case kindResponse:
+		c.onResponse(e.from, payload)
 		return
 	case kindDigest:
 		if len(payload) > maxDigest {

@@ -12,7 +12,11 @@ import (
 type delegate struct{ c *Cluster }
 
 func (c *Cluster) selfMeta() []byte {
-	return meta{session: c.session, wire: c.opt.Wire, keys: c.keyIDs(), version: c.opt.Version, told: c.told}.append(nil)
+	m := meta{session: c.session, wire: c.opt.Wire, keys: c.keyIDs(), version: c.opt.Version, told: c.told}
+	if c.opt.Query != nil {
+		m.features |= featureQuery
+	}
+	return m.append(nil)
 }
 
 func (d delegate) NodeMeta(int) []byte {

@@ -19,6 +19,10 @@ const (
 	kindDigest = 3
 	kindBye    = 4 // its payload is the session that ends
 
+	// These two are sent only to members that announce featureQuery: see query.go.
+	kindQuery    = 5
+	kindResponse = 6
+
 	maxName     = 64
 	maxEnvelope = 3 + maxName
 
@@ -58,7 +62,7 @@ func openEnvelope(b []byte) (e envelope, err error) {
 	}
 	e = envelope{b[1], string(b[3 : 3+n]), b[3+n:]}
 	switch e.kind {
-	case kindOne, kindBatch, kindDigest, kindBye:
+	case kindOne, kindBatch, kindDigest, kindBye, kindQuery, kindResponse:
 	default:
 		return e, errEnvelope
 	}

@@ -13,6 +13,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -71,13 +72,15 @@ func DeriveKeys(path, purpose string) ([][]byte, error) {
 	return keys, err
 }
 
+const copyKeyHint = "copy the key file from a host that is already in the cluster; only on the first host, `mxshieldctl cluster key new "
+
 // readKeys reads a key file: one key per line, the one in use first, at most two.
 func readKeys(path string) ([][]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		text := "make it with `mxshieldctl cluster key new " + path + "`, and copy it to every host"
+		text := copyKeyHint + path + "` creates it"
 		if errors.Is(err, fs.ErrPermission) {
-			text = "it must belong to the user the agent runs as"
+			text = "the agent's user must own the file, or have CAP_DAC_READ_SEARCH as in the shipped unit"
 		}
 		return nil, hint(fmt.Errorf("read the cluster key: %w", err), text)
 	}
@@ -90,7 +93,7 @@ func readKeys(path string) ([][]byte, error) {
 		return nil, hint(fmt.Errorf("%s is no regular file", path), "the cluster key is a file with a line of base64")
 	}
 	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return nil, hint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, make a new key")
+		return nil, hint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, replace the key on all hosts (`mxshieldctl manual cluster`)")
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	if err != nil {
@@ -114,7 +117,7 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 		}
 		k, err := ParseKey(line)
 		if err != nil {
-			return nil, err
+			return nil, hint(errors.New(err.Error()), copyKeyHint+"FILE` creates it")
 		}
 		if slices.ContainsFunc(keys, func(o []byte) bool { return keyID(o) == keyID(k) }) {
 			return nil, hint(errors.New("the same key stands there twice"), "take one line out")
@@ -124,9 +127,29 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 		}
 	}
 	if len(keys) == 0 {
-		return nil, hint(errors.New("no key in it"), "`mxshieldctl cluster key new` makes one")
+		return nil, hint(errors.New("no key in it"), copyKeyHint+"FILE` creates it")
 	}
 	return keys, nil
+}
+
+// ReplaceKeyFile replaces the keys in an existing key file with those in text, which has the format of a key file. It is the privileged half
+// of Options.SaveKeys.
+func ReplaceKeyFile(path string, text []byte) error {
+	keys, err := parseKeys(text)
+	if err != nil {
+		return err
+	}
+	if err := CheckKeyFile(path); err != nil {
+		return err
+	}
+	return writeKeys(path, keys)
+}
+
+func formatKeys(keys [][]byte) (text []byte) {
+	for _, k := range keys {
+		text = append(append(text, encodeKey(k)...), '\n')
+	}
+	return text
 }
 
 // writeKeys writes into the file that is there, because the agent's user may own it and not its folder. After a crash the file has either the
@@ -134,12 +157,9 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return hint(fmt.Errorf("write the cluster key: %w", err), "the file must belong to the user of the agent; `systemctl restart mxshield-agent` sees to that")
+		return hint(fmt.Errorf("write the cluster key: %w", err), "give the file to the agent's user, or edit it on every host and restart the agents")
 	}
-	var text []byte
-	for _, k := range keys {
-		text = append(append(text, encodeKey(k)...), '\n')
-	}
+	text := formatKeys(keys)
 	old, err := f.Seek(0, io.SeekEnd)
 	if err == nil {
 		err = f.Chmod(0o600)
@@ -303,10 +323,12 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 // installLocked writes the key file, then changes the keys in memory, then tells the members. There must never be more than two
 // keys: memberlist's Keyring.RemoveKey moves the others in place, while readers may use them.
 func (c *Cluster) installLocked(keys [][]byte) error {
-	if c.opt.KeyFile != "" {
-		if err := writeKeys(c.opt.KeyFile, keys); err != nil {
-			return err
-		}
+	err := writeKeys(c.opt.KeyFile, keys)
+	if c.opt.SaveKeys != nil && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+		err = c.opt.SaveKeys(formatKeys(keys))
+	}
+	if err != nil {
+		return err
 	}
 	var old [][]byte
 	old, c.keys = c.keys, keys

@@ -43,6 +43,8 @@ type Member struct {
 	RTT         *float64 `json:"rtt,omitempty"`    // seconds
 	Queued      int      `json:"queued,omitempty"` // bytes that wait to be sent to it
 	Problem     string   `json:"problem,omitempty"`
+	// UDP is set if UDP has not worked for some time, so that messages to the member are sent by TCP.
+	UDP UDPFault `json:"udp,omitempty"`
 	// Told has a mark for each trouble that the node has sent people a message about. nil: it sends none to anybody.
 	Told []uint32 `json:"told,omitempty"`
 
@@ -332,6 +334,16 @@ func (t *table) node(name string) (n memberlist.Node, ok bool) {
 		return n, false
 	}
 	return t.members[name].node, true
+}
+
+// answersQueries reports whether a peer is alive and compatible, and whether it supports Cluster.Query.
+func (t *table) answersQueries(name string) (alive, supported bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.wireLocked(name) == 0 {
+		return false, false
+	}
+	return true, t.members[name].meta.features&featureQuery != 0
 }
 
 // speaks reports whether messages of this sender are accepted. It must be a compatible member, but need not be alive: it may

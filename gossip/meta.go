@@ -11,7 +11,8 @@ import (
 //
 //	version 1, session, uvarint wire min, uvarint wire max, number of keys, 4 bytes for each (the one in use first),
 //	length of the agent's version, the version,
-//	if the node sends messages to people: 1, number of marks, 4 bytes for each
+//	if the node sends messages to people: 1, number of marks, 4 bytes for each,
+//	if it has optional features: 2, one byte of flags
 //
 // Later releases may append fields, which are skipped here.
 type meta struct {
@@ -20,6 +21,8 @@ type meta struct {
 	keys    []KeyID  // all that it holds, the one in use first
 	version string   // of the agent
 	told    []uint32 // see Member.Told
+
+	features byte
 }
 
 const (
@@ -29,6 +32,9 @@ const (
 	maxVersion  = 64
 	maxTold     = 16
 	tagTold     = 1
+	tagFeatures = 2
+
+	featureQuery = 1 << 0 // the node answers Cluster.Query
 )
 
 var errMeta = errors.New("node meta of no version known here")
@@ -65,12 +71,14 @@ func (m meta) append(b []byte) []byte {
 	v := m.version[:min(len(m.version), maxVersion)]
 	b = append(b, byte(len(v)))
 	b = append(b, v...)
-	if m.told == nil {
-		return b
+	if m.told != nil {
+		b = append(b, tagTold, byte(len(m.told)))
+		for _, mark := range m.told {
+			b = binary.BigEndian.AppendUint32(b, mark)
+		}
 	}
-	b = append(b, tagTold, byte(len(m.told)))
-	for _, mark := range m.told {
-		b = binary.BigEndian.AppendUint32(b, mark)
+	if m.features != 0 {
+		b = append(b, tagFeatures, m.features)
 	}
 	return b
 }
@@ -113,12 +121,20 @@ func parseMeta(b []byte) (m meta, err error) {
 		}
 	}
 	m.version, b = string(b[:n]), b[n:]
-	if len(b) < 2 || b[0] != tagTold || b[1] > maxTold || len(b) < 2+4*int(b[1]) {
-		return m, nil // it tells nobody, or is of a later release
-	}
-	m.told = make([]uint32, b[1])
-	for i := range m.told {
-		m.told[i] = binary.BigEndian.Uint32(b[2+4*i:])
-	}
+	m.parseOptional(b)
 	return m, nil
+}
+
+// parseOptional reads the optional fields, up to the first one that it does not know.
+func (m *meta) parseOptional(b []byte) {
+	if len(b) >= 2 && b[0] == tagTold && b[1] <= maxTold && len(b) >= 2+4*int(b[1]) {
+		m.told = make([]uint32, b[1])
+		for i := range m.told {
+			m.told[i] = binary.BigEndian.Uint32(b[2+4*i:])
+		}
+		b = b[2+4*len(m.told):]
+	}
+	if len(b) >= 2 && b[0] == tagFeatures {
+		m.features = b[1]
+	}
 }

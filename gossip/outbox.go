@@ -21,7 +21,8 @@ const (
 type outbox struct {
 	send  func(peer string, batch []byte) error
 	alive func(peer string) bool
-	start []byte // the envelope of a batch
+	delay func(peer string) time.Duration // the pause after a batch that is not full
+	start []byte                          // the envelope of a batch
 	count *counters
 
 	ctx context.Context
@@ -120,6 +121,12 @@ func (o *outbox) work(peer string, l *lane) {
 			o.count.unsent.Add(uint64(n))
 		}
 		o.done(l, n, size)
+		if d := o.delay(peer); d > 0 && size < batchSize/2 {
+			select {
+			case <-o.ctx.Done():
+			case <-time.After(d):
+			}
+		}
 	}
 }
 

@@ -167,6 +167,10 @@ func (c *Cluster) listen() error {
 	}
 	c.trans = &transport{seal: c.seal, count: &c.count, crash: c.crash, tap: c.tune.tap, user: c.fromPacket, tcp: tcp, udp: udp, source: source, advertise: adv}
 	c.trans.prove = c.table.prove
+	c.udp = &udpPaths{
+		unit: c.tune.probe, peers: c.Peers, probe: c.sendProbe, stream: c.Stream, paths: map[string]*udpPath{}, probes: map[uint32]probe{},
+	}
+	c.trans.acked = func(seq uint32) { c.udp.acknowledged(seq, time.Now()) }
 	c.trans.known = func(a netip.Addr) bool { return c.table.knows(a) || c.seek.knows(a) }
 	c.seek = &seeker{
 		every: c.tune.rejoin, port: port, static: peers, table: c.table, lookup: c.tune.lookup, call: c.call,

@@ -69,6 +69,7 @@ type transport struct {
 	known func(netip.Addr) bool // reports whether a member or a configured peer has the address
 	prove func(netip.Addr)      // is told each address that sent a stream encrypted with one of our keys
 	user  func(msg []byte)      // gets user messages from packets; msg is valid only during the call
+	acked func(seq uint32)      // gets the sequence numbers of acknowledged probes
 	tap   func(packet []byte)   // shows tests what comes in; nil otherwise
 
 	tcp       *net.TCPListener
@@ -163,6 +164,9 @@ func (t *transport) packet(b, space []byte, from netip.AddrPort) {
 	if msg[0] == typeUser {
 		t.user(msg[1:]) // memberlist's own queue would reorder user messages and drop some
 		return
+	}
+	if seq, ok := ackSeq(msg); ok && seq >= firstProbeSeq {
+		t.acked(seq) // memberlist ignores the acknowledgement, but needs the broadcasts that may come with it
 	}
 	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
 	select {

@@ -260,6 +260,7 @@ func TestOutbox(t *testing.T) {
 	var batches [][]byte
 	alive := true
 	o := &outbox{
+		delay: func(string) time.Duration { return 0 },
 		send: func(_ string, b []byte) error {
 			err := <-gate
 			mu.Lock()
@@ -325,6 +326,7 @@ func TestOutboxTriesAgain(t *testing.T) {
 		refuses := map[string]time.Duration{"soon": sendFor / 2, "never": time.Hour, "next": 0}
 		var arrived []string
 		o := &outbox{
+			delay: func(string) time.Duration { return 0 },
 			send: func(_ string, b []byte) error {
 				e, _ := openEnvelope(b)
 				list, err := openBatch(e.payload)

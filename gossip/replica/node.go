@@ -25,6 +25,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"net/netip"
@@ -124,6 +125,11 @@ type lane struct {
 	offer struct { // a peer that has what is missing here
 		peer string
 		have spans
+		at   time.Time
+	}
+	lag struct { // see trackLag
+		since time.Time
+		top   uint64
 	}
 	pull     pull          // the present one
 	late     pull          // an earlier one that timed out; the reply may still come
@@ -188,6 +194,8 @@ type Node struct {
 	clock   clock
 	trips   map[string]*trip // by peer
 
+	receipts map[string]receipt // by peer
+
 	came                           time.Time // when the message arrived that is handled now
 	fromLater                      bool      // its sender understands version 3
 	lastBeat, nextRound, nextSweep time.Time
@@ -232,7 +240,7 @@ func New(o Options) (*Node, error) {
 		o.BreakerTime = 10 * time.Minute
 	}
 	n := &Node{
-		o: o, table: o.Table, lanes: lanes{}, newest: map[string]uint64{}, trips: map[string]*trip{}, alarms: alarms{},
+		o: o, table: o.Table, lanes: lanes{}, newest: map[string]uint64{}, trips: map[string]*trip{}, receipts: map[string]receipt{}, alarms: alarms{},
 	}
 	n.clock.own, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
 	n.breakers = breakers{&n.o, n.alarms, &n.stats, map[string]*breaker{}, map[string]*opening{}, nil}
@@ -573,6 +581,7 @@ func (n *Node) Tick(now time.Time) {
 		for _, l := range n.lanes {
 			copy(l.ripe[1:], l.ripe[:])
 			l.ripe[0] = l.latest
+			n.trackLag(l, now)
 		}
 	}
 	n.clock.check(now)
@@ -636,11 +645,8 @@ func (n *Node) sweep(now time.Time) {
 		n.newest[k.origin] = max(n.newest[k.origin], l.current())
 	}
 	n.clock.sweep(now)
-	for name := range n.trips {
-		if !n.members.has(name) {
-			delete(n.trips, name)
-		}
-	}
+	maps.DeleteFunc(n.trips, func(name string, _ *trip) bool { return !n.members.has(name) })
+	maps.DeleteFunc(n.receipts, func(name string, _ receipt) bool { return !n.members.has(name) })
 	for k, a := range n.alarms {
 		if now.Sub(a.Last).Abs() > 10*time.Minute {
 			delete(n.alarms, k)

@@ -244,7 +244,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 			continue
 		}
 		if missing := d.know.minus(l.know).minus(l.skip); len(missing) > 0 {
-			l.offer.peer, l.offer.have = from, d.know
+			l.offer.peer, l.offer.have, l.offer.at = from, d.know, now
 			n.tryPull(l, now)
 		}
 	}
@@ -483,6 +483,10 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	if l == nil {
 		return nil
 	}
+	if id == 0 && n.writes(l) { // the reply to a request of Confirmed
+		n.receipts[from] = receipt{epoch, known[epoch]}
+		return nil
+	}
 	waited := id == l.pull.id || id == l.late.id
 	if !waited && len(complete.minus(l.know).minus(l.skip).minus(l.series.got)) == 0 {
 		n.stats.Late++ // everything in it is known already
@@ -520,7 +524,7 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 		known[epoch] = k
 		n.hear(o, k.top(), now)
 		if o != l && o.offer.peer == "" && len(k.minus(o.know).minus(o.skip)) > 0 {
-			o.offer.peer, o.offer.have = from, k
+			o.offer.peer, o.offer.have, o.offer.at = from, k, now
 		}
 	}
 	l.series.need, l.series.last = known, now

@@ -35,6 +35,7 @@ type OriginStats struct {
 	Top       uint64 // the highest number that anybody mentioned
 	Lag       uint64 // numbers that are missing here and that another node probably has
 	Suspended bool
+	LagSince  time.Time // since when the oldest of the missing numbers has been missing; zero: none is
 }
 
 // An Alarm tells people what is wrong. It ends ten minutes after it last happened.
@@ -68,7 +69,7 @@ func (l alarms) raise(key, text string, now time.Time) {
 func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s := n.stats
+	s, now := n.stats, n.o.Clock()
 	s.Offset, s.Muted = n.clock.offset, n.clock.mute
 	n.evidence.mu.Lock()
 	s.Evidence, s.EvidenceDropped = len(n.evidence.recs)-n.evidence.unused, n.evidence.dropped
@@ -79,16 +80,11 @@ func (n *Node) Stats() Stats {
 	}
 	for _, l := range n.lanes.sorted() {
 		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.Live(l.origin, l.epoch), Top: max(l.latest, l.know.top()), Suspended: suspended[l.origin]}
-		if o.Live == 0 && (l.listed() || l.epoch != n.newest[l.origin]) {
+		if o.Lag = n.missing(l, now).count(); o.Lag > 0 {
+			o.LagSince = l.lag.since
+		}
+		if o.Live == 0 && o.Lag == 0 && (l.listed() || l.epoch != n.newest[l.origin]) {
 			continue
-		}
-		// A number that no node has any more is no lag. Of past epochs only what a peer offers is known to exist.
-		missing := l.offer.have
-		if n.hearers(l).has(l.origin) && l.current() == n.newest[l.origin] && o.Top > 0 {
-			missing = spans{{1, o.Top}}
-		}
-		if !n.writes(l) {
-			o.Lag = missing.minus(l.know).minus(l.skip).count()
 		}
 		s.Origins = append(s.Origins, o)
 	}
