@@ -1,7 +1,7 @@
-// Package asroot has the two jobs that the agent's units do as root, outside the agent's sandbox: to give the agent's user what is his
-// (`mxshield-agent own`), and to run one of the programs that the config names (`mxshield-agent hook`, see package hook).
+// Package asroot has the two commands that the agent's units run as root, outside the agent's sandbox. `mxshield-agent own` gives the
+// agent's files to its user. `mxshield-agent hook` runs a program that the config names or writes the cluster key: see package hook.
 //
-// Both believe root's config, and nothing that the agent can write.
+// Both trust only root's config, and nothing that the agent can write.
 package asroot
 
 import (
@@ -16,19 +16,23 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/shield/config"
 	"github.com/mxshield/mxshield/agent/internal/shield/hook"
 	"github.com/mxshield/mxshield/agent/internal/shield/owner"
+	"github.com/mxshield/mxshield/agent/internal/shield/store"
 	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/offline"
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/gossip"
 )
 
 // goodConfig is a copy of the last config without a fault, for the day when somebody breaks it. The agent has one of its own, which it can write.
 const goodConfig = "/var/lib/mxshield-hook/mxshield.yaml"
 
-// Own gives files to the agent's user: its pins and its state, which belong to root after an upgrade from 0.2.0 or after somebody ran the agent
-// by hand, and the cluster's key, which `mxshieldctl cluster key` has it change. The user is he whom systemd has given the unit's state folder.
+// Own gives the pins and the state to the agent's user. They belong to root after an upgrade from 0.2.0, or after the agent was run by hand.
+// The user is the owner of the unit's state directory. The cluster key keeps its owner, which configuration management may set.
 func Own(path string, named bool) error {
 	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	fi, err := os.Stat(state)
@@ -37,24 +41,30 @@ func Own(path string, named bool) error {
 	}
 	uid, gid := int(fi.Sys().(*syscall.Stat_t).Uid), int(fi.Sys().(*syscall.Stat_t).Gid)
 	cfg, valid, err := readConfig(path, named)
-	if valid {
-		err = keepCopy(path)
+	if valid != nil {
+		err = keepCopy(valid)
 	}
-	err = errors.Join(err, os.MkdirAll(cfg.Pins, 0o700), owner.Give(cfg.Pins, uid, gid, bpf.IsPin)) // the agent may not make it
-	mine := []string{state}
-	if dir := filepath.Dir(cfg.State); !strings.HasPrefix(dir+"/", state+"/") {
-		mine = append(mine, cfg.State)
-		if strings.Contains(filepath.Base(dir), "mxshield") { // and not /srv
-			mine = append(mine, dir)
-		}
+	err = errors.Join(err,
+		owner.MkdirAll(cfg.Pins, 0o700), // the agent may not create it
+		owner.Give(cfg.Pins, uid, gid, bpf.IsPin),
+		owner.Give(state, uid, gid, nil),
+		openSyslogSockets(cfg.Logs, uid),
+	)
+	switch dir := filepath.Dir(cfg.State); {
+	case strings.HasPrefix(dir+"/", state+"/"):
+		return err
+	case strings.Contains(filepath.Base(dir), "mxshield"): // and not /srv
+		return errors.Join(err, owner.Give(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.State)) }))
 	}
-	if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
-		mine = append(mine, cfg.Cluster.KeyFile)
+	return errors.Join(err, owner.Give(cfg.State, uid, gid, nil))
+}
+
+// isStateFile reports whether the agent or mxshieldctl creates an entry of this name beside the state file.
+func isStateFile(name, state string) bool {
+	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedFolder {
+		return true
 	}
-	for _, path := range mine {
-		err = errors.Join(err, owner.Give(path, uid, gid, nil))
-	}
-	return errors.Join(err, openSyslogSockets(cfg.Logs, uid))
+	return strings.HasPrefix(name, state+".corrupt-") || strings.HasPrefix(name, control.MarkerName+"-") || offline.IsOrderFile(name)
 }
 
 // openSyslogSockets lets the agent make sockets for groups of which its user is no member: see tail.GroupFolder. CAP_CHOWN would do it too, and
@@ -69,47 +79,62 @@ func openSyslogSockets(logs []config.Log, uid int) (err error) {
 			continue // the agent says so
 		}
 		gid, gerr := strconv.Atoi(g.Gid)
-		folder := tail.GroupFolder(l.Syslog, l.Group)
-		if merr := os.Mkdir(folder, 0o700); merr != nil && !errors.Is(merr, os.ErrExist) {
-			gerr = merr
+		if gerr == nil {
+			gerr = owner.MakeGroupDir(tail.GroupFolder(l.Syslog, l.Group), uid, gid)
 		}
-		err = errors.Join(err, gerr, os.Lchown(folder, uid, gid), os.Chmod(folder, 0o700|os.ModeSetgid))
+		err = errors.Join(err, gerr)
 	}
 	return err
 }
 
-// Hook runs one of the programs that the config names.
+// Hook serves one call of the agent.
 func Hook(ctx context.Context, conn io.ReadWriter, path string) error {
-	return hook.Serve(ctx, conn, func() ([]string, error) {
+	return hook.Serve(ctx, conn, func() (may hook.Permissions, err error) {
 		cfg, _, err := readConfig(path, false)
 		if err != nil {
-			return nil, err
+			return may, err
 		}
-		return []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}, nil
+		may.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
+		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
+			may.SaveKeys = func(text []byte) error {
+				file, err := owner.OnlyOf(cfg.Cluster.KeyFile, 0)
+				if err != nil {
+					return err
+				}
+				return gossip.ReplaceKeyFile(file, text)
+			}
+		}
+		return may, nil
 	})
 }
 
-// readConfig reads the config. If it is not valid, it returns the last one that was. If the agent could have written it, nothing in it counts.
-func readConfig(path string, named bool) (cfg *config.Config, valid bool, err error) {
-	if _, err := owner.OnlyOf(path, 0); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return config.Default(), false, fmt.Errorf("only root may be able to change the config: %w", err)
+// readConfig reads the config, and falls back as the agent does if it is not valid. valid is the text of a valid config, and otherwise nil.
+// A config that another user could have written is an error.
+func readConfig(path string, named bool) (cfg *config.Config, valid []byte, err error) {
+	if _, err = owner.OnlyOf(path, 0); errors.Is(err, os.ErrNotExist) {
+		path = "" // a file that appears now has not been checked
+	} else if err != nil {
+		return config.Default(), nil, fmt.Errorf("only root may be able to change the config: %w", err)
 	}
-	if cfg, err = config.Read(path, named); err == nil {
-		return cfg, true, nil
+	if path == "" && !named {
+		return config.Default(), []byte{}, nil
+	}
+	if cfg, err = config.Read(path, true); err == nil {
+		valid, err = os.ReadFile(path)
+		return cfg, valid, err
 	}
 	if cfg, err = config.Read(goodConfig, true); err == nil {
-		return cfg, false, nil
+		return cfg, nil, nil
+	}
+	if cfg, ok := config.ReadStandalone(path); ok {
+		return cfg, nil, nil
 	}
 	mercy := config.ReadMercy(path)
-	return mercy.Frozen(), false, nil
+	return mercy.Frozen(), nil, nil
 }
 
-// keepCopy is for the next time.
-func keepCopy(path string) error {
-	text, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
+// keepCopy saves the text of a valid config as goodConfig.
+func keepCopy(text []byte) error {
 	if err := os.MkdirAll(filepath.Dir(goodConfig), 0o700); err != nil {
 		return err
 	}

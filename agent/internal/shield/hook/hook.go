@@ -3,6 +3,8 @@
 // Such a program may need root's rights, to lock an account for example, and the agent has a user of its own. So systemd listens on Socket for
 // the agent and starts `mxshield-agent hook` as root for each call (Serve). That runs only what root's config names and only root can change:
 // whoever takes the agent over can call these programs, and no others. Where the agent runs as root, or without systemd, it starts them itself.
+//
+// The same helper writes the cluster's key file if that belongs to root.
 package hook
 
 import (
@@ -18,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/shield/child"
 	"github.com/mxshield/mxshield/agent/internal/shield/owner"
 )
@@ -36,6 +39,8 @@ type Call struct {
 	Args    []string `json:"args"`
 	Node    string   `json:"node"`            // the program finds it in MXSHIELD_NODE
 	Check   bool     `json:"check,omitempty"` // only say whether it could run
+
+	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, no program runs, and this is written to the cluster's key file
 }
 
 // answer is empty if all went well.
@@ -48,9 +53,27 @@ func (c *Call) Do(ctx context.Context) error {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
 	}
+	if err := c.send(ctx); !errors.Is(err, errNoHelper) {
+		return err
+	}
+	return c.run(ctx, os.Geteuid())
+}
+
+var errNoHelper = errors.New(Socket + " does not exist")
+
+// SaveClusterKeys has root write text to the key file that the config names.
+func SaveClusterKeys(ctx context.Context, text []byte) error {
+	if err := (&Call{ClusterKeys: string(text)}).send(ctx); err != nil {
+		return hint.New("start mxshield-hook.socket, or give the key file to the agent's user", "write the cluster key as root: %w", err)
+	}
+	return nil
+}
+
+// send passes the call to the helper that runs as root.
+func (c *Call) send(ctx context.Context) error {
 	conn, err := net.Dial("unix", Socket)
 	if errors.Is(err, os.ErrNotExist) {
-		return c.run(ctx, os.Geteuid())
+		return errNoHelper
 	}
 	if err != nil {
 		return fmt.Errorf("ask systemd to run it: %w", err)
@@ -71,17 +94,28 @@ func (c *Call) Do(ctx context.Context) error {
 	return nil
 }
 
-// Serve answers one call. named tells which programs may be run.
-func Serve(ctx context.Context, conn io.ReadWriter, named func() ([]string, error)) error {
+// Permissions are what root's config lets the agent request.
+type Permissions struct {
+	Programs []string
+	SaveKeys func(text []byte) error // nil: there is no key file
+}
+
+// Serve answers one call.
+func Serve(ctx context.Context, conn io.ReadWriter, permissions func() (Permissions, error)) error {
 	var c Call
 	if err := json.NewDecoder(io.LimitReader(conn, maxCall)).Decode(&c); err != nil {
 		return fmt.Errorf("read the call: %w", err)
 	}
-	programs, err := named()
-	if err == nil && (c.Program == "" || !slices.Contains(programs, c.Program)) {
+	may, err := permissions()
+	switch {
+	case err != nil:
+	case c.ClusterKeys != "" && may.SaveKeys == nil:
+		err = errors.New("the config names no cluster key")
+	case c.ClusterKeys != "":
+		err = may.SaveKeys([]byte(c.ClusterKeys))
+	case c.Program == "" || !slices.Contains(may.Programs, c.Program):
 		err = fmt.Errorf("the config names no program %.200q", c.Program)
-	}
-	if err == nil {
+	default:
 		err = c.run(ctx, 0)
 	}
 	var a answer

@@ -88,7 +88,7 @@ func TestServe(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
 			defer it.Close()
-			done <- Serve(t.Context(), it, func() ([]string, error) { return []string{"", named}, nil })
+			done <- Serve(t.Context(), it, func() (Permissions, error) { return Permissions{Programs: []string{"", named}}, nil })
 		}()
 		var a answer
 		err := json.NewDecoder(us).Decode(&a)

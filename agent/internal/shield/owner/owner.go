@@ -1,4 +1,5 @@
-// Package owner is about whose files are: it tells which ones only root can change, and gives those of the agent to the agent's user.
+// Package owner has the file operations that root performs on behalf of the agent's user. None of them follows a path that another user
+// controls.
 package owner
 
 import (
@@ -7,56 +8,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
 
-// OnlyOf follows links to a file. It returns an error if others than root and the user could change the file, or put another one in its
-// place. Nobody can do that in a folder where each may only delete his own (the sticky bit).
-func OnlyOf(path string, uid int) (string, error) {
-	path, err := filepath.EvalSymlinks(path)
-	if err != nil {
-		return "", err
-	}
-	return path, onlyOf(path, uid)
-}
-
-func onlyOf(path string, uid int) error {
-	for at := path; ; at = filepath.Dir(at) {
-		fi, err := os.Lstat(at)
-		if err != nil {
-			return err
-		}
-		st, ok := fi.Sys().(*syscall.Stat_t)
-		open := fi.Mode().Perm()&0o002 != 0 || fi.Mode().Perm()&0o020 != 0 && ok && st.Gid != 0
-		switch {
-		case ok && st.Uid != 0 && int(st.Uid) != uid:
-			return fmt.Errorf("%s belongs to user %d, who could make it do anything: chown root", at, st.Uid)
-		case open && fi.Mode()&os.ModeSymlink == 0 && !(fi.IsDir() && fi.Mode()&os.ModeSticky != 0):
-			return fmt.Errorf("others than its owner can write to %s: chmod go-w", at)
-		case at == filepath.Dir(at):
-			return nil
-		}
-	}
-}
-
-// Give gives a file, or a folder with all that is in it, to a user. What is not there needs no owner. Root calls it while the user may change the
-// folder: so it goes through folders that only root can change, follows no link from there on, and leaves a file alone that has a second name, which
-// may be the name of somebody else's file. If only is not nil, what it refuses directly in the folder keeps its owner.
+// Give changes the owner of a file, or of a directory and all its content. A missing file is not an error. The user may change the content
+// meanwhile, so Give follows no symbolic link below path, and skips files with several hard links, which may be another user's.
+//
+// If only is not nil, it selects among the entries directly in the directory. A directory with other entries keeps its owner, because the
+// owner of a directory can replace every entry; that is an error.
 func Give(path string, uid, gid int, only func(name string) bool) error {
-	link, err := os.Lstat(path)
-	if err == nil && link.Mode()&os.ModeSymlink != 0 && link.Sys().(*syscall.Stat_t).Uid != 0 {
-		return fmt.Errorf("%s is a link of somebody else than root", path)
-	}
-	real, err := filepath.EvalSymlinks(path)
-	for _, at := range []string{path, real} {
-		if err == nil {
-			err = onlyOf(filepath.Dir(at), 0)
-		}
-	}
+	resolved, err := resolve(path, 0)
 	if err == nil {
-		err = give(unix.AT_FDCWD, real, uid, gid, only)
+		err = give(unix.AT_FDCWD, resolved, uid, gid, only)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -64,9 +29,9 @@ func Give(path string, uid, gid int, only func(name string) bool) error {
 	return err
 }
 
-func give(folder int, name string, uid, gid int, only func(string) bool) error {
+func give(parent int, name string, uid, gid int, only func(string) bool) error {
 	fail := func(err error) error { return &os.PathError{Op: "give", Path: name, Err: err} }
-	f, err := unix.Openat(folder, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	f, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fail(err)
 	}
@@ -75,32 +40,91 @@ func give(folder int, name string, uid, gid int, only func(string) bool) error {
 	if err := unix.Fstat(f, &st); err != nil {
 		return fail(err)
 	}
-	isFolder := st.Mode&unix.S_IFMT == unix.S_IFDIR
-	if !isFolder && st.Nlink > 1 {
+	foreign := ""
+	switch {
+	case st.Mode&unix.S_IFMT == unix.S_IFDIR:
+		foreign, err = giveEntries(f, name, uid, gid, only)
+	case st.Nlink > 1:
 		return nil
 	}
-	if int(st.Uid) != uid {
-		if err := unix.Fchownat(f, "", uid, gid, unix.AT_EMPTY_PATH); err != nil {
-			return fail(err)
+	switch {
+	case int(st.Uid) == uid:
+	case foreign != "":
+		err = errors.Join(err, fmt.Errorf("%s keeps its owner, because it also contains %s: give the agent a directory of its own", name, foreign))
+	default:
+		if cerr := unix.Fchownat(f, "", uid, gid, unix.AT_EMPTY_PATH); cerr != nil {
+			err = errors.Join(err, fail(cerr))
 		}
 	}
-	if !isFolder {
-		return nil
-	}
-	fd, err := unix.Openat(f, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	return err
+}
+
+// giveEntries gives the entries of a directory that only selects, and returns the name of one that it does not select.
+func giveEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
+	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return fail(err)
+		return "unreadable entries", &os.PathError{Op: "give", Path: name, Err: err}
 	}
 	d := os.NewFile(uintptr(fd), name)
 	defer d.Close()
 	names, err := d.Readdirnames(-1)
+	slices.Sort(names)
 	for _, n := range names {
-		if only != nil && !only(n) {
-			continue
-		}
-		if gerr := give(fd, n, uid, gid, nil); gerr != nil && !errors.Is(gerr, fs.ErrNotExist) {
-			err = errors.Join(err, gerr)
+		if only == nil || only(n) {
+			if gerr := give(fd, n, uid, gid, nil); !errors.Is(gerr, fs.ErrNotExist) {
+				err = errors.Join(err, gerr)
+			}
+		} else if foreign == "" && n != "lost+found" {
+			foreign = n
 		}
 	}
+	return foreign, err
+}
+
+// MkdirAll creates a directory with mode perm, and its missing parents with mode 0755.
+func MkdirAll(path string, perm fs.FileMode) error {
+	_, err := mkdirAll(path, perm)
 	return err
+}
+
+func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
+	if resolved, err = resolve(path, 0); !errors.Is(err, fs.ErrNotExist) {
+		return resolved, err
+	}
+	parent, err := mkdirAll(filepath.Dir(path), 0o755)
+	if err == nil {
+		parent, err = OnlyOf(parent, 0)
+	}
+	if err != nil {
+		return "", err
+	}
+	resolved = filepath.Join(parent, filepath.Base(path))
+	return resolved, os.Mkdir(resolved, perm)
+}
+
+// MakeGroupDir creates or updates a set-group-ID directory that belongs to uid and gid. Its parent may belong to that user.
+func MakeGroupDir(path string, uid, gid int) error {
+	dir, err := resolve(filepath.Dir(path), 0)
+	if err != nil {
+		return err
+	}
+	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
+	fail := func(err error) error { return &os.PathError{Op: "make the group directory", Path: path, Err: err} }
+	parent, err := unix.Open(dir, flags, 0)
+	if err != nil {
+		return fail(err)
+	}
+	defer unix.Close(parent)
+	if err := unix.Mkdirat(parent, filepath.Base(path), 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fail(err)
+	}
+	fd, err := unix.Openat(parent, filepath.Base(path), flags, 0)
+	if err != nil {
+		return fail(err)
+	}
+	defer unix.Close(fd)
+	if err := errors.Join(unix.Fchown(fd, uid, gid), unix.Fchmod(fd, 0o700|unix.S_ISGID)); err != nil {
+		return fail(err)
+	}
+	return nil
 }
