@@ -65,7 +65,7 @@ type Answer struct {
 type AskSender struct {
 	Prefix  netip.Prefix `json:"prefix"`
 	Name    string       `json:"name,omitempty"`
-	Known   []string     `json:"known"` // how we know: address, spf, mx, text, mail_from (it used the name here, and nothing proves that it may)
+	Known   []string     `json:"known"` // how we know: address, spf, mx, text, mail_from (it used the name on a node of the cluster, and nothing proves that it may)
 	Blocked bool         `json:"blocked"`
 	Undo    string       `json:"undo,omitempty"` // the command that lets it in; for other programs: POST /v1/unblock with Prefix
 	Why     *Why         `json:"why,omitempty"`  // everything about a blocked one
@@ -90,6 +90,8 @@ type LogFind struct {
 	Words  string     `json:"words"` // "accepted", "user unknown", ...
 	Line   string     `json:"line"`
 	Log    string     `json:"log"` // the input that it stands in
+	// Node is set if the line is in the log of a peer. Line and Log are then empty.
+	Node string `json:"node,omitempty"`
 }
 
 // LogsLookedAt says what was searched.
@@ -97,6 +99,9 @@ type LogsLookedAt struct {
 	Since time.Time `json:"since,omitzero"` // how far back; zero: not known
 	Bytes int64     `json:"bytes"`
 	Whole bool      `json:"whole"` // everything there is was searched; otherwise time or the allowed bytes ran out
+	// Peers are the other nodes whose logs were searched for a domain, and NotSearched those that could not answer. Bytes does not include them.
+	Peers       []string `json:"peers,omitempty"`
+	NotSearched []string `json:"not_searched,omitempty"`
 }
 
 // ask registers the route.

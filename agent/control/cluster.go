@@ -71,6 +71,10 @@ type Peer struct {
 	// OverBudget is how many of its automatic blocks wait because there are too many.
 	OverBudget int    `json:"over_budget,omitempty"`
 	Problem    string `json:"problem,omitempty"`
+	// UDP is "blocked" or "large_lost" if messages to the peer are sent by TCP for that reason.
+	UDP string `json:"udp,omitempty"`
+	// LagSeconds is how long the oldest of the entries in Lag has been missing.
+	LagSeconds float64 `json:"lag_seconds,omitempty"`
 }
 
 // Key is a key of the cluster.

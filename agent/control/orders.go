@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -84,6 +85,8 @@ type Ordered struct {
 	// KnownSenders counts the senders that are blocked now and whose mail was accepted before. Known has at most 100 of them.
 	KnownSenders int            `json:"known_senders,omitempty"`
 	Known        []netip.Prefix `json:"known,omitempty"`
+
+	Cluster *Confirmation `json:"cluster,omitempty"` // if there was an unblock, in a cluster
 }
 
 // Refusal is an order that was not carried out.
@@ -113,7 +116,17 @@ func (s *Server) orders(mux *http.ServeMux) {
 			if gone(r.Context()) {
 				return nil, errGone
 			}
-			return agent.Orders(peerIn(r.Context()).String(), list)
+			who := peerIn(r.Context()).String()
+			if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
+				return agent.Orders(who, list)
+			}
+			var sum Ordered
+			confirmation, err := s.confirm(r.Context(), func() (err error) {
+				sum, err = agent.Orders(who, list)
+				return err
+			})
+			sum.Cluster = confirmation
+			return sum, err
 		})
 	})
 }

@@ -273,7 +273,18 @@ func (s *Server) byHand(mux *http.ServeMux) {
 		}
 		return one(s.agent.Disallow(who, p))
 	})
-	post(mux, s, "/v1/unblock", s.unblock)
+	postBy(mux, s, "/v1/unblock", func(ctx context.Context, by peer, r UnblockRequest) (any, error) {
+		if r.Count {
+			return s.unblock(by.String(), r)
+		}
+		var done Done
+		confirmation, err := s.confirm(ctx, func() (err error) {
+			done, err = s.unblock(by.String(), r)
+			return err
+		})
+		done.Cluster = confirmation
+		return done, err
+	})
 	post(mux, s, "/v1/off", func(who string, r OffRequest) (any, error) {
 		words, err := s.agent.Off(who, r.Reason)
 		return Done{Words: words}, err

@@ -478,6 +478,8 @@ type Done struct {
 	Results []block.Result `json:"results,omitempty"`
 	Senders []Sender       `json:"senders,omitempty"` // allows by name that were made or taken back
 	Total   int            `json:"total,omitempty"`   // how many blocks an unblock by cause, since or all has ended, or would end
+
+	Cluster *Confirmation `json:"cluster,omitempty"` // of an unblock in a cluster
 }
 
 // Error is an error of the agent as the API sends it.

@@ -33,35 +33,35 @@ func (r *UnblockRequest) hold() (time.Duration, error) {
 	return hold, nil
 }
 
-func (s *Server) unblock(who string, r UnblockRequest) (any, error) {
+func (s *Server) unblock(who string, r UnblockRequest) (Done, error) {
 	if err := s.rights.mayUnblock(&r); err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	who, err := r.sign(who)
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	hold, err := r.hold()
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	if len(r.Reason) > maxReason {
-		return nil, bad(reasonTooLong, "")
+		return Done{}, bad(reasonTooLong, "")
 	}
 	if r.selects() {
 		return s.unblockAll(who, &r, hold)
 	}
 	if r.Count {
-		return nil, bad("only blocks that cause, since or all select are counted", "")
+		return Done{}, bad("only blocks that cause, since or all select are counted", "")
 	}
 	list, err := r.list()
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	allow := BlockRequest{For: r.Allow}
 	d, forever, err := allow.terms()
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	res, err := s.agent.Unblock(who, list, hold, r.Reason)
 	if err != nil || r.Allow == "" {
@@ -110,20 +110,20 @@ func (r *UnblockRequest) list() ([]netip.Prefix, error) {
 	return list, nil
 }
 
-func (s *Server) unblockAll(who string, r *UnblockRequest, hold time.Duration) (any, error) {
+func (s *Server) unblockAll(who string, r *UnblockRequest, hold time.Duration) (Done, error) {
 	a, ok := s.agent.(BulkAgent)
 	switch {
 	case !ok:
-		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent unblocks only what is named", Hint: "give the prefixes"}
+		return Done{}, &Error{Status: http.StatusNotImplemented, Text: "this agent unblocks only what is named", Hint: "give the prefixes"}
 	case len(r.Prefixes) > 0 || r.Allow != "":
-		return nil, bad("cause, since and all go with neither prefixes nor allow", "give one or the other")
+		return Done{}, bad("cause, since and all go with neither prefixes nor allow", "give one or the other")
 	case r.All && (r.Cause != "" || !r.Since.IsZero()):
-		return nil, bad("all goes with neither cause nor since", "leave out what you do not mean")
+		return Done{}, bad("all goes with neither cause nor since", "leave out what you do not mean")
 	}
 	q := block.Query{Since: r.Since}
 	if r.Cause != "" {
 		if err := q.Cause.UnmarshalText([]byte(r.Cause)); err != nil || q.Cause == block.NoCause {
-			return nil, bad(fmt.Sprintf("%.40q is no cause of a block", r.Cause), "`mxshieldctl list` shows the causes")
+			return Done{}, bad(fmt.Sprintf("%.40q is no cause of a block", r.Cause), "`mxshieldctl list` shows the causes")
 		}
 	}
 	n, err := a.UnblockAll(who, q, hold, r.Reason, r.Count)

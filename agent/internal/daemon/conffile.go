@@ -56,14 +56,19 @@ func (f *confFile) start() (cfg *config.Config, err error) {
 	}()
 	cfg, err = f.read()
 	var broken *config.Error
-	if err == nil || f.good == "" || !errors.As(err, &broken) {
+	if err == nil || !errors.As(err, &broken) {
 		return cfg, err
 	}
 	mercy := config.ReadMercy(f.path)
 	what := "THE CONFIG IS BROKEN: " + firstLine(err.Error())
-	cfg, gerr := config.Read(f.good, true)
-	if gerr == nil {
+	if good, gerr := config.Read(f.good, true); gerr == nil {
+		cfg = good
 		what += fmt.Sprintf("; the agent goes on with the last one that worked, of %s", f.date())
+	} else if standalone, ok := config.ReadStandalone(f.path); ok {
+		cfg = standalone
+		what += "; the agent ignores the cluster section and protects this host alone"
+	} else if f.good == "" {
+		return nil, err
 	} else {
 		cfg = mercy.Frozen()
 		what += "; there is no copy of one that worked, so the agent keeps the blocks it has and makes no new ones"

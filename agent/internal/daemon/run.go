@@ -77,7 +77,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	}
 
 	t := newTasks(ctx)
-	s.run(t)
+	s.run(t, d.operator.RespondToPeer)
 	d.run(t)
 	t.run(func(ctx context.Context) { house.run(ctx, l.hup) }, watchdog.run)
 	notify(log, sdnotify.Ready)

@@ -41,9 +41,6 @@ func newShield(cfg *config.Config, log *slog.Logger) (*shield, error) {
 	}
 	if cfg.Cluster != nil {
 		node = cfg.Cluster.Name
-		if err := members.CheckKey(cfg.Cluster); err != nil { // before anything is changed
-			return nil, err
-		}
 	}
 	s := &shield{learned: make(chan struct{})}
 	// The socket comes first, because it keeps a second agent from changing anything.
@@ -119,8 +116,8 @@ func (s *shield) attach() error {
 	return s.Power.Attach()
 }
 
-// run starts the parts.
-func (s *shield) run(t *tasks) {
+// run starts the parts. respond answers the queries of peers.
+func (s *shield) run(t *tasks, respond members.Responder) {
 	lines := make(chan tail.Batch, 4)
 	for _, in := range s.Inputs.All {
 		t.start(func(ctx context.Context) error { return in.Run(ctx, s.marks[in.ID()], lines) })
@@ -133,7 +130,7 @@ func (s *shield) run(t *tasks) {
 	if s.Refusals != nil {
 		t.run(s.Refusals.Run)
 	}
-	t.start(s.Cluster.KeepMember)
+	t.start(func(ctx context.Context) error { return s.Cluster.KeepMember(ctx, respond) })
 	t.run(
 		func(ctx context.Context) { s.past.Read(ctx); close(s.learned); s.ReadLines(ctx, lines) },
 		s.Keeper.Run,

@@ -136,16 +136,22 @@ func findLines(name string, f *control.LogFind, long bool, p line) {
 	if f.Words == name {
 		words = ""
 	}
+	if f.Node != "" {
+		words = " on " + plain(f.Node) + words
+	}
 	p(name, "%s from %s%s", when(f.Time), f.Source, words)
-	if long {
+	if long && f.Line != "" {
 		p("", "| %s", f.Line)
 	}
 }
 
 func searchedWords(l *control.LogsLookedAt) string {
 	since := "searched"
+	if len(l.Peers) > 0 {
+		since += " here and on " + control.Few(l.Peers)
+	}
 	if !l.Since.IsZero() {
-		since = "searched back to " + when(l.Since)
+		since += " back to " + when(l.Since)
 	}
 	if l.Whole {
 		return since + ", where they begin"

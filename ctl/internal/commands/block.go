@@ -51,24 +51,34 @@ func blockOne(c *ctl, x *cli.Context, command, path string) error {
 	return change(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
 }
 
-// aftermath says what there is to know beside a change: who else hears of it, and whether packets are dropped at all.
-// s is nil if the agent does not say how things are.
-func aftermath(c *ctl, s *control.Status, results []block.Result) {
+// aftermath prints what a change means for the cluster, and warns if no packets are dropped. s is nil if the status is not known.
+func aftermath(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
+	printConfirmation(c.terminal, confirmation)
 	if len(results) == 0 || s == nil {
 		return
 	}
-	if k := s.Cluster; k != nil && k.Peers > 0 {
+	if k := s.Cluster; k != nil && k.Peers > 0 && confirmation == nil {
 		late := ""
 		if k.Alive < k.Peers {
-			late = "; the others hear of it when they are back"
+			late = "; the others receive it when they are back"
 		}
-		fmt.Fprintf(c.out, "  the other hosts are told: %d of %d answer (mxshieldctl peers)%s\n", k.Alive, k.Peers, late)
+		fmt.Fprintf(c.out, "  sent to the cluster: %d of %d peers are alive (mxshieldctl peers)%s\n", k.Alive, k.Peers, late)
 	}
 	if results[0].Entry.Kind != block.Block {
 		return
 	}
 	if pass := control.PassWords(s.Off != nil, s.DryRun); pass != "" {
 		fmt.Fprintln(c.out, "  WARNING: "+pass)
+	}
+}
+
+func printConfirmation(to *terminal, c *control.Confirmation) {
+	switch {
+	case c == nil:
+	case len(c.Unconfirmed) > 0:
+		fmt.Fprintf(to.out, "  WARNING: %s\n", c)
+	case c.Confirmed > 0:
+		fmt.Fprintf(to.out, "  %s\n", c)
 	}
 }
 
@@ -105,7 +115,7 @@ func change(c *ctl, x *cli.Context, path string, req any) error {
 			tellOtherNodes(c, x)
 		}
 		mentionAllows(c, x, d.Results)
-		aftermath(c, now, d.Results)
+		aftermath(c, now, d.Results, d.Cluster)
 	})
 }
 

@@ -147,6 +147,9 @@ func printPeers(to *terminal, p *control.Peers) {
 		if m.Self {
 			state = "this host"
 		}
+		if m.UDP != "" {
+			state += ", TCP only"
+		}
 		if m.Suspended {
 			state += ", SUSPENDED"
 		}

@@ -40,6 +40,7 @@ type Desk struct {
 	Shield   Shield
 	Resolver senders.Resolver
 	Search   func(context.Context, lookback.Query) lookback.Found // nil: the logs cannot be searched
+	Peers    lookback.Peers                                       // nil: there is no cluster
 	Us       Us
 	Waits    func(netip.Addr) string // why new connections from there may have to wait, such as "waits: ..."; nil: nobody does
 	Passes   string                  // why packets of blocked senders pass all the same; empty: they are dropped
@@ -64,6 +65,9 @@ func (d *Desk) Ask(ctx context.Context, text string) control.Answer {
 		if word := strings.TrimSpace(text); c.out.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
 			c.out.Words = fmt.Sprintf("%s is neither an address nor a name. Is it spelled right?", quoted(word[:min(len(word), 100)]))
 		}
+	}
+	if l, r := c.out.Logs, c.out.Result; l != nil && len(l.NotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
+		c.out.Words += " The logs of " + control.Few(l.NotSearched) + " were not searched, so a blocked sender may be missing."
 	}
 	c.out.Now = c.now.UTC()
 	if c.out.Senders == nil {
@@ -148,31 +152,6 @@ func (c *inquiry) sendersOf(name, mailbox string) (unknown bool) {
 	}
 	c.judge(found.All, c.search(q))
 	return found.Unknown
-}
-
-// search looks into the logs, and returns who used the name.
-func (c *inquiry) search(q lookback.Query) []lookback.Source {
-	if c.Search == nil {
-		c.note("The logs were not searched: this takes an agent that runs.")
-		return nil
-	}
-	found := c.Search(c.ctx, q)
-	c.out.Logs = &control.LogsLookedAt{Since: found.Since, Bytes: found.Bytes, Whole: found.Whole}
-	if c.whose = "its last mail"; found.Others {
-		c.whose = "the last mail of " + q.Domain
-	}
-	c.out.Passed, c.out.Refused = finding(found.Accepted), finding(found.Refused)
-	for _, id := range found.Unread {
-		c.note("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")
-	}
-	return found.Sources
-}
-
-func finding(f *lookback.Find) *control.LogFind {
-	if f == nil {
-		return nil
-	}
-	return &control.LogFind{Time: f.Time.UTC(), Source: f.Source, Words: kindWords(f), Line: f.Line, Log: f.Log}
 }
 
 func (c *inquiry) own(words string) { c.out.Result, c.out.Words = control.ResultOwn, words }

@@ -75,7 +75,12 @@ func NoMailbox(kind maillog.Kind, reply string) bool {
 	return meaning(kind, reply) == kinds[maillog.UnknownRecipient]
 }
 
-func kindWords(f *lookback.Find) string { return meaning(f.Kind, question.Reply(f.Line)) }
+func kindWords(f *lookback.Find) string {
+	if f.Node != "" && kinds[f.Kind] == "" {
+		return "the log of " + f.Node + " has the reason"
+	}
+	return meaning(f.Kind, question.Reply(f.Line))
+}
 
 // conclude writes the sentence about senders.
 func (c *inquiry) conclude() {

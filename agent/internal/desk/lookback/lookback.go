@@ -42,6 +42,7 @@ type Find struct {
 	Kind   maillog.Kind // Delivered, or why it was refused
 	Line   string       // fit to be shown
 	Log    string
+	Node   string // the peer whose log it is in, in which case Line and Log are empty
 }
 
 // Source is a host that used the sender's name.

@@ -26,9 +26,15 @@ func (d *Desk) Ask(ctx context.Context, text string) (control.Answer, error) {
 			}
 			return d.Floods.Why(a)
 		},
+		Peers:  d.Core.Cluster,
 		Search: func(ctx context.Context, q lookback.Query) lookback.Found { return lookback.Search(ctx, inputs, q) },
 	}
 	return a.Ask(ctx, text), nil
+}
+
+// RespondToPeer answers the query of a peer for the senders of a domain.
+func (d *Desk) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
+	return lookback.Respond(ctx, d.Core.Inputs.Following(), request)
 }
 
 // Decide returns what happens to packets from p.

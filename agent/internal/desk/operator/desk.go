@@ -34,6 +34,7 @@ import (
 // Desk answers the requests on the control socket. It implements control.Agent.
 type Desk struct {
 	control.ClusterAgent
+	control.ConfirmAgent
 	control.FeedAgent
 	control.NetworkAgent
 	*watchers
@@ -65,7 +66,7 @@ func New(core *office.Office, first *firstlook.FirstLook, own *ownaddresses.Watc
 		drops = newDropCounts(core.Shield)
 	}
 	return &Desk{
-		ClusterAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks, watchers: newWatchers(),
+		ClusterAgent: core.Cluster, ConfirmAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks, watchers: newWatchers(),
 		Core: core, log: core.Log, alarms: core.Alarms, keeper: core.Keeper, power: core.Power, shield: core.Shield,
 		firstLook: first, reputation: own, Samples: newDropSamples(core.Shield, core.Alarms), Drops: drops, Counts: NewCounts(core),
 		Networks: networks, Complaints: core.OpenComplaints(),

@@ -65,7 +65,7 @@ func (c *checker) cluster(f *clusterFile) {
 	}
 	switch {
 	case cl.KeyFile == "" && !loopback:
-		c.fault("$.cluster", "make one with `mxshieldctl cluster key new /etc/mxshield/cluster.key`, copy that file to every host, and name it here; without a key only a loopback address may be bound", "key_file is missing")
+		c.fault("$.cluster", "copy the key file from a host that is already in the cluster (on the first host, create it with `mxshieldctl cluster key new /etc/mxshield/cluster.key`), and name it here; without a key only a loopback address may be bound", "key_file is missing")
 	case cl.KeyFile != "" && !filepath.IsAbs(cl.KeyFile):
 		c.fault("$.cluster.key_file", "give the whole path", "%q is not absolute", cl.KeyFile)
 	case cl.KeyFile != "":

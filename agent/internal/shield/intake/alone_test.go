@@ -57,7 +57,7 @@ func startAlone(t *testing.T, name, bind, peer string) (d *Intake, logFile strin
 	var all sync.WaitGroup
 	lines := make(chan tail.Batch)
 	all.Go(func() { _ = d.Inputs.All[0].Run(ctx, nil, lines) })
-	all.Go(func() { _ = d.Cluster.KeepMember(ctx) })
+	all.Go(func() { _ = d.Cluster.KeepMember(ctx, nil) })
 	all.Go(func() { d.ReadLines(ctx, lines) })
 	all.Go(func() { d.Cluster.Beat(ctx) })
 	all.Go(func() { d.Cluster.JudgeWaiting(ctx) })

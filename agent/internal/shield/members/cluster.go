@@ -23,10 +23,10 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
 	"github.com/mxshield/mxshield/agent/internal/shield/config"
 	"github.com/mxshield/mxshield/agent/internal/shield/handover"
+	"github.com/mxshield/mxshield/agent/internal/shield/hook"
 	"github.com/mxshield/mxshield/agent/internal/shield/known"
 	"github.com/mxshield/mxshield/agent/internal/shield/neverblock"
 	"github.com/mxshield/mxshield/agent/internal/shield/persist"
@@ -103,18 +103,6 @@ func (n *Net) WireVersion(peer string) uint32 {
 		return c.WireVersion(peer)
 	}
 	return 0
-}
-
-// CheckKey returns an error if the cluster needs a key and the key file is not usable.
-func CheckKey(c *config.Cluster) error {
-	if c.KeyFile == "" {
-		return nil // the config has checked that the cluster uses loopback only
-	}
-	err := gossip.CheckKeyFile(c.KeyFile)
-	if err == nil {
-		return nil
-	}
-	return &config.Error{File: c.KeyFile, Text: err.Error(), Hint: hint.Of(err)}
 }
 
 // Options of New.
@@ -213,8 +201,20 @@ func (c *Cluster) Beat(ctx context.Context) {
 	}
 }
 
-// KeepMember opens the cluster port as soon as it can, and closes it when ctx ends.
-func (c *Cluster) KeepMember(ctx context.Context) error {
+// Query sends a request to a peer and waits for its response until ctx ends.
+func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
+	g := c.net.To.Load()
+	if g == nil {
+		return nil, errors.New("this host is not connected to the cluster")
+	}
+	return g.Query(ctx, peer, request)
+}
+
+// A Responder answers the Query of a peer.
+type Responder = func(ctx context.Context, peer string, request []byte) []byte
+
+// KeepMember joins the cluster as soon as the key and the port can be used, and leaves it when ctx ends.
+func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
 	if c.replica == nil {
 		return nil
 	}
@@ -224,13 +224,11 @@ func (c *Cluster) KeepMember(ctx context.Context) error {
 		Version: control.Version(), Log: c.log, Wire: gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
 		Handler: c.replica.Receive, Digest: c.replica.Digest, Merge: c.replica.Receive,
 		Join: func(string) { c.o.NewRules() }, Leave: func(string, bool) { c.o.NewRules() },
+		Query: respond, SaveKeys: func(text []byte) error { return hook.SaveClusterKeys(ctx, text) },
 		ListenTCP: c.sockets.ListenTCP, ListenUDP: c.sockets.ListenUDP,
 	}
 	g, err := gossip.Open(o)
 	for err != nil {
-		if !errors.Is(err, gossip.ErrNetwork) {
-			return err
-		}
 		c.alarms.Warn("cluster", "this host cannot join the cluster; it works alone and keeps trying", err)
 		select {
 		case <-ctx.Done():

@@ -18,6 +18,9 @@ import (
 
 // This file answers what mxshieldctl asks about the cluster (control.ClusterAgent).
 
+// lagWarn is how long an entry of another node may be missing before there is a warning.
+const lagWarn = time.Minute
+
 // clockWarn is the difference between the clocks of two nodes from which on there is a warning.
 const clockWarn = 10 * time.Second
 
@@ -37,7 +40,7 @@ func (c *Cluster) Peers() control.Peers {
 			p.Members = append(p.Members, control.Peer{
 				Name: m.Name, Self: m.Self, State: string(m.State), Since: m.Since.UTC(), Addr: m.Addr, Version: m.Version,
 				Wire: m.Wire, WireMin: m.WireMin, WireMax: m.WireMax, Key: m.Key, Keys: m.Keys,
-				ClockOffset: m.ClockOffset, RTT: m.RTT, Queued: m.Queued, Problem: m.Problem,
+				ClockOffset: m.ClockOffset, RTT: m.RTT, Queued: m.Queued, Problem: m.Problem, UDP: string(m.UDP),
 			})
 		}
 		gossipCounters(p.Counters, g.Counters())
@@ -49,6 +52,9 @@ func (c *Cluster) Peers() control.Peers {
 		m.Entries += o.Live
 		m.Lag += o.Lag
 		m.Suspended = o.Suspended
+		if !o.LagSince.IsZero() {
+			m.LagSeconds = max(m.LagSeconds, time.Since(o.LagSince).Seconds())
+		}
 	}
 	for _, name := range c.o.Table.Suspended() {
 		peerNamed(&p, name).Suspended = true
@@ -130,6 +136,12 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 				by["problem"] = append(by["problem"], fmt.Sprintf("%s: %.200s", m.Name, m.Problem))
 			}
 		}
+		if m.UDP != "" {
+			by["udp "+m.UDP] = append(by["udp "+m.UDP], fmt.Sprintf("%s (%s)", m.Name, m.Addr))
+		}
+		if m.LagSeconds >= lagWarn.Seconds() {
+			by["lag"] = append(by["lag"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.Lag, "entry", "entries")))
+		}
 		if o := m.ClockOffset; o != nil && (*o > clockWarn.Seconds() || *o < -clockWarn.Seconds()) {
 			by["clocks"] = append(by["clocks"], fmt.Sprintf("%s by %+.0f s", m.Name, *o))
 		}
@@ -143,16 +155,20 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 			by["budget"] = append(by["budget"], fmt.Sprintf("%s %d", m.Name, m.OverBudget))
 		}
 	}
+	ports := portsOf(p.Members)
 	for k, text := range map[string]string{
-		"unreached":    "configured peers that do not answer: %s",
-		"incompatible": "hosts that share no protocol version with this one, so nothing is exchanged with them: %s; upgrade the older side",
-		"failed":       "hosts that do not answer: %s; this host keeps trying, and they catch up when they are back",
-		"problem":      "hosts with a problem: %s",
-		"clocks":       "the clocks of hosts are ahead of this one's: %s; from 30 s off the median on a host tells the others nothing new",
-		"budget":       "automatic blocks that wait because one host made too many at once: %s; they are enforced as there is room, and `mxshieldctl origin clear` undoes all that the host did",
+		"unreached":                          "configured peers that do not answer: %s",
+		"incompatible":                       "hosts that share no protocol version with this one, so nothing is exchanged with them: %s; upgrade the older side",
+		"failed":                             "hosts that do not answer: %s; this host keeps trying, and they catch up when they are back",
+		"lag":                                "blocks and unblocks of these hosts have been missing here for more than a minute: %s; check that " + ports + " is open for TCP and UDP in both directions, and `mxshieldctl status` there",
+		"udp " + string(gossip.UDPBlocked):   "UDP does not get through between this host and %s, so this host uses TCP: open UDP " + ports + " in both directions",
+		"udp " + string(gossip.UDPLargeLost): "large UDP packets to %s are lost, so this host uses TCP: the path to UDP " + ports + " must carry packets of 1280 bytes; check the MTU and the firewall",
+		"problem":                            "hosts with a problem: %s",
+		"clocks":                             "the clocks of hosts are ahead of this one's: %s; from 30 s off the median on a host tells the others nothing new",
+		"budget":                             "automatic blocks that wait because one host made too many at once: %s; they are enforced as there is room, and `mxshieldctl origin clear` undoes all that the host did",
 	} {
 		if list := by[k]; len(list) > 0 {
-			warnings["cluster "+k] = fmt.Sprintf(text, fewOf(list))
+			warnings["cluster "+k] = fmt.Sprintf(text, control.Few(list))
 		}
 	}
 	if n := st.UnknownVersion + st.UnknownKind + st.UnknownRecords; n > 0 {
@@ -160,13 +176,16 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 	}
 }
 
-// fewOf joins the first names of a list and counts the others.
-func fewOf(list []string) string {
-	const most = 5
-	if n := len(list) - most; n > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(list[:most], ", "), n)
+// portsOf names the ports on which the members listen: "port 7946".
+func portsOf(members []control.Peer) string {
+	var ports []string
+	for _, m := range members {
+		if a, err := netip.ParseAddrPort(m.Addr); err == nil && (m.Self || m.UDP != "" || m.Lag > 0) {
+			ports = append(ports, fmt.Sprint(a.Port()))
+		}
 	}
-	return strings.Join(list, ", ")
+	slices.Sort(ports)
+	return "port " + control.Few(slices.Compact(ports))
 }
 
 // Status adds the cluster to the status. It must be called without the core's lock.
@@ -283,13 +302,13 @@ func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err
 	case "add":
 		words = fmt.Sprintf("key %s is understood here now; ", id)
 		if len(missing) > 0 {
-			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", fewOf(missing), id), c.keeper.Written()
+			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.keeper.Written()
 		}
 		return words + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.keeper.Written()
 	case "use":
 		words = fmt.Sprintf("this host seals with key %s now; ", id)
 		if len(others) > 0 {
-			return words + "not known to do so yet: " + fewOf(others), c.keeper.Written()
+			return words + "not known to do so yet: " + control.Few(others), c.keeper.Written()
 		}
 		return words + "all hosts do: the old key can be removed in half a minute, on every host", c.keeper.Written()
 	}

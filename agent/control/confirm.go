@@ -1,0 +1,45 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"strings"
+)
+
+// A ConfirmAgent is an [Agent] that finds out which peers have received a change.
+type ConfirmAgent interface {
+	// Confirm calls change and waits a few seconds at most. The result is nil if there is no cluster.
+	Confirm(ctx context.Context, change func() error) (*Confirmation, error)
+}
+
+// Confirmation reports which peers have confirmed that they received a change.
+type Confirmation struct {
+	Confirmed   int      `json:"confirmed"`
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // the names of the others, including those that are down
+}
+
+// String returns the confirmation as a sentence.
+func (c *Confirmation) String() string {
+	text := fmt.Sprintf("confirmed by %d of %d peers", c.Confirmed, c.Confirmed+len(c.Unconfirmed))
+	if len(c.Unconfirmed) == 0 {
+		return text
+	}
+	return text + "; NOT confirmed by " + Few(c.Unconfirmed) + ", where the block may still apply until the change arrives (mxshieldctl peers)"
+}
+
+// Few joins the first five names and counts the others.
+func Few(names []string) string {
+	const shown = 5
+	if more := len(names) - shown; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+// confirm calls change and, if the agent supports it, waits for the peers.
+func (s *Server) confirm(ctx context.Context, change func() error) (*Confirmation, error) {
+	if a, ok := s.agent.(ConfirmAgent); ok {
+		return a.Confirm(ctx, change)
+	}
+	return nil, change()
+}
