@@ -213,7 +213,7 @@ func TestRefusedByList(t *testing.T) {
 
 	r.refusedBy(refuser, six)
 	r.refusedBy(refuser, six)
-	if d := r.awaitBlock(six).Decision; d.By == nil || d.By.Prefix.Bits() != 64 || !r.timesOut(six, mx6) {
+	if d := r.awaitBlock(six).Decision; d.By == nil || d.By.Prefix.Bits() != 128 || !r.timesOut(six, mx6) {
 		t.Errorf("over IPv6: %+v", d)
 	}
 	r.kill()

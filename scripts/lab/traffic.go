@@ -290,8 +290,8 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// RelayOptions: Attempts sessions (1) with one foreign recipient each, Rcpt
-// literally (<victim@example.com>).
+// RelayOptions: Attempts sessions (1) with one foreign recipient each. The first is Rcpt (<victim@example.com>), and the others are in
+// subdomains of its domain, because repeated attempts at one domain look like a user who has not authenticated.
 type RelayOptions struct {
 	Talk
 	Attempts int
@@ -304,9 +304,11 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	if o.Rcpt == "" {
 		o.Rcpt = "<victim@example.com>"
 	}
-	return Dictionary(ctx, h, from, to, DictionaryOptions{
-		Talk: o.Talk, Recipients: max(o.Attempts, 1), PerSession: 1, Rcpt: []string{o.Rcpt},
-	})
+	recipients := []string{o.Rcpt}
+	for i := 1; i < o.Attempts; i++ {
+		recipients = append(recipients, strings.Replace(o.Rcpt, "@", fmt.Sprintf("@d%d.", i), 1))
+	}
+	return Dictionary(ctx, h, from, to, DictionaryOptions{Talk: o.Talk, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
 // SASLOptions: Attempts logins (10), PerSession (3) of them in each session,
