@@ -146,8 +146,13 @@ func (r *rig) officeMistakes() {
 		}
 	}
 
-	for _, name := range numbered(8, "guess%d@example.org") {
-		if send(guesser, sub, 9, lab.HonestOptions{}) != 1 {
+	// Eight names are enough, unless one collides with an earlier one in the Bloom filter, whose seed is random.
+	for i, name := range numbered(14, "guess%d@example.org") {
+		if r.awaitLines(); r.why(guesser).Decision.Drop {
+			t.Logf("blocked after %d names", i)
+			break
+		}
+		if i < 7 && send(guesser, sub, 9, lab.HonestOptions{}) != 1 {
 			t.Errorf("blocked before %s", name)
 		}
 		lab.SASLBrute(ctx, net, guesser, sub, lab.SASLOptions{Talk: brief, Attempts: 1, Users: []string{name}})
