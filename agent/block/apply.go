@@ -1,6 +1,7 @@
 package block
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -18,8 +19,11 @@ func (e *HeldError) Error() string {
 	return fmt.Sprintf("%s was unblocked and is held against automatic blocks until %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
+// ErrManualBlock rejects a clear that no operator has made, because it would end a manual block.
+var ErrManualBlock = errors.New("only an operator can end a manual block")
+
 // Apply makes an entry of this node. It needs Prefix and Kind, a block also Cause, Scope, Until and Hits; Apply fills in
-// the rest. It changes nothing if it fails, with a *NeverError, a *HeldError, ErrPrefix or ErrFull.
+// the rest. It changes nothing if it fails, with a *NeverError, a *HeldError, ErrManualBlock, ErrPrefix or ErrFull.
 func (t *Table) Apply(e Entry, now time.Time) (Result, error) {
 	e.Local = false
 	return t.apply(e, now)
@@ -124,6 +128,9 @@ func (t *Table) refusalLocked(e *Entry, k pkey, now time.Time) error {
 			return hint.New("remove old ones, or give lists of addresses to the agent as a feed: every host reads its own feeds",
 				"the cluster has %d manual blocks and allows, at most %d fit", n, MaxManual)
 		}
+	}
+	if e.OwnWish() && e.Cause != Manual && t.decider.overlapsManual(k, unix32(now)) {
+		return ErrManualBlock
 	}
 	if e.Kind != Block {
 		return nil

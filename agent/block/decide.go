@@ -2,6 +2,7 @@ package block
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -50,6 +51,13 @@ func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 	defer t.mu.Unlock()
 	o := t.decider.decide(keyOf(p), unix32(now))
 	return o.drop && o.scope >= scope
+}
+
+// OverlapsManual reports whether a manual block is in force for any address of p.
+func (t *Table) OverlapsManual(p netip.Prefix, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.decider.overlapsManual(keyOf(p), unix32(now))
 }
 
 // About returns every entry whose prefix covers p, the widest first, in force or not.
@@ -275,6 +283,13 @@ func (d *decider) held(k pkey, stamp Stamp) (uint32, bool) {
 func (d *decider) stands(i, at uint32) bool {
 	b := d.records.at(i)
 	return !b.ended(at) && !d.records.origins.hides(b) && d.canceller(b, d.records.covering(b.key())) == 0
+}
+
+// overlapsManual reports whether a clear of k would cancel a manual block that is not already cancelled there.
+func (d *decider) overlapsManual(k pkey, at uint32) bool {
+	return slices.ContainsFunc(d.touched(k, at), func(b touchedBlock) bool {
+		return b.block != 0 && !d.records.at(b.block).automatic() && d.canceller(d.records.at(b.block), d.records.covering(b.region)) == 0
+	})
 }
 
 // standing returns the block of exactly k with that role, if it stands.

@@ -29,7 +29,7 @@ type Entry struct {
 	// told of it.
 	Epoch uint64 `json:"epoch,omitzero"`
 	Seq   uint64 `json:"seq"`
-	Hits  uint32 `json:"hits,omitempty"` // events behind the block, at most 65,535 if it has a List
+	Hits  uint32 `json:"hits,omitempty"` // events behind the block, at most 65,535 if it has a List; for a clear, see SelfService
 	// List is the number of the DNS list on whose word alone an automatic block stands; 0 for all other entries. Such a block
 	// counts only on hosts whose mail server refuses by that list; see SetRefusing. It stands beside other blocks of its prefix,
 	// and neither changes the other. Its Epoch is a ListEpoch.
@@ -52,6 +52,10 @@ func (e *Entry) Opens() bool { return e.Kind == Clear || e.Kind == Allow || e.Ki
 
 // OwnWish reports whether a blocked sender ended his block himself. Such a clear has the cause of that block, and no hold.
 func (e *Entry) OwnWish() bool { return e.Kind == Clear && e.Cause != NoCause }
+
+// SelfService reports whether an OwnWish clear was merely requested by the sender. One that rests on evidence, an accepted message or a
+// DNSBL's response, has Hits.
+func (e *Entry) SelfService() bool { return e.OwnWish() && e.Hits == 0 }
 
 // MaxAutomatic is how long an automatic block can last after its stamp, on every node.
 const MaxAutomatic = 7 * 24 * time.Hour

@@ -214,3 +214,41 @@ func TestWatchForgets(t *testing.T) {
 		}
 	}
 }
+
+func TestPauseWatch(t *testing.T) {
+	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
+	table, f := New(Options{Origin: "mx1"}), &follower{}
+	block := func(p string) {
+		t.Helper()
+		if _, err := table.Apply(Entry{Prefix: netip.MustParsePrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll}, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// change calls do while the follower waits, and checks that it is woken and then knows want blocks.
+	change := func(want int, do func()) {
+		t.Helper()
+		_, _, more := table.Watch(f.place, 10, now)
+		do()
+		select {
+		case <-more:
+		default:
+			t.Error("the watcher was not woken")
+		}
+		if f.read(table, 10, now); len(f.knows) != want {
+			t.Errorf("the watcher knows %d blocks, want %d: %q", len(f.knows), want, f.lines)
+		}
+	}
+	f.read(table, 10, now)
+	change(1, func() { block("192.0.2.1/32") })
+	beforePause := f.place
+	change(0, func() { table.PauseWatch(true) })
+	block("192.0.2.2/32")
+	table.PauseWatch(true)
+	if list, _, _ := table.Watch(f.place, 10, now); len(list) > 0 {
+		t.Errorf("changes while paused: %+v", list)
+	}
+	change(2, func() { table.PauseWatch(false) })
+	if list, _, _ := table.Watch(beforePause, 10, now); len(list) == 0 || list[0].What != WatchAll {
+		t.Errorf("a watcher that missed the pause does not get the full set: %+v", list)
+	}
+}

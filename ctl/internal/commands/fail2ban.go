@@ -32,7 +32,7 @@ func fail2banCommand(c *ctl) *cli.Command {
 			&cli.StringFlag{Name: "for", Usage: "how long a ban lasts, in `SECONDS`; -1 for ever"},
 		},
 		Action: func(x *cli.Context) error {
-			j := jail{c, x, "fail2ban " + x.String("jail")}
+			j := jail{c, x, jailReason + x.String("jail")}
 			switch do, addr := x.Args().First(), x.Args().Get(1); {
 			case x.String("jail") == "":
 			case do == "start" && x.NArg() == 1:
@@ -54,6 +54,17 @@ type jail struct {
 	*ctl
 	x      *cli.Context
 	reason string // of its blocks; it tells them from those of others
+}
+
+// jailReason begins the reason of every ban.
+const jailReason = "fail2ban "
+
+// node returns the name of this host in the cluster, or "" if the agent does not answer.
+func (j jail) node() string {
+	if s := howThingsAre(j.ctl, j.x); s != nil {
+		return s.Node
+	}
+	return ""
 }
 
 // usualPorts are what an agent closes that does not answer now.
@@ -132,6 +143,9 @@ func (j jail) ban(addr string) error {
 		return notBanned(addr+" is not banned: somebody unblocked it a short time ago", "`mxshieldctl why` says who, and how long that holds")
 	case d.Rule == block.RuleManualBlock && (d.Until.IsZero() || !forever && d.Until.After(w.Now.Add(lasts))):
 		return j.say(addr + " is blocked already, and for longer")
+	case d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, jailReason) && d.By.Origin == j.node():
+		// The ban would replace the operator's block, and its unban would then end it.
+		return j.say(addr + " is blocked already by an operator, " + endWords(d.Until))
 	}
 	r := control.BlockRequest{Prefix: p.String(), For: lasts.String(), Reason: j.reason}
 	if forever {

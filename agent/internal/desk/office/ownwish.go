@@ -90,7 +90,7 @@ func (p *blockedPage) About(source netip.Prefix, now time.Time) control.OwnBlock
 	o.Blocked, o.Cause, o.Since, o.Until = true, d.By.Cause, d.By.Since.UTC(), d.Until.UTC()
 	known := p.core.Known.Of(source.Addr(), p.core.Steady(now))
 	switch {
-	case d.By.Cause == block.Manual || p.anyByHand(source, now):
+	case p.core.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
 	case d.By.Scope != block.ScopeMX: // d.Scope lacks the ports that an allow by name keeps open
 		o.Stays = control.StaysLogins
@@ -102,12 +102,6 @@ func (p *blockedPage) About(source netip.Prefix, now time.Time) control.OwnBlock
 		o.Stays = p.tooOftenLocked(letInNetwork(source), now)
 	}
 	return o
-}
-
-// anyByHand reports whether a person has blocked a part of an IPv6 source. To end the block around it would end that one too.
-func (p *blockedPage) anyByHand(source netip.Prefix, now time.Time) bool {
-	inside, _ := p.core.Table.Inside(source, 0, now)
-	return slices.ContainsFunc(inside, func(e block.Entry) bool { return e.Cause == block.Manual })
 }
 
 // letInNetwork returns the network that may let itself in once a month.

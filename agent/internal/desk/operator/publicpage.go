@@ -204,7 +204,7 @@ func heloIn(lines []string) (name string) {
 // endListed ends a block that rested on a DNS list alone.
 func (d *Desk) endListed(source netip.Prefix, by *block.Entry, now time.Time) bool {
 	const who, why = "the check of the blocked sender", "the DNS list does not name it any more"
-	r, err := d.enter(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Until: now, Reason: why}, now)
+	r, err := d.enter(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
 	if err != nil {
 		return false
 	}

@@ -87,7 +87,9 @@ func (d *Intake) learned(list []block.Entry) {
 			switch {
 			case e.OwnWish():
 				d.Scorer.Halve(e.Prefix, now)
-				d.Desk.LetIn(e)
+				if e.SelfService() {
+					d.Desk.LetIn(e)
+				}
 			case d.Table.ClearedAt(e.Prefix) >= e.Stamp:
 				d.clearedLocked(e.Prefix)
 			}
@@ -152,8 +154,10 @@ func learnedAudit(e *block.Entry, now time.Time) store.Audit {
 	switch {
 	case e.Target != "":
 		a.Detail = "all that host " + e.Target + " said"
-	case e.OwnWish():
+	case e.SelfService(): // releases up to 0.3.0 do not mark the others
 		a.Detail = ByOwnWish + ", or since his mail was accepted"
+	case e.OwnWish():
+		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
 	}
 	return a
 }

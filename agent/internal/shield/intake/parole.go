@@ -25,7 +25,7 @@ func (d *Intake) NewParole(flooded func() bool) *parole.Parole {
 		Days: func(a netip.Addr, now time.Time) int { return d.Known.EarlierDays(a, d.Steady(now)) },
 		Blocked: func(source netip.Prefix, now time.Time) (*block.Entry, bool) {
 			x := d.Table.Decide(source, now)
-			return x.By, x.Drop && x.By != nil && (x.By.Origin == d.Node || d.refuses())
+			return x.By, x.Drop && x.By != nil && !d.Table.OverlapsManual(source, now) && (x.By.Origin == d.Node || d.refuses())
 		},
 		Blocks: func(a netip.Addr, now time.Time) (n int) {
 			d.Locked(func() {
@@ -63,13 +63,14 @@ func (d *Intake) provenLocked(source netip.Prefix, now time.Time) {
 	if x.By == nil {
 		return
 	}
-	if _, err := d.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Until: now, Reason: ByGoodMail}, now); err != nil {
+	r, err := d.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Hits: 1, Until: now, Reason: ByGoodMail}, now)
+	if err != nil {
 		d.Log.Warn("a known sender has proven himself, and stays blocked", "source", source, "error", err)
 		return
 	}
 	d.Scorer.Halve(source, now)
 	d.Keeper.Note(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ByGoodMail})
-	d.Keeper.Soon()
+	d.Keeper.WriteFirst(r.Entry)
 	d.Cluster.PublishSoon()
 	d.Log.Info("unblocked", "prefix", source, "because", ByGoodMail)
 }

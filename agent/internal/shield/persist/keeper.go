@@ -53,6 +53,7 @@ type Keeper struct {
 	queue   []*store.Batch // batches that are not on disk, the oldest first
 	hand    store.Batch    // changes by people that are not on disk
 	writing []*store.Batch // changes by people that are being written
+	first   []block.Entry  // see WriteFirst
 	resets  []netip.Prefix // prefixes that people unblocked, until the reset scores under them are stored
 	failed  error          // why the last write failed
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/shield/store"
 )
 
@@ -46,6 +47,28 @@ const (
 
 // Soon asks for a commit. Several requests can lead to one commit.
 func (k *Keeper) Soon() { k.kick.Ring() }
+
+// WriteFirst asks for a commit that writes e in a small transaction of its own, as for a manual change. On a full disk that may fit into
+// the file's free pages while the queued batches do not. It does not wait.
+func (k *Keeper) WriteFirst(e block.Entry) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.first = append(k.first, e)
+	k.Soon()
+}
+
+// commitFirst writes the entries of WriteFirst. After an error, the next call tries again.
+func (k *Keeper) commitFirst() {
+	k.mu.Lock()
+	list := k.first
+	k.mu.Unlock()
+	if len(list) == 0 || k.write(&store.Batch{Entries: list}) != nil {
+		return // the batch that follows has the entries too, and reports the error
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.first = k.first[len(list):]
+}
 
 // Run writes the state file until ctx ends.
 func (k *Keeper) Run(ctx context.Context) {
@@ -139,6 +162,7 @@ func (k *Keeper) Cut() {
 func (k *Keeper) Commit() error {
 	k.commitMu.Lock()
 	defer k.commitMu.Unlock()
+	k.commitFirst()
 	k.Cut()
 	for {
 		k.mu.Lock()
