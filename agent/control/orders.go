@@ -32,6 +32,8 @@ type Order struct {
 	Reason string    `json:"reason,omitempty"`
 	// Scope of a block: mx leaves the submission ports open. By default all are closed, as by any block by hand.
 	Scope block.Scope `json:"scope,omitzero"`
+	// SkipKnown skips a block that would affect a sender whose mail this host has accepted.
+	SkipKnown bool `json:"skip_known,omitempty"`
 
 	lasts time.Duration // For
 }
@@ -86,7 +88,23 @@ type Ordered struct {
 	KnownSenders int            `json:"known_senders,omitempty"`
 	Known        []netip.Prefix `json:"known,omitempty"`
 
+	// Skipped counts the blocks that were skipped because of SkipKnown. SkippedKnown has at most 100 of them.
+	Skipped      int            `json:"skipped,omitempty"`
+	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"`
+	// Unchecked is set if blocks were made without a running agent, which alone knows the senders.
+	Unchecked bool `json:"unchecked,omitempty"`
+
 	Cluster *Confirmation `json:"cluster,omitempty"` // if there was an unblock, in a cluster
+}
+
+// Add adds the result of a later request.
+func (o *Ordered) Add(more *Ordered) {
+	o.Done, o.Cancelled, o.Ended, o.Refused = o.Done+more.Done, o.Cancelled+more.Cancelled, o.Ended+more.Ended, o.Refused+more.Refused
+	o.KnownSenders, o.Skipped, o.Unchecked = o.KnownSenders+more.KnownSenders, o.Skipped+more.Skipped, o.Unchecked || more.Unchecked
+	o.Why, o.Known, o.SkippedKnown = append(o.Why, more.Why...), append(o.Known, more.Known...), append(o.SkippedKnown, more.SkippedKnown...)
+	if o.Cluster == nil || more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
+		o.Cluster = more.Cluster
+	}
 }
 
 // Refusal is an order that was not carried out.

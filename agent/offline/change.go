@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -88,6 +89,10 @@ const maxWhy = 100
 
 // Orders does for a list what can be done without an agent, and leaves the agent one file.
 func (a *Agent) Orders(_ string, list []control.Order) (sum control.Ordered, _ error) {
+	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
+		return sum, hint.New("start it first: systemctl start mxshield-agent", "nothing was blocked: only a running agent knows which senders to skip")
+	}
+	sum.Unchecked = slices.ContainsFunc(list, func(o control.Order) bool { return o.Kind == block.Block })
 	now := a.now().UTC()
 	var orders []Order
 	for i := range list {

@@ -64,11 +64,6 @@ const (
 	maxOrder     = 64 << 20 // bytes: 200,000 prefixes, each with a reason of its own
 )
 
-// IsOrderFile reports whether this package creates files of this name in the state directory.
-func IsOrderFile(name string) bool {
-	return strings.HasPrefix(strings.TrimPrefix(strings.TrimPrefix(name, "new-"), damagedStart), orderPrefix)
-}
-
 // save puts orders of the same time on disk, in one step: an agent never sees half of them.
 func save(dir string, orders []Order) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {

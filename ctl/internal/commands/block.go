@@ -21,7 +21,7 @@ func blockCommands(c *ctl) []*cli.Command {
 		{
 			Name: "block", Usage: "block addresses or CIDRs", ArgsUsage: "PREFIX...",
 			Description: "A bare IPv6 address blocks itself only; append /64 for the network. The default time is block.for of the config. A list of more than 1,000 becomes a feed of this host, see `mxshieldctl feed`.",
-			Flags:       []cli.Flag{forFlag, reasonFlag, fileFlag, dryFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asFlag, yesFlag},
+			Flags:       []cli.Flag{forFlag, reasonFlag, fileFlag, dryFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asFlag, yesFlag},
 			Action: func(x *cli.Context) error {
 				if x.IsSet("as") {
 					return blockAS(c, x)

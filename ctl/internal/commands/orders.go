@@ -31,10 +31,14 @@ const asFeed = 1000
 var (
 	fileFlag = &cli.StringFlag{Name: "file", Aliases: []string{"f"}, TakesFile: true, Usage: "`FILE` with a list, - for standard input: one address or CIDR a line, or what fail2ban-client, ipset save and cscli -o json print"}
 	dryFlag  = &cli.BoolFlag{Name: "dry-run", Usage: "only say which known senders are on the list"}
+
+	skipKnownFlag = &cli.BoolFlag{Name: "skip-known", Usage: "skip addresses and networks from which this host has accepted mail"}
 )
 
 // many says whether a command got more than one prefix.
-func many(x *cli.Context) bool { return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") }
+func many(x *cli.Context) bool {
+	return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") || x.Bool("skip-known")
+}
 
 // openList opens a file, or standard input.
 func openList(path string) (io.ReadCloser, error) {
@@ -109,7 +113,7 @@ func orderMany(c *ctl, x *cli.Context, command string, kind block.Kind, lasts st
 	var body bytes.Buffer
 	e := json.NewEncoder(&body)
 	for _, p := range list {
-		if err := e.Encode(control.Order{Kind: kind, Prefix: p, For: lasts, Reason: x.String("reason")}); err != nil {
+		if err := e.Encode(control.Order{Kind: kind, Prefix: p, For: lasts, Reason: x.String("reason"), SkipKnown: x.Bool("skip-known")}); err != nil {
 			return err
 		}
 	}
@@ -132,10 +136,7 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, done string) error {
 			}
 			return tooOld(err)
 		}
-		sum = control.Ordered{
-			Done: sum.Done + of.Done, Cancelled: sum.Cancelled + of.Cancelled, Ended: sum.Ended + of.Ended, Refused: sum.Refused + of.Refused,
-			Why: append(sum.Why, of.Why...),
-		}
+		sum.Add(&of)
 	}
 	err := c.show(sum, func() {
 		fmt.Fprintf(c.out, "%s %s", are(sum.Done, "prefix", "prefixes"), done)
@@ -148,8 +149,16 @@ func sendOrders(c *ctl, x *cli.Context, body []byte, done string) error {
 		fmt.Fprintln(c.out)
 		printRefusals(c.terminal, sum.Why)
 		if sum.KnownSenders > 0 {
-			fmt.Fprintf(c.out, "  WARNING: mail of %s on the list was accepted before: %s\n", count(sum.KnownSenders, "sender", "senders"), firstOf(sum.Known, sum.KnownSenders))
+			fmt.Fprintf(c.out, "  WARNING: this blocks %s whose mail was accepted before: %s\n", count(sum.KnownSenders, "sender", "senders"), firstOf(sum.Known, sum.KnownSenders))
+			fmt.Fprintln(c.out, "  `mxshieldctl unblock` lets them in again, and --skip-known leaves them out of a list")
 		}
+		if sum.Skipped > 0 {
+			fmt.Fprintf(c.out, "  skipped %s with a sender whose mail was accepted before: %s\n", count(sum.Skipped, "entry", "entries"), firstOf(sum.SkippedKnown, sum.Skipped))
+		}
+		if sum.Unchecked {
+			fmt.Fprintln(c.out, "  WARNING: no agent answers, so the list was not checked for senders whose mail was accepted before")
+		}
+		printConfirmation(c.terminal, sum.Cluster)
 	})
 	if err == nil && sum.Refused > 0 {
 		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s refused", are(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}

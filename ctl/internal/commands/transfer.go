@@ -44,6 +44,7 @@ func transferCommands(c *ctl) []*cli.Command {
 		{
 			Name: "import", Usage: "block and allow what export printed on another host", ArgsUsage: "FILE",
 			Description: "- is standard input. What is imported counts as made by hand, keeps its end, and is told to the cluster.",
+			Flags:       []cli.Flag{skipKnownFlag},
 			Action: func(x *cli.Context) error {
 				if err := args(x, 1, 1, "import FILE"); err != nil {
 					return err
@@ -53,7 +54,7 @@ func transferCommands(c *ctl) []*cli.Command {
 					return err
 				}
 				defer f.Close()
-				body, err := importOrders(f)
+				body, err := importOrders(f, x.Bool("skip-known"))
 				if err != nil {
 					return hint.New("nothing was done; `mxshieldctl block --file` takes lists of other programs", "read %s: %w", x.Args().First(), err)
 				}
@@ -91,7 +92,7 @@ func exportAll(c *ctl, x *cli.Context) error {
 }
 
 // importOrders turns what export printed into orders.
-func importOrders(r io.Reader) ([]byte, error) {
+func importOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	var body bytes.Buffer
 	d, e := json.NewDecoder(r), json.NewEncoder(&body)
 	for n := 1; ; n++ {
@@ -106,7 +107,7 @@ func importOrders(r io.Reader) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", n, err)
 		}
-		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason}
+		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
 		if b.Scope != block.Manual.Scope() { // that one an agent takes for granted
 			o.Scope = b.Scope
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/desk/livefeeds"
 )
 
 // ordersAtOnce is how many orders are stored in one transaction. Other requests can be served in between.
@@ -17,17 +16,9 @@ const ordersAtOnce = 2000
 
 // Orders carries out a list of orders.
 func (d *Desk) Orders(who string, list []control.Order) (control.Ordered, error) {
-	sum, counts, err := d.carryOut(who, list)
-	var blocked block.Prefixes
-	for i := range list {
-		if list[i].Kind == block.Block {
-			_ = blocked.Add(list[i].Prefix) // what is too wide was refused
-		}
-	}
-	if blocked.Len() > 0 {
-		known := d.Core.Feeds.KnownIn(&blocked, time.Now())
-		sum.KnownSenders, sum.Known = known.Len(), livefeeds.SomeOf(&known, 100)
-	}
+	var known control.Ordered
+	sum, counts, err := d.carryOut(who, d.screen(list, &known))
+	sum.Add(&known)
 	d.keeper.ByHand(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s taken back; %d refused",
 		hint.Count(counts[block.Block], "block", "blocks"), hint.Count(counts[block.Allow], "allow", "allows"),
 		hint.Count(counts[block.Clear], "unblock", "unblocks"), hint.Count(counts[block.Disallow], "allow", "allows"), sum.Refused))

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -23,7 +24,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/shield/owner"
 	"github.com/mxshield/mxshield/agent/internal/shield/store"
 	"github.com/mxshield/mxshield/agent/internal/shield/tail"
-	"github.com/mxshield/mxshield/agent/offline"
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/gossip"
 )
@@ -59,12 +59,15 @@ func Own(path string, named bool) error {
 	return errors.Join(err, owner.Give(cfg.State, uid, gid, nil))
 }
 
+// orderFile matches the files of package offline.
+var orderFile = regexp.MustCompile(`^(new-|damaged-)?order-`)
+
 // isStateFile reports whether the agent or mxshieldctl creates an entry of this name beside the state file.
 func isStateFile(name, state string) bool {
 	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedFolder {
 		return true
 	}
-	return strings.HasPrefix(name, state+".corrupt-") || strings.HasPrefix(name, control.MarkerName+"-") || offline.IsOrderFile(name)
+	return strings.HasPrefix(name, state+".corrupt-") || strings.HasPrefix(name, control.MarkerName+"-") || orderFile.MatchString(name)
 }
 
 // openSyslogSockets lets the agent make sockets for groups of which its user is no member: see tail.GroupFolder. CAP_CHOWN would do it too, and
