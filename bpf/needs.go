@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +14,11 @@ import (
 
 // ErrPermission is in the errors of a process that lacks a right.
 var ErrPermission = errors.New("permission denied")
+
+// CheckHost returns the reasons why this process could not load the programs and pin them to the directory pins. It changes nothing.
+func CheckHost(pins string) []error {
+	return slices.DeleteFunc([]error{checkKernelWidth(), checkCapabilities(), checkBPFFS(pins)}, func(err error) bool { return err == nil })
+}
 
 // checkCapabilities names the capabilities this process lacks for loading and attaching.
 func checkCapabilities() error {

@@ -125,20 +125,27 @@ func (unreachable) Error() string        { return "" }
 func (unreachable) Is(target error) bool { return target == ErrUnreachable }
 func (u unreachable) Unwrap() error      { return u.why }
 
+// SplitErrors returns the errors that errors.Join has joined in err. An error with two %w stays whole.
+func SplitErrors(err error) (list []error) {
+	if err == nil {
+		return nil
+	}
+	many, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return []error{err}
+	}
+	var texts []string
+	for _, e := range many.Unwrap() {
+		texts, list = append(texts, e.Error()), append(list, SplitErrors(e)...)
+	}
+	if strings.Join(texts, "\n") != err.Error() {
+		return []error{err}
+	}
+	return list
+}
+
 // PrintError prints an error with its hint. Of joined errors it prints each with its own hint.
 func PrintError(w io.Writer, err error) {
-	if many, ok := err.(interface{ Unwrap() []error }); ok {
-		var texts []string
-		for _, e := range many.Unwrap() {
-			texts = append(texts, e.Error())
-		}
-		if strings.Join(texts, "\n") == err.Error() { // errors.Join; an error with two %w stays whole
-			for _, e := range many.Unwrap() {
-				PrintError(w, e)
-			}
-			return
-		}
-	}
 	say := func(what, text string) {
 		for i, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
 			if i > 0 {
@@ -147,9 +154,11 @@ func PrintError(w io.Writer, err error) {
 			fmt.Fprintf(w, "%s %s\n", what, Printable(line))
 		}
 	}
-	say("error:", err.Error())
-	if h := hint.Of(err); h != "" {
-		say("hint:", h)
+	for _, err := range SplitErrors(err) {
+		say("error:", err.Error())
+		if h := hint.Of(err); h != "" {
+			say("hint:", h)
+		}
 	}
 }
 

@@ -97,6 +97,7 @@ type Status struct {
 
 	Complaints *Complaints `json:"complaints,omitempty"` // set: somebody complained
 	Watchers   []Watcher   `json:"watchers,omitempty"`
+	Settings   *Settings   `json:"settings,omitempty"`
 
 	FloodSubmission *Flood `json:"flood_submission,omitempty"` // what Flood tells of the mx ports, of the submission ports
 }
@@ -367,6 +368,8 @@ type Why struct {
 	Parole   string   `json:"parole,omitempty"`  // how a known sender can prove that his block is a mistake
 	Page     string   `json:"page,omitempty"`    // URL at which a blocked sender reads why he is blocked
 	Warnings []string `json:"warnings,omitempty"`
+
+	Shortened string `json:"shortened,omitempty"` // why the block is shorter than block.for
 }
 
 // Evidence is why a source has its score: counts of what it did, and a few log lines without personal data.

@@ -32,17 +32,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	terminal := stderr // replay draws its progress bar on it
 	stdout, stderr = control.Screen(stdout), control.Screen(stderr)
 	var (
-		path, level string
-		stdin       bool
+		level string
+		stdin bool
 	)
 	onUsage := func(_ *cli.Context, err error, _ bool) error { return cmdline.UsageError{Err: err} }
-	load := func(x *cli.Context) (*config.Config, error) {
-		if x.NArg() > 0 {
-			return nil, noCommand(x)
-		}
-		path = x.String("config")
-		return config.Read(path, x.IsSet("config"))
-	}
 	start := func(x *cli.Context) error {
 		if x.NArg() > 0 {
 			return noCommand(x)
@@ -79,13 +72,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			}},
 			{Name: "check", Usage: "explain the config and what would be used, and change nothing", OnUsageError: onUsage, Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "config-only", Usage: "only read the config, and say nothing if it is good"},
-			}, Action: func(x *cli.Context) error {
-				cfg, err := load(x)
-				if err != nil || x.Bool("config-only") {
-					return err
-				}
-				return checkup.Run(x.Context, cfg, path, stdout)
-			}},
+				&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"},
+			}, Action: func(x *cli.Context) error { return check(x, stdout) }},
 			replay.Command(stdout, terminal, onUsage),
 			// What the units run as root.
 			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
@@ -116,6 +104,30 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitPermission
 	}
 	return exitFailed
+}
+
+// check is the command check.
+func check(x *cli.Context, stdout io.Writer) error {
+	text := stdout
+	switch format := x.String("output"); {
+	case x.NArg() > 0:
+		return noCommand(x)
+	case format == "json":
+		text = io.Discard
+	case format != "table":
+		return cmdline.UsageError{Err: fmt.Errorf("-o %.20q: table or json", format)}
+	}
+	var report checkup.Report
+	cfg, err := config.Read(x.String("config"), x.IsSet("config"))
+	if err == nil && !x.Bool("config-only") {
+		report, err = checkup.Run(x.Context, cfg, x.String("config"), text)
+	}
+	if x.String("output") == "json" {
+		if werr := report.WriteJSON(stdout, err); werr != nil {
+			return werr
+		}
+	}
+	return err
 }
 
 // globalsFirst moves --config and --log-level in front of the command: people write them behind it, too.

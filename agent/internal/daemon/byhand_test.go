@@ -66,3 +66,34 @@ func TestKnownSendersOnAList(t *testing.T) {
 		t.Errorf("a person's word does not count: %+v", w)
 	}
 }
+
+func TestSkipKnownSenders(t *testing.T) {
+	d := openTrapped(t, t.TempDir())
+	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	for _, a := range []string{"198.18.0.7", "198.18.2.7", "2001:db8:1::25"} {
+		d.Scorer.Observe(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: now, Count: 1, User: 1 << 58}, now)
+	}
+	known := map[string]bool{
+		"198.18.0.7/32": true, "198.18.0.8/32": false, "198.18.2.0/24": true, "198.18.3.0/24": false,
+		"2001:db8:1::25/128": true, "2001:db8:2::25/128": false,
+	}
+	for _, skip := range []bool{true, false} {
+		var orders []control.Order
+		for p := range known {
+			orders = append(orders, control.Order{Kind: block.Block, Prefix: netip.MustParsePrefix(p), SkipKnown: skip})
+		}
+		sum, err := desk.Orders("ann", orders)
+		named := map[bool][]netip.Prefix{true: sum.SkippedKnown, false: sum.Known}[skip]
+		if err != nil || len(named) != 3 || sum.Skipped+sum.KnownSenders != 3 || sum.Done+sum.Skipped != len(known) {
+			t.Errorf("skip %v: %+v, %v", skip, sum, err)
+		}
+		for p, isKnown := range known {
+			if got := d.Table.Decide(netip.MustParsePrefix(p), time.Now()).Drop; got != !(skip && isKnown) {
+				t.Errorf("skip %v: %s is blocked: %v", skip, p, got)
+			}
+		}
+	}
+	if n := desk.Status().Accepted; n != 2 {
+		t.Errorf("status counts %d blocked sources with accepted mail, want the two single ones", n)
+	}
+}

@@ -27,7 +27,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/shield/config"
 	"github.com/mxshield/mxshield/agent/internal/shield/members"
 	"github.com/mxshield/mxshield/agent/internal/shield/store"
@@ -482,31 +481,6 @@ func TestClusterAlone(t *testing.T) {
 	x.decides("198.18.0.1", block.RuleBlock)
 	a.end()
 	x.await("joins", func() bool { s := x.status(); return s.Cluster.Addr != "" && len(s.Warnings) == 0 })
-
-	// Without a readable key it does not even begin.
-	y := &crewAgent{crew: c, name: "mx3", bind: "127.0.0.31:0", seal: c.key}
-	if err := os.MkdirAll(filepath.Join(c.dir, y.name), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	y.write("")
-	cfg = y.config()
-	if err := os.Chmod(cfg.Cluster.KeyFile, 0o644); err != nil {
-		t.Fatal(err)
-	}
-	err := serve(t.Context(), cfg, nil, slog.New(slog.DiscardHandler))
-	if err == nil || !strings.Contains(hint.Of(err), "chmod 600") {
-		t.Errorf("a key that all can read: %v (%s)", err, hint.Of(err))
-	}
-	if err := os.Remove(cfg.Cluster.KeyFile); err != nil {
-		t.Fatal(err)
-	}
-	err = serve(t.Context(), cfg, nil, slog.New(slog.DiscardHandler))
-	if err == nil || !strings.Contains(hint.Of(err), "mxshieldctl cluster key new ") {
-		t.Errorf("no key file: %v (%s)", err, hint.Of(err))
-	}
-	if _, err := os.Stat(y.path("state.db")); !os.IsNotExist(err) {
-		t.Error("it touched something")
-	}
 }
 
 // refused checks that a request is refused by a rule, and returns the error.

@@ -59,14 +59,17 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		cmdline.Complete(c.out, app, args[2:], completions(ctx))
 		return exitOK
 	}
-	args, err := flagsFirst(app, args)
+	ordered, err := flagsFirst(app, args)
 	if err == nil {
-		err = app.RunContext(ctx, args)
+		err = app.RunContext(ctx, ordered)
 	}
 	defer c.leave()
+	var health healthExit
 	switch {
 	case err == nil:
 		return exitOK
+	case errors.As(err, &health):
+		return int(health)
 	case errors.Is(err, errBlocked):
 		return exitBlocked
 	case errors.Is(err, errNobody):
@@ -76,6 +79,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	var usage usageError
 	var answer *control.Error
 	switch {
+	case slices.Contains(args, "status") && slices.Contains(args, "--check"): // to a monitoring system, exitUsage would mean CRITICAL
+		return int(control.HealthUnknown)
 	case errors.As(err, &usage):
 		return exitUsage
 	case errors.Is(err, control.ErrUnreachable):

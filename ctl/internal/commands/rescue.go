@@ -71,7 +71,7 @@ func switchOff(c *ctl, x *cli.Context) error {
 	if x.Bool("purge") && !purge {
 		return refused("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "the shield is off, but its pinned objects stay: an agent is using them")
 	}
-	d.Words = fmt.Sprintf("off: %s on this host only; %s; `mxshieldctl on` ends it", fromWhere("detached from", was), agent)
+	d.Words = fmt.Sprintf("off: %s; %s; `mxshieldctl on` ends it\nthis applies to this host only: other hosts of a cluster keep dropping", fromWhere("detached from", was), agent)
 	if len(was) == 0 && err != nil {
 		d.Words += fmt.Sprintf("\nnothing of mxshield is attached by way of %s: if the config has other pins, name them with --pins", c.pins)
 	}

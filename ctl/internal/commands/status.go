@@ -20,9 +20,13 @@ import (
 func statusCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
 		Name: "status", Usage: "show what the agent does",
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "check", Usage: "work as a Nagios plugin: exit with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)"}},
 		Action: func(x *cli.Context) error {
-			if err := args(x, 0, 0, "status"); err != nil {
+			if err := args(x, 0, 0, "status [--check]"); err != nil {
 				return err
+			}
+			if x.Bool("check") {
+				return checkHealth(x.Context, c)
 			}
 			var s control.Status
 			if err := c.get(x.Context, "/v1/status", nil, &s); err != nil {
@@ -85,6 +89,12 @@ func printStatus(to *terminal, s *control.Status) {
 	p := to.lines("", 12)
 	shieldLines(s, p)
 	blockLines(s, p)
+	if t := s.Settings; t != nil {
+		p("block", "%s", t)
+		if len(t.Changed) > 0 {
+			p("points", "changed by the config: %s", t.PointList(t.Changed))
+		}
+	}
 	packetLines(s, p)
 	for i := range s.Inputs {
 		inputLines(&s.Inputs[i], s.Now, p)

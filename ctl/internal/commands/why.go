@@ -158,6 +158,9 @@ func printWhyShort(to *terminal, w *control.Why) {
 		if t := evidenceWords(w); t != "" {
 			p("evidence", "%s", t)
 		}
+		if w.Shortened != "" {
+			p("duration", "%s", w.Shortened)
+		}
 		if w.Parole != "" {
 			p("parole", "%s", w.Parole)
 		}
@@ -229,6 +232,9 @@ func printWhy(to *terminal, w *control.Why) {
 	}
 	if w.Before != "" {
 		p("before", "%s", w.Before)
+	}
+	if w.Shortened != "" {
+		p("duration", "%s", w.Shortened)
 	}
 	if w.Parole != "" {
 		p("parole", "%s", w.Parole)

@@ -217,13 +217,18 @@ func (s *Server) block(w http.ResponseWriter, r *http.Request, p page) {
 }
 
 func (s *Server) change(w http.ResponseWriter, r *http.Request, p page, path string, req any, then url.Values) {
+	var done control.Done
 	err := s.ask(r.Context(), func(ctx context.Context) error {
-		return s.client(p.Visitor).Post(ctx, path, req, new(control.Done))
+		return s.client(p.Visitor).Post(ctx, path, req, &done)
 	})
-	if err != nil {
-		p.Text = r.PostForm.Get("prefix")
+	p.Text = r.PostForm.Get("prefix")
+	switch {
+	case err != nil:
 		s.fail(w, p, err)
-		return
+	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0:
+		p.Problem = &problem{Text: p.Text + " is unblocked on this host", Hint: done.Cluster.String()}
+		s.show(w, http.StatusOK, p)
+	default:
+		goTo(w, then)
 	}
-	goTo(w, then)
 }

@@ -31,12 +31,19 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Run prints what the agent would do with this config and why, and the warnings of the running agent. It changes nothing.
-func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) error {
-	c := checkup{cfg: cfg, path: path, print: func(name, format string, a ...any) {
-		fmt.Fprintf(out, "%-12s %s\n", name, fmt.Sprintf(format, a...))
-	}}
+// Run prints what the agent would do with this config and why, and the warnings of the running agent. It returns the same as a Report, and
+// the errors that it has found. It changes nothing.
+func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
+	c := checkup{cfg: cfg, path: path}
+	c.print = func(name, format string, a ...any) {
+		line := fmt.Sprintf(format, a...)
+		c.report.add(name, line)
+		fmt.Fprintf(out, "%-12s %s\n", name, line)
+	}
+	running, runningErr := askAgent(ctx, cfg)
+	c.running = running
 	c.shield()
+	c.kernel()
 	if cfg.Limits.Flood {
 		c.flood(ctx)
 	}
@@ -52,14 +59,18 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) er
 		c.print("told", "%s", teller.AnswerPlan(ctx, cfg))
 	}
 	c.places()
-	checkRunning(ctx, cfg, c.print)
+	c.fail2ban(ctx)
+	printRunning(running, runningErr, cfg, c.print)
 	c.faults = slices.DeleteFunc(c.faults, func(err error) bool { return err == nil })
-	if n := len(c.faults); n > 0 { // the program ends with them
-		c.print("result", "%s to mend:", hint.Count(n, "fault", "faults"))
-	} else {
+	switch n := len(c.faults); {
+	case n > 0: // the program ends with them
+		c.print("result", "%s to fix:", hint.Count(n, "fault", "faults"))
+	case c.incomplete:
+		c.print("result", "the config is valid, but the agent cannot start as this user; run check as root to check the kernel too")
+	default:
 		c.print("result", "good: the agent can start with this config")
 	}
-	return errors.Join(c.faults...)
+	return c.report, errors.Join(c.faults...)
 }
 
 // A checkup prints what the agent would do, part by part, and collects what is wrong.
@@ -68,6 +79,10 @@ type checkup struct {
 	path   string
 	print  func(name, format string, a ...any)
 	faults []error // nil ones count for nothing
+
+	running    *control.Status // of the running agent; nil: none answers
+	report     Report
+	incomplete bool // a check was skipped for lack of privileges
 }
 
 // shield prints the config file, and which packets are checked.
@@ -85,7 +100,7 @@ func (c *checkup) shield() {
 	for _, plan := range plans {
 		c.print("interface", "%s", planWords(plan))
 	}
-	c.print("ports", "mx %v, submission %v", c.cfg.MXPorts, c.cfg.SubmissionPorts)
+	c.ports()
 	if len(c.cfg.Exempt) > 0 {
 		c.print("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
 	}
@@ -99,26 +114,6 @@ func (c *checkup) shield() {
 		if l.n > 0 {
 			c.print("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.atOnce)
 		}
-	}
-}
-
-// score prints when a source is blocked.
-func (c *checkup) score() {
-	b := c.cfg.Block
-	c.print("block", "at a score of %g (half-life %s) for %s, repeat offenders up to %s; IPv6 by /%d", b.Threshold, control.Brief(b.HalfLife), control.Brief(b.For), control.Brief(b.Max), b.IPv6Prefix)
-	var w []string
-	for k, x := range c.cfg.Weights {
-		if x != 0 {
-			w = append(w, fmt.Sprintf("%s %g", maillog.Kind(k), x))
-		}
-	}
-	for name, x := range c.cfg.Points {
-		w = append(w, fmt.Sprintf("%s %g", name, x))
-	}
-	slices.Sort(w)
-	c.print("weights", "%s", strings.Join(w, ", "))
-	if n := c.cfg.Traps.Len(); n > 0 {
-		c.print("traps", "%s; one hit weighs %g of %g", hint.Count(n, "recipient or domain", "recipients and domains"), c.cfg.Weights[maillog.Trap], b.Threshold)
 	}
 }
 

@@ -1,6 +1,7 @@
 package checkup
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/mxshield/mxshield/bpf"
@@ -20,5 +21,12 @@ func TestPlanWords(t *testing.T) {
 		if got := planWords(c.plan); got != c.want {
 			t.Errorf("%+v: %q, want %q", c.plan, got, c.want)
 		}
+	}
+}
+
+func TestMailJails(t *testing.T) {
+	const status = "Status\n|- Number of jail:\t3\n`- Jail list:\tdovecot, postfix-sasl, sshd\n"
+	if got := mailJails(status); !slices.Equal(got, []string{"dovecot", "postfix-sasl"}) {
+		t.Errorf("got %q", got)
 	}
 }

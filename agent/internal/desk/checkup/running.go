@@ -15,10 +15,17 @@ import (
 // askTime is how long check waits for the running agent.
 const askTime = 5 * time.Second
 
-// checkRunning prints the warnings of the running agent. Some problems show only while packets and log lines arrive.
-func checkRunning(ctx context.Context, cfg *config.Config, p func(name, format string, a ...any)) {
+// askAgent returns the status of the running agent.
+func askAgent(ctx context.Context, cfg *config.Config) (*control.Status, error) {
 	var s control.Status
-	err := control.NewClient(cfg.Socket, askTime).Get(ctx, "/v1/status", nil, &s)
+	if err := control.NewClient(cfg.Socket, askTime).Get(ctx, "/v1/status", nil, &s); err != nil {
+		return nil, err
+	}
+	return &s, nil
+}
+
+// printRunning prints the result of askAgent. Some problems show only while packets and log lines arrive.
+func printRunning(s *control.Status, err error, cfg *config.Config, p func(name, format string, a ...any)) {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		p("agent", "you may not talk to it: use sudo, or join the group mxshield")

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -146,7 +147,7 @@ func scrapes(t *testing.T, status func() control.Status) string {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Serve(ctx, l, reg, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- Serve(ctx, l, reg, full, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {
@@ -303,14 +304,23 @@ func TestAScrapeAlwaysWorks(t *testing.T) {
 	}
 }
 
-func TestWarning(t *testing.T) {
-	for at, warned := range map[string]bool{"127.0.0.1:9": false, "[::1]:9": false, "0.0.0.0:9": true, "[::]:9": true, "192.0.2.1:9": true, "10.0.0.1:9": true} {
-		a, err := net.ResolveTCPAddr("tcp", at)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if w := Warning(a); (w != "") != warned {
-			t.Errorf("%s: %q", at, w)
+func TestHealthz(t *testing.T) {
+	attached := []control.Interface{{Name: "eth0"}}
+	for _, c := range []struct {
+		status control.Status
+		code   int
+		body   string
+	}{
+		{control.Status{Interfaces: attached}, 200, "OK - on, 0 blocks\n"},
+		{control.Status{DryRun: true}, 200, "OK - dry run, 0 blocks\n"},
+		{control.Status{Interfaces: attached, Warnings: []string{"mx2.example.org"}}, 200, "WARNING - on, 0 blocks, 1 warning\n"},
+		{control.Status{Off: &control.Off{By: "root"}}, 503, "CRITICAL - switched off, 0 blocks\n"},
+		{control.Status{}, 503, "CRITICAL - not attached to any interface, 0 blocks\n"},
+	} {
+		w := httptest.NewRecorder()
+		handler(prometheus.NewRegistry(), func() control.Status { return c.status }).ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
+		if w.Code != c.code || w.Body.String() != c.body {
+			t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.code, c.body)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/door"
 )
 
@@ -27,10 +28,10 @@ const (
 	goodbyeTime = time.Second
 )
 
-// Serve answers GET /metrics on l until ctx ends, and closes l. Invalid requests are logged at debug level.
-func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, log *slog.Logger) error {
+// Serve answers GET /metrics and GET /healthz on l until ctx ends, and closes l. Invalid requests are logged at debug level.
+func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status func() control.Status, log *slog.Logger) error {
 	srv := &http.Server{
-		Handler:           handler(from),
+		Handler:           handler(from, status),
 		ReadHeaderTimeout: readTime,
 		ReadTimeout:       readTime,
 		WriteTimeout:      writeTime,
@@ -54,7 +55,7 @@ func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, log *s
 	return nil
 }
 
-func handler(from prometheus.Gatherer) http.Handler {
+func handler(from prometheus.Gatherer, status func() control.Status) http.Handler {
 	mux := http.NewServeMux()
 	page := promhttp.HandlerFor(from, promhttp.HandlerOpts{
 		DisableCompression: true, // compression would take longer than everything else
@@ -63,10 +64,24 @@ func handler(from prometheus.Gatherer) http.Handler {
 	// The TimeoutHandler buffers the page. So the next scrape can begin when the page is complete, and does not wait for a
 	// client that reads slowly.
 	mux.Handle("GET /metrics", http.TimeoutHandler(inTurn(page, maxScrapes), scrapeTime, "the figures are not ready in time: too many ask, or the agent is too busy; try again later\n"))
+	mux.Handle("GET /healthz", http.TimeoutHandler(inTurn(healthz(status), maxScrapes), scrapeTime, "CRITICAL - the agent does not respond\n"))
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "mxshield: the figures are at /metrics\n") // who does not read it has not asked for it
 	})
 	return mux
+}
+
+// healthz responds with 503 in the critical state and otherwise with 200. The body has the state, but not the text of warnings.
+func healthz(status func() control.Status) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		s := status()
+		health, summary := s.Health()
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		if health == control.HealthCritical {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		fmt.Fprintf(w, "%s - %s\n", health, summary)
+	})
 }
 
 // inTurn limits how many requests are answered at a time. The limit of promhttp would not do. It refuses the other requests, so
@@ -82,12 +97,4 @@ func inTurn(h http.Handler, n int) http.Handler {
 		case <-r.Context().Done():
 		}
 	})
-}
-
-// Warning returns what is wrong with an address to listen on, or "".
-func Warning(listen net.Addr) string {
-	if a, ok := listen.(*net.TCPAddr); ok && a.IP.IsLoopback() {
-		return ""
-	}
-	return fmt.Sprintf("the metrics on %s are there for everybody who reaches that address: take 127.0.0.1, or let a firewall keep strangers off", listen)
 }

@@ -174,7 +174,13 @@ func TestAlerts(t *testing.T) {
 		query.Samples = append(query.Samples, lab.PromSample{Labels: fmt.Sprintf("{alertname=%q, instance=%q}", name, name), Value: 1})
 	}
 	test.Queries = []lab.PromQuery{query}
-	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
+	// An agent that stays down is still reported after two days, unlike another exporter and a target that was removed.
+	outage := lab.PromTest{Interval: "5m", Series: []lab.PromSeries{
+		{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"}, {Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
+		{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
+		{Series: `up{job="node", instance="other"}`, Values: "0x610"},
+	}, Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}}}
+	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
 		t.Error(err)
 	}
 	for name := range alerts(t) {

@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
 	"github.com/mxshield/mxshield/agent/internal/shield/firstlook"
 	"github.com/mxshield/mxshield/agent/internal/shield/floodguard"
+	"github.com/mxshield/mxshield/agent/internal/shield/intake"
 	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
 	"github.com/mxshield/mxshield/agent/internal/shield/neverblock"
 	"github.com/mxshield/mxshield/agent/internal/shield/persist"
@@ -54,6 +55,7 @@ type Desk struct {
 	Networks   *networks
 	Complaints *complaints.Inbox
 	Reports    []Report
+	settings   control.Settings // a reload does not change them
 }
 
 // A report adds what a part of the agent knows to the status. Call it without any lock.
@@ -69,7 +71,7 @@ func New(core *office.Office, first *firstlook.FirstLook, own *ownaddresses.Watc
 		ClusterAgent: core.Cluster, ConfirmAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks, watchers: newWatchers(),
 		Core: core, log: core.Log, alarms: core.Alarms, keeper: core.Keeper, power: core.Power, shield: core.Shield,
 		firstLook: first, reputation: own, Samples: newDropSamples(core.Shield, core.Alarms), Drops: drops, Counts: NewCounts(core),
-		Networks: networks, Complaints: core.OpenComplaints(),
+		Networks: networks, Complaints: core.OpenComplaints(), settings: core.Config.Settings(),
 	}
 }
 
@@ -81,7 +83,8 @@ func (d *Desk) Status() control.Status {
 	d.Core.Mu.Lock()
 	defer d.Core.Mu.Unlock()
 	for _, b := range blocks {
-		if a, ok := d.Core.Scorer.Lookup(b.Prefix.Addr(), now); ok && b.Automatic() && a.Evidence.Accepted > 0 {
+		oneSource := b.Prefix.Bits() >= d.Core.PrefixOf(b.Prefix.Addr()).Bits()
+		if a, ok := d.Core.Scorer.Lookup(b.Prefix.Addr(), now); ok && (b.Automatic() || b.Kind == block.Block && oneSource) && a.Evidence.Accepted > 0 {
 			s.Accepted++
 		}
 	}
@@ -172,6 +175,11 @@ func (d *Desk) Collect() (control.Status, map[string]string) {
 		}
 	}
 	s.Sources, s.KnownSenders = d.Core.Scorer.Len(), d.Core.Scorer.Senders()
+	settings := d.settings
+	if settings.NewInstallation = intake.NewInstallation(d.Core.Scorer.Began(), now); settings.NewInstallation != nil {
+		s.Notes = append(s.Notes, settings.NewInstallation.String())
+	}
+	s.Settings = &settings
 	if m := d.power.Off(); m != nil {
 		off := m.Off
 		s.Off = &off

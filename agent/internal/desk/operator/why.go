@@ -10,8 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/shield/intake"
 	"github.com/mxshield/mxshield/agent/internal/shield/reason"
 	"github.com/mxshield/mxshield/agent/internal/shield/shielding"
+	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
 )
 
 // Why explains the decision about an address or prefix in words.
@@ -87,7 +89,26 @@ func (d *Desk) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *control.M
 			w.Warnings = append(w.Warnings, "no automatic block is made: "+a.Spared)
 		}
 	}
+	if by := w.Decision.By; w.Decision.Drop && by != nil {
+		w.Shortened = d.shortenedLocked(by)
+	}
 	return d.power.Off()
+}
+
+// shortenedLocked explains an automatic block that a new installation has limited, and returns "" for any other entry.
+func (d *Desk) shortenedLocked(e *block.Entry) string {
+	made := e.Stamp.Time()
+	limited := (e.Until.Sub(made)-verdict.NewInstallFor).Abs() < time.Minute && d.Core.Config.Block.For > verdict.NewInstallFor
+	if !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !limited {
+		return ""
+	}
+	if e.Origin != d.Core.Node {
+		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.Brief(verdict.NewInstallFor))
+	}
+	if n := intake.NewInstallation(d.Core.Scorer.Began(), made); n != nil {
+		return n.String()
+	}
+	return ""
 }
 
 // WhyWords returns the decision as a sentence that a helpdesk can read out, and what follows from it.

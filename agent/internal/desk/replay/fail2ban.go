@@ -133,6 +133,11 @@ func (b *bans) counts(jail string) bool {
 	if len(b.named) > 0 {
 		return slices.Contains(b.named, jail)
 	}
+	return IsMailJail(jail)
+}
+
+// IsMailJail reports whether the name of a jail suggests that it closes the ports of a mail server.
+func IsMailJail(jail string) bool {
 	name := strings.ToLower(jail)
 	return slices.ContainsFunc(mailJails, func(word string) bool { return strings.Contains(name, word) })
 }

@@ -58,12 +58,12 @@ func (s *Scrapes) Run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.alarms.Set("metrics", metrics.Warning(l.Addr()), nil)
+		s.alarms.Clear("metrics")
 		s.log.Info("serving metrics", "listen", l.Addr())
 		where := l.Addr().String()
 		s.where.Store(&where)
 		defer s.where.Store(nil)
-		return metrics.Serve(ctx, l, reg, s.log)
+		return metrics.Serve(ctx, l, reg, s.figures, s.log)
 	})
 	return nil
 }
@@ -82,8 +82,8 @@ func CheckMetrics(at netip.AddrPort, running bool, p func(name, format string, a
 	switch {
 	case err == nil:
 		defer l.Close()
-		if w := metrics.Warning(l.Addr()); w != "" {
-			p("", "note: %s", w)
+		if !at.Addr().IsLoopback() {
+			p("", "note: the metrics need no authentication, so restrict access to this port with a firewall")
 		}
 	case running && errors.Is(err, syscall.EADDRINUSE): // most likely by the agent itself
 	default:

@@ -82,9 +82,12 @@ func (c *checker) paths(f *file) {
 	}
 }
 
-// listen reads where to listen.
+// listen parses a listen address. ":PORT" stands for all addresses.
 func (c *checker) listen(at, s, example string) netip.AddrPort {
 	l, err := netip.ParseAddrPort(s)
+	if strings.HasPrefix(s, ":") && err != nil {
+		l, err = netip.ParseAddrPort("0.0.0.0" + s) // package net listens on IPv6 too, if the host has it
+	}
 	if err != nil || l.Port() == 0 || l.Addr().Zone() != "" || l.Addr().IsMulticast() {
 		c.fault(at, "an address and a port such as "+example, "%.80q is no place to listen on", s)
 		return netip.AddrPort{}

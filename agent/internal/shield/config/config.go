@@ -189,18 +189,14 @@ type logFile struct {
 // nothing: an MTA logs the errors of lists as listings.
 const confirmedReject = 20
 
-// wasHalfLife was the default of 0.1.0, and stands in files that were made from its sample: it counts as not set.
-const wasHalfLife = time.Hour
-
 // Default returns the configuration of an empty file.
 func Default() *Config {
 	v := verdict.DefaultConfig()
-	v.Weights[maillog.DNSBLReject] = confirmedReject
 	return &Config{
 		Interfaces: []string{"auto"}, Attach: "auto",
 		MXPorts: []uint16{25}, SubmissionPorts: []uint16{465, 587},
 		Block:   Block{For: v.For, Max: v.Max, HalfLife: v.HalfLife, Threshold: v.Threshold, IPv6Prefix: v.IPv6Prefix},
-		Weights: v.Weights,
+		Weights: defaultWeights(),
 		DNS:     DNS{FindLists: true},
 		Limits:  Limits{Flood: true},
 		Privacy: Privacy{Keep: usualKeep},

@@ -106,10 +106,9 @@ dry_run: true
 	}
 }
 
-// TestDefaultsOfFirstRelease: what stands in a config because it was 0.1.0's default does not keep it from today's; rules can be
-// named beside kinds.
-func TestDefaultsOfFirstRelease(t *testing.T) {
-	for text, want := range map[string]time.Duration{"1h": Default().Block.HalfLife, "60m": Default().Block.HalfLife, "61m": 61 * time.Minute} {
+// TestScoreSettings: every half-life applies as written, and rules can be named beside kinds.
+func TestScoreSettings(t *testing.T) {
+	for text, want := range map[string]time.Duration{"1h": time.Hour, "60m": time.Hour, "61m": 61 * time.Minute} {
 		c, err := Parse("f", []byte("block: {half_life: "+text+"}\n"))
 		if err != nil || c.Block.HalfLife != want {
 			t.Errorf("half_life %s: %v, %v", text, err, c)

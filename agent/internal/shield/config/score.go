@@ -34,9 +34,6 @@ func (c *checker) block(f *file) {
 	dur("for", f.Block.For, &b.For, time.Minute, block.MaxAutomatic)
 	dur("max", f.Block.Max, &b.Max, time.Minute, block.MaxAutomatic)
 	dur("half_life", f.Block.HalfLife, &b.HalfLife, time.Minute, 7*24*time.Hour)
-	if b.HalfLife == wasHalfLife {
-		b.HalfLife = verdict.DefaultConfig().HalfLife
-	}
 	if b.Max < b.For {
 		if f.Block.Max != "" {
 			c.fault("$.block.max", "max is where the doubling for repeat offenders stops", "%s is less than for, %s", b.Max, b.For)

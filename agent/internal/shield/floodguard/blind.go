@@ -11,14 +11,10 @@ import (
 // Unseen says why a flood at these ports would not be noticed, and what helps; "" if it would. The kernel tells of the sockets of another
 // network namespace only to who enters it. That takes CAP_SYS_ADMIN, which the agent's unit rightly withholds.
 func Unseen(ports []uint16, room tail.Room) string {
-	on, err := sessions.Listeners(ports)
-	if err != nil {
-		return ""
-	}
-	elsewhere, _ := sessions.Forwarded(ports) // Docker's proxy listens here too, and takes hardly any connection
+	elsewhere, _ := sessions.Forwarded(ports) // that nothing listens is no sign of a container: the service may be off
 	setting, unlimited := limitNames[room.Server]
 	switch {
-	case len(on) == 0 || len(elsewhere) > 0:
+	case len(elsewhere) > 0:
 		return fmt.Sprintf("a flood at ports %v is not noticed, because the mail server is in another network namespace, as in a container. A container with network_mode: host is in the agent's", ports)
 	case unlimited && room.Limit == 0:
 		return fmt.Sprintf("a flood at ports %v is not noticed, because %s serves any number of clients. Set %s to what this host can serve", ports, room.Server, setting)

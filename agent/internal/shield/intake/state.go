@@ -54,7 +54,7 @@ func (d *Intake) OpenState() (marks map[string][]byte, err error) {
 	d.NewScorer()
 	scores := d.loadScores(records, reject)
 	if d.began = d.Keeper.Saved(beganKey); len(d.began) == 8 {
-		d.Scorer.Installed(time.Unix(int64(binary.LittleEndian.Uint64(d.began)), 0))
+		d.Scorer.Installed(parseBegan(d.began))
 	} else if entries+scores == 0 { // else an older release has written the state, and nobody knows when it began
 		d.Scorer.Installed(now)
 	}

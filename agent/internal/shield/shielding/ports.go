@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/shield/config"
 	"github.com/mxshield/mxshield/agent/internal/shield/sessions"
 )
 
@@ -19,6 +20,8 @@ type Ports struct {
 	power *Power
 	ender *sessions.Ender           // nil in a dry run
 	found atomic.Pointer[mailboxes] // the mailbox ports that were found, nil if none; only the housekeeper changes it
+
+	listenerNote atomic.Pointer[string]
 }
 
 func newPorts(o *Options) *Ports {
@@ -88,20 +91,38 @@ func (s *Ports) Closed(d *block.Decision) (list []uint16) {
 	return list
 }
 
-// LookForListeners warns in status if the mail server is in another network namespace. It does not log this, because a mail
-// server that is just restarting does not listen either.
-func (s *Ports) LookForListeners() {
-	on, err := sessions.Listeners(slices.Concat(s.o.Config.MXPorts, s.o.Config.SubmissionPorts))
-	if err != nil || len(on) > 0 {
-		s.o.Alarms.Clear("listen") // if the kernel cannot tell, there is a warning when a session cannot be ended
-		return
+// ListenerNote returns a note if nothing listens on the protected ports. That is no warning, because it is normal with containers.
+func ListenerNote(cfg *config.Config) string {
+	on, err := sessions.Listeners(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
+	if err != nil || len(on) > 0 { // if the kernel cannot tell, there is a warning when a session cannot be ended
+		return ""
 	}
-	s.o.Alarms.Set("listen", "nothing listens on a protected port in the agent's network namespace: packets of blocked sources are dropped, but sessions they have open go on until the mail server's timeout", nil)
+	return "nothing listens on a protected port here, so the mail server is stopped or runs in a container; in a container, packets of blocked " +
+		"sources are dropped, but their open sessions last until the server's timeout, and floods are not detected"
+}
+
+// LookForListeners updates the note of ListenerNote in the status.
+func (s *Ports) LookForListeners() {
+	note := ListenerNote(s.o.Config)
+	s.listenerNote.Store(&note)
+}
+
+// PlanPorts returns the ports that an agent with this config would protect now.
+func PlanPorts(cfg *config.Config) control.Ports {
+	p := control.Ports{MX: cfg.MXPorts, Submission: cfg.SubmissionPorts}
+	if !cfg.PortsNamed {
+		p.Mailbox, _ = sessions.Listeners(mailboxPorts) // after an error the agent finds none either
+		slices.Sort(p.Mailbox)
+	}
+	return p
 }
 
 // Status adds the protected ports and the ended sessions to the status.
 func (s *Ports) Status(to *control.Status, warnings map[string]string) {
 	to.Ports = control.Ports{MX: s.o.Config.MXPorts, Submission: s.o.Config.SubmissionPorts, Mailbox: s.mailboxes().Ports}
+	if note := s.listenerNote.Load(); note != nil && *note != "" {
+		to.Notes = append(to.Notes, *note)
+	}
 	if s.ender == nil {
 		return
 	}

@@ -3,7 +3,10 @@ groups:
   - name: mxshield
     rules:
       - alert: MxshieldGone
-        expr: last_over_time(mxshield_warnings[1d]) unless mxshield_warnings
+        # The second line keeps it firing for as long as the target is configured and down.
+        expr: |
+          0 * last_over_time(mxshield_warnings[1d]) unless mxshield_warnings
+          or 0 * (up == 0) and on (job, instance) last_over_time(ALERTS{alertname="MxshieldGone"}[1d])
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -1,0 +1,44 @@
+package control
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// Health is the state of an agent for monitoring. Its values are the exit codes of a Nagios plugin.
+type Health int
+
+// The states.
+const (
+	HealthOK       Health = iota
+	HealthWarning         // the status has warnings
+	HealthCritical        // packets of blocked sources pass, or no agent answers
+	HealthUnknown         // the state could not be determined
+)
+
+func (h Health) String() string {
+	if h < HealthOK || h > HealthUnknown {
+		h = HealthUnknown
+	}
+	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[h]
+}
+
+// Health returns the state and a short summary that contains no names or addresses. A dry run is a setting, and so is healthy.
+func (s *Status) Health() (Health, string) {
+	health, parts := HealthOK, []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
+	if n := len(s.Warnings); n > 0 {
+		health, parts = HealthWarning, append(parts, hint.Count(n, "warning", "warnings"))
+	}
+	mode := "on"
+	switch {
+	case s.Off != nil:
+		health, mode = HealthCritical, "switched off"
+	case s.DryRun:
+		mode = "dry run"
+	case len(s.Interfaces) == 0:
+		health, mode = HealthCritical, "not attached to any interface"
+	}
+	return health, fmt.Sprintf("%s, %s", mode, strings.Join(parts, ", "))
+}

@@ -1,0 +1,56 @@
+package control
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Settings are the scoring settings that apply, after defaults and scaling.
+type Settings struct {
+	Threshold       float64 `json:"threshold"`
+	HalfLifeSeconds float64 `json:"half_life_seconds"`
+	ForSeconds      float64 `json:"for_seconds"` // of a first block
+	MaxSeconds      float64 `json:"max_seconds"` // of a repeated block
+	IPv6Prefix      int     `json:"ipv6_prefix"`
+	// Points has the points of each rule; of a rule that changes several scores, the largest change. Kinds of events that have no rule are
+	// listed with their weight.
+	Points  map[string]float64 `json:"points"`
+	Changed []string           `json:"changed,omitempty"` // the keys of Points that differ from the default
+
+	NewInstallation *NewInstallation `json:"new_installation,omitempty"`
+}
+
+// NewInstallation describes the limit on automatic blocks during the first days.
+type NewInstallation struct {
+	ForSeconds float64   `json:"for_seconds"`
+	Until      time.Time `json:"until"`
+}
+
+func briefSeconds(s float64) string { return Brief(time.Duration(s * float64(time.Second))) }
+
+// String describes when and for how long a source is blocked.
+func (s *Settings) String() string {
+	return fmt.Sprintf("at a score of %g (half-life %s) for %s, repeat offenders up to %s; IPv6 by /%d",
+		s.Threshold, briefSeconds(s.HalfLifeSeconds), briefSeconds(s.ForSeconds), briefSeconds(s.MaxSeconds), s.IPv6Prefix)
+}
+
+// PointList formats the points of the named rules, or of all rules if names is nil.
+func (s *Settings) PointList(names []string) string {
+	if names == nil {
+		names = slices.Sorted(maps.Keys(s.Points))
+	}
+	list := make([]string, len(names))
+	for i, name := range names {
+		list[i] = fmt.Sprintf("%s %g", name, s.Points[name])
+	}
+	return strings.Join(list, ", ")
+}
+
+// String explains the limit.
+func (n *NewInstallation) String() string {
+	return fmt.Sprintf("this is a new installation: until %s its automatic blocks last at most %s, whatever block.for is, and cover no networks",
+		LocalTime(n.Until), briefSeconds(n.ForSeconds))
+}

@@ -1,0 +1,53 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// healthExit ends the program with the exit code of a Nagios plugin. The result has already been printed.
+type healthExit control.Health
+
+func (h healthExit) Error() string { return control.Health(h).String() }
+
+// healthReport is the JSON output of `status --check`.
+type healthReport struct {
+	State    string   `json:"state"`
+	Code     int      `json:"code"`
+	Summary  string   `json:"summary"`
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// checkHealth implements `status --check`. It prints one line with the state and performance data, and then one line for each warning.
+func checkHealth(ctx context.Context, c *ctl) error {
+	var s control.Status
+	var health control.Health
+	var summary, perfData string
+	switch err := c.tame(c.client.Get(ctx, "/v1/status", nil, &s), &s); {
+	case err == nil:
+		health, summary = s.Health()
+		perfData = fmt.Sprintf(" | blocks=%d warnings=%d", s.Blocks.Blocks, len(s.Warnings))
+	case errors.Is(err, control.ErrUnreachable) && !errors.Is(err, fs.ErrPermission):
+		health, summary = control.HealthCritical, err.Error()
+	default:
+		health, summary = control.HealthUnknown, hint.OneLine(err)
+	}
+	// In a plugin's output, "|" starts the performance data.
+	oneLine := strings.NewReplacer("|", "/", "\n", " ").Replace
+	err := c.show(healthReport{health.String(), int(health), summary, s.Warnings}, func() {
+		fmt.Fprintf(c.out, "MXSHIELD %s - %s%s\n", health, oneLine(summary), perfData)
+		for _, w := range s.Warnings {
+			fmt.Fprintln(c.out, oneLine(w))
+		}
+	})
+	if err != nil {
+		health = control.HealthUnknown
+	}
+	return healthExit(health)
+}
