@@ -59,7 +59,7 @@ func (c *cluster) attackedOnOne() {
 		}
 	}
 	for i, a := range src {
-		if out := c.nodes[2+i].must("unblock", a.String()); !strings.Contains(out, "the other hosts are told: 4 of 4 answer") {
+		if out := c.nodes[2+i].must("unblock", a.String()); !strings.Contains(out, "confirmed by 4 of 4 peers") {
 			t.Errorf("unblock says: %s", out)
 		}
 		c.doors(c.nodes, false, a)

@@ -222,7 +222,7 @@ func TestPackage(t *testing.T) {
 			if c.long && os.Getenv("MXSHIELD_TEST_LONG") == "" {
 				t.Skip("skipped: one release is enough here; MXSHIELD_TEST_LONG=1 runs both")
 			}
-			m := bootDebian(t, c.kind, nil)
+			m := bootDebian(t, c.kind, nftFiles(t))
 			attacker := netip.MustParseAddr("198.18.1.1")
 			m.dryRun(netip.MustParseAddr("198.18.1.9"))
 			at := time.Now()
@@ -248,9 +248,15 @@ func TestPackage(t *testing.T) {
 				t.Errorf("after the next start of the host it is %s", state)
 			}
 
+			m.enableFirewallHook()
+
 			m.apt("purge", "mxshield")
 			if m.timesOut(attacker, mx) {
 				t.Error("the filter is still in the kernel")
+			}
+			m.run("rm", "-r", "/etc/systemd/system/mxshield-watch@nft.sh.service.d") // the operator's own file
+			if tables := m.run("nft", "list", "tables"); tables != "" {
+				t.Errorf("purge left nftables tables: %s", tables)
 			}
 			if left := m.remains(); left != "" {
 				t.Errorf("purge left:\n%s", left)

@@ -29,6 +29,7 @@ import (
 const (
 	release010 = "7ffe728"
 	release020 = "074afcb"
+	release030 = "3087e3ec"
 )
 
 // errNoRelease: git does not find the commit of a release, for example because the clone is shallow.

@@ -231,7 +231,7 @@ func (r *rig) launch() {
 const agentUser = 950
 
 // asAgent gives the user of the agent what is his, and returns the command that runs a program as him, with the rights of the agent's unit.
-// Releases before 0.3.0 run as root.
+// Released programs run as root.
 func (r *rig) asAgent() []string {
 	r.t.Helper()
 	if r.programs != binaries {

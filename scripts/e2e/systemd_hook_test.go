@@ -3,8 +3,11 @@
 package e2e
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // TestSystemdHook: hooks that were written after the manual of 0.2.0 go on working. Some of them need root's rights, and these leave the sandbox by
@@ -55,5 +58,35 @@ func TestSystemdHook(t *testing.T) {
 	m.run(ctlPath, "notify", "test")
 	if got := made(); got != "in-need" {
 		t.Errorf("while the config is broken: %q", got)
+	}
+}
+
+// TestSystemdRootOwnedKey: a cluster key that configuration management installs as root:root 0600 keeps its owner, and can be rotated.
+func TestSystemdRootOwnedKey(t *testing.T) {
+	const path = "/etc/mxshield/cluster.key"
+	m := bootMachine(t, "cluster: {name: mx1, key_file: "+path+"}\n", nil)
+	joined := func() bool { s, ok := m.status(); return ok && s.Cluster.Addr != "" }
+	m.eventually("the agent runs without its key, and warns", func() bool {
+		s, _ := m.status()
+		return len(s.Interfaces) > 0 && strings.Contains(strings.Join(s.Warnings, "\n"), "copy the key file from a host")
+	})
+	m.run(ctlPath, "cluster", "key", "new", path)
+	m.run(ctlPath, "cluster", "key", "new", "/run/next.key")
+	m.eventually("the agent joins without a restart", joined)
+	m.run("systemctl", "restart", "mxshield-agent")
+	m.eventually("the agent joins again", joined)
+
+	m.run(ctlPath, "cluster", "key", "add", "/run/next.key")
+	var keys control.Keys
+	if err := json.Unmarshal([]byte(m.run(ctlPath, "cluster", "key", "list", "-o", "json")), &keys); err != nil || len(keys.Keys) != 2 {
+		t.Fatalf("%+v, %v", keys, err)
+	}
+	m.run(ctlPath, "cluster", "key", "use", keys.Keys[1].ID)
+	m.run(ctlPath, "cluster", "key", "remove", "--force", keys.Keys[0].ID)
+	if got, want := m.run("cat", path), m.run("cat", "/run/next.key"); got != want {
+		t.Error("the key file does not contain just the new key")
+	}
+	if got := m.run("stat", "-c", "%U:%G %a", path); got != "root:root 600" {
+		t.Errorf("the key file is %s", got)
 	}
 }

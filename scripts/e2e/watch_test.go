@@ -148,8 +148,8 @@ func TestWatch(t *testing.T) {
 	}
 	r.eventually("the set of nftables is right", func() bool { return equals(sets, run("nft", "list", "set", "inet", "mxshield", "source4")) })
 	r.eventually("the database is right", func() bool { return equals(want, inDB()) })
-	for set, elements := range map[string]string{"block4": "203.0.113.0/24", "allow4": "203.0.113.7"} {
-		if got := run("nft", "list", "set", "inet", "mxshield", set); !strings.Contains(got, "{ "+elements+" }") {
+	for set, elements := range map[string]string{"block4_24": "203.0.113.0", "allow4_32": "203.0.113.7"} {
+		if got := run("nft", "list", "set", "inet", "mxshield", set); !strings.Contains(got, "{ "+elements+" ") {
 			t.Errorf("%s", got)
 		}
 	}

@@ -1,6 +1,7 @@
 package owner
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -100,5 +101,60 @@ func TestOnlyOf(t *testing.T) {
 		if (err == nil) != (c.wrong == "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
 			t.Errorf("%s: %v", c.name, err)
 		}
+	}
+}
+
+// A link is not followed if another user could have made it, wherever in the chain it is and whatever it points to.
+func TestLinksOfOtherUsers(t *testing.T) {
+	dir := rootFolder(t)
+	at := func(name string) string { return filepath.Join(dir, name) }
+	if err := errors.Join(
+		os.Mkdir(at("root"), 0o755), os.WriteFile(at("root/program"), nil, 0o755),
+		os.Mkdir(at("user"), 0o755), os.Chown(at("user"), somebody, somebody),
+		os.Mkdir(at("tmp"), 0o755), os.Chmod(at("tmp"), os.ModeSticky|0o777),
+		os.Symlink("../root/program", at("user/link")), os.Symlink("../root", at("user/dir")),
+		os.Symlink("../root/program", at("tmp/link")), os.Lchown(at("tmp/link"), somebody, somebody),
+		os.Symlink(at("user/link"), at("root/indirect")), os.Symlink("../root/./program", at("root/good")), os.Symlink("loop", at("root/loop")),
+	); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := OnlyOf(at("root/good"), 0); err != nil || got != at("root/program") {
+		t.Errorf("root's own link: %q, %v", got, err)
+	}
+	for _, name := range []string{"user/link", "user/dir/program", "tmp/link", "root/indirect", "root/loop"} {
+		if got, err := OnlyOf(at(name), 0); err == nil {
+			t.Errorf("OnlyOf follows %s to %s", name, got)
+		}
+		if err := Give(at(name), somebody, somebody, nil); err == nil || ownerOf(at("root/program")) != 0 {
+			t.Errorf("Give follows %s", name)
+		}
+	}
+	if err := MkdirAll(at("user/dir/new/pins"), 0o700); err == nil || ownerOf(at("root/new")) != -1 {
+		t.Error("MkdirAll follows a link")
+	}
+	if err := MakeGroupDir(at("user/dir"), somebody, somebody); err == nil || ownerOf(at("root")) != 0 {
+		t.Error("MakeGroupDir follows a link")
+	}
+	if err := errors.Join(MkdirAll(at("root/new/pins"), 0o700), MakeGroupDir(at("user/group"), somebody, somebody)); err != nil {
+		t.Error(err)
+	}
+	if fi, err := os.Stat(at("user/group")); err != nil || fi.Mode() != os.ModeDir|os.ModeSetgid|0o700 || ownerOf(at("user/group")) != somebody {
+		t.Errorf("the group directory: %v, %v", fi, err)
+	}
+}
+
+// The owner of a directory can replace its entries, so a directory with programs in it is not given away.
+func TestGiveKeepsSharedDirectory(t *testing.T) {
+	dir := rootFolder(t)
+	state, programs := filepath.Join(dir, "state.db"), filepath.Join(dir, "sbin")
+	if err := errors.Join(os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	only := func(name string) bool { return name == "state.db" }
+	if err := Give(dir, somebody, somebody, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != somebody {
+		t.Errorf("with programs: %v, owners %d, %d, %d", err, ownerOf(dir), ownerOf(programs), ownerOf(state))
+	}
+	if err := errors.Join(os.Remove(programs), Give(dir, somebody, somebody, only)); err != nil || ownerOf(dir) != somebody {
+		t.Errorf("without programs: %v, owner %d", err, ownerOf(dir))
 	}
 }

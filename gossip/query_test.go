@@ -1,0 +1,63 @@
+package gossip
+
+import (
+	"context"
+	"errors"
+	"testing"
+)
+
+func TestQuery(t *testing.T) {
+	started, release := make(chan struct{}), make(chan struct{})
+	slowProbes := func(o *Options) { o.tune.probe = 0 } // the default: a busy machine must not make a member fail
+	server := open(t, "server", testKey(1), func(o *Options) {
+		slowProbes(o)
+		o.Query = func(_ context.Context, peer string, request []byte) []byte {
+			if string(request) == "wait" {
+				started <- struct{}{}
+				<-release
+			}
+			return []byte(peer + " asked " + string(request))
+		}
+	})
+	client := open(t, "client", testKey(1), func(o *Options) { slowProbes(o); o.Peers = []string{server.Addr().String()} })
+	meet(t, server, client)
+	ctx := t.Context()
+	if got, err := client.Query(ctx, "server", []byte("this")); err != nil || string(got) != "client asked this" {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if _, err := server.Query(ctx, "client", nil); !errors.Is(err, ErrUnsupported) {
+		t.Errorf("a member without a handler: %v", err)
+	}
+	if _, err := client.Query(ctx, "other", nil); !errors.Is(err, ErrNotAlive) {
+		t.Errorf("an unknown member: %v", err)
+	}
+
+	waiting, cancel := context.WithCancel(ctx)
+	results := make(chan error)
+	for range maxHandlers {
+		go func() {
+			_, err := client.Query(waiting, "server", []byte("wait"))
+			results <- err
+		}()
+		<-started
+	}
+	if _, err := client.Query(ctx, "server", []byte("one more")); !errors.Is(err, ErrBusy) {
+		t.Errorf("with all handlers in use: %v", err)
+	}
+	cancel()
+	for range maxHandlers {
+		if err := <-results; !errors.Is(err, context.Canceled) {
+			t.Errorf("a cancelled query: %v", err)
+		}
+	}
+	close(release)
+}
+
+func TestMetaFeatures(t *testing.T) {
+	for _, told := range [][]uint32{nil, {}, {7, 8}} {
+		m, err := parseMeta(meta{wire: Wire{1, 3}, told: told, features: featureQuery}.append(nil))
+		if err != nil || m.features != featureQuery || len(m.told) != len(told) || (m.told == nil) != (told == nil) {
+			t.Errorf("told %v: %+v, %v", told, m, err)
+		}
+	}
+}
