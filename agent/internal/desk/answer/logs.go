@@ -40,11 +40,14 @@ func (c *inquiry) mergePeers(found *lookback.Found, peers []lookback.PeerResult,
 	logs := c.out.Logs
 	failed := map[string][]string{} // nodes by error
 	var reasons []string
+	var newer *lookback.Find // a rejection on a peer after the last local event of the mailbox
 	for i := range peers {
 		p := &peers[i]
 		found.Sources = append(found.Sources, p.Sources...)
 		if !exact && (p.Accepted != nil || p.Refused != nil) {
 			found.Accepted, found.Refused, found.Others = later(found.Accepted, p.Accepted), later(found.Refused, p.Refused), mailbox
+		} else if r := p.Refused; r != nil && later(later(found.Accepted, found.Refused), r) == r {
+			newer = later(newer, r)
 		}
 		if p.Err != nil {
 			reason := control.Printable(fmt.Sprintf("%.100s", p.Err))
@@ -60,6 +63,10 @@ func (c *inquiry) mergePeers(found *lookback.Found, peers []lookback.PeerResult,
 				logs.Since = p.Since
 			}
 		}
+	}
+	if newer != nil {
+		c.note(fmt.Sprintf("Later, at %s, %s rejected mail of this domain from %s: %s. Ask there whether it was from this sender.",
+			control.Clock(newer.Time, c.now), newer.Node, newer.Source, kindWords(newer)))
 	}
 	for _, reason := range reasons {
 		c.note(fmt.Sprintf("The logs of %s were not searched: %s. Ask there too.", control.Few(failed[reason]), reason))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/desk/lookback"
+	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
 )
 
 // fakePeers maps the name of a peer to its response. The responses "old" and "hang" stand for failures.
@@ -34,9 +35,10 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 
 func TestPeersAreAsked(t *testing.T) {
 	const (
-		blocked  = `{"sources": [{"addr": "192.0.2.20", "last": "2026-12-23T08:00:00Z"}], "whole": true}`
-		accepted = `{"sources": [{"addr": "198.51.100.7", "last": "2026-12-23T08:00:00Z", "accepted": true}], "whole": true,
-			"accepted": {"time": "2026-12-23T08:00:00Z", "source": "198.51.100.7", "kind": "delivered"}}`
+		blocked  = `{"events": [{"source": "192.0.2.20", "time": "2026-12-23T08:00:00Z", "kind": "unknown_recipient"}], "whole": true}`
+		accepted = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "delivered", "accepted": true}], "whole": true}`
+		rejected = `{"events": [{"source": "198.51.100.7", "time": "2026-12-23T08:00:00Z", "kind": "greylisted"},
+			{"source": "192.0.2.99", "time": "2026-12-23T08:05:00Z", "kind": "spam_reject"}], "whole": true}`
 	)
 	for _, c := range []struct {
 		text   string
@@ -47,11 +49,12 @@ func TestPeersAreAsked(t *testing.T) {
 	}{
 		{"joe@nospf.example", fakePeers{"mx2": blocked, "mx3": "{}"}, control.ResultBlocked, "192.0.2.20", ""},
 		{"joe@friend.example", fakePeers{"mx2": accepted}, control.ResultFree, "the last mail of friend.example was accepted", ""},
+		{"friend.example", fakePeers{"mx2": rejected}, control.ResultRefused, "greylisting", ""}, // a forger's later event does not hide it
 		{"friend.example", fakePeers{"mx2": blocked}, control.ResultFree, "is not blocked", "probably a forger"},
 		{"friend.example", fakePeers{"mx2": "old", "mx3": "old"}, control.ResultFree, "The logs of mx2, mx3 were not searched", "older release"},
 		{"nospf.example", fakePeers{"mx2": "hang"}, control.ResultUnclear, "The logs of mx2 were not searched", "did not respond in time"},
-		{"nospf.example", fakePeers{"mx2": `{"sources": 1}`}, control.ResultUnclear, "The logs of mx2 were not searched", "malformed"},
-		{"nospf.example", fakePeers{"mx2": `{"sources": [{"addr": ""}]}`}, control.ResultUnclear, "Nobody knows who sends", ""},
+		{"nospf.example", fakePeers{"mx2": `{"events": 1}`}, control.ResultUnclear, "The logs of mx2 were not searched", "malformed"},
+		{"nospf.example", fakePeers{"mx2": `{"events": [{"source": ""}]}`}, control.ResultUnclear, "Nobody knows who sends", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			d, start := newDesk(t, lookback.Found{Whole: true}), time.Now()
@@ -65,5 +68,13 @@ func TestPeersAreAsked(t *testing.T) {
 				t.Errorf("%s with %v: waited %s of simulated time", c.text, c.peers, waited)
 			}
 		})
+	}
+}
+
+func TestLaterRejectionOnPeerIsNoted(t *testing.T) {
+	d := newDesk(t, lookback.Found{Accepted: &lookback.Find{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}})
+	d.Peers = fakePeers{"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`}
+	if got := d.Ask(t.Context(), "joe@friend.example"); !strings.Contains(strings.Join(got.Notes, ""), "mx2 rejected mail of this domain from 198.51.100.7") {
+		t.Errorf("%s\n%q", got.Words, got.Notes)
 	}
 }

@@ -63,6 +63,8 @@ type Found struct {
 	Bytes    int64
 	Whole    bool     // there is nothing older
 	Unread   []string // inputs that keep no log
+
+	events map[eventKey]peerEvent // the last acceptance and the last rejection of each of the Sources
 }
 
 // Search looks for a sender in the logs of some inputs, until ctx ends or it has searched long enough.
@@ -173,7 +175,10 @@ func (s *search) add(b *tail.Block, line []byte, e *maillog.Event, others bool) 
 		return
 	}
 	forger := !s.allowed(e.Source)
-	if s.source(e, accepted, forger); forger {
+	if s.source(e, accepted, forger) {
+		s.found.record(e, accepted)
+	}
+	if forger {
 		return
 	}
 	to := &s.found.Refused
@@ -194,8 +199,8 @@ func (s *search) allowed(a netip.Addr) bool {
 	return s.q.Allowed == nil || s.client(a) || s.q.Allowed(a)
 }
 
-// source notes that a host used the name. A flood of forgers leaves room for those who may.
-func (s *search) source(e *maillog.Event, accepted, forger bool) {
+// source notes that a host used the name. A flood of forgers leaves room for those who may. It reports whether the host is listed.
+func (s *search) source(e *maillog.Event, accepted, forger bool) bool {
 	list, most := s.found.Sources, maxSources
 	if forger {
 		most = maxForgers
@@ -207,7 +212,7 @@ func (s *search) source(e *maillog.Event, accepted, forger bool) {
 			if e.Time.After(o.Last) {
 				o.Last = e.Time
 			}
-			return
+			return true
 		} else if o.Forger == forger {
 			same++
 		}
@@ -215,4 +220,5 @@ func (s *search) source(e *maillog.Event, accepted, forger bool) {
 	if same < most {
 		s.found.Sources = append(list, Source{e.Source, e.Time, accepted, forger})
 	}
+	return same < most
 }

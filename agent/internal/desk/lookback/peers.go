@@ -1,10 +1,13 @@
 package lookback
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,26 +27,35 @@ type peerRequest struct {
 	Domain string `json:"domain"`
 }
 
-// peerResponse has no log lines and no mail addresses.
+// peerResponse has no log lines and no mail addresses. It has events for each source, because only the node that asks knows which sources
+// the domain's SPF record allows.
 type peerResponse struct {
-	Error    string       `json:"error,omitempty"`
-	Sources  []peerSource `json:"sources,omitempty"`
-	Accepted *peerEvent   `json:"accepted,omitempty"`
-	Rejected *peerEvent   `json:"rejected,omitempty"`
-	Since    time.Time    `json:"since,omitzero"`
-	Whole    bool         `json:"whole,omitempty"`
+	Error  string      `json:"error,omitempty"`
+	Events []peerEvent `json:"events,omitempty"`
+	Since  time.Time   `json:"since,omitzero"`
+	Whole  bool        `json:"whole,omitempty"`
 }
 
-type peerSource struct {
-	Addr     netip.Addr `json:"addr"`
-	Last     time.Time  `json:"last"`
-	Accepted bool       `json:"accepted,omitempty"`
-}
-
+// A peerEvent is the last acceptance or the last rejection of mail from one source.
 type peerEvent struct {
-	Time   time.Time  `json:"time"`
-	Source netip.Addr `json:"source"`
-	Kind   string     `json:"kind"`
+	Source   netip.Addr `json:"source"`
+	Time     time.Time  `json:"time"`
+	Accepted bool       `json:"accepted,omitempty"`
+	Kind     string     `json:"kind"`
+}
+
+type eventKey struct {
+	source   netip.Addr
+	accepted bool
+}
+
+func (f *Found) record(e *maillog.Event, accepted bool) {
+	if f.events == nil {
+		f.events = map[eventKey]peerEvent{}
+	}
+	if key := (eventKey{e.Source, accepted}); !e.Time.Before(f.events[key].Time) {
+		f.events[key] = peerEvent{e.Source, e.Time, accepted, e.Kind.String()}
+	}
 }
 
 // Respond searches the inputs for the domain in the request of a peer, and returns the response.
@@ -65,18 +77,8 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	if len(found.Unread) > 0 {
 		r.Error = "it reads a log that cannot be searched"
 	}
-	for _, s := range found.Sources {
-		r.Sources = append(r.Sources, peerSource{s.Addr, s.Last, s.Accepted})
-	}
-	r.Accepted, r.Rejected, r.Since, r.Whole = eventOf(found.Accepted), eventOf(found.Refused), found.Since, found.Whole
+	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.Since, found.Whole
 	return r
-}
-
-func eventOf(f *Find) *peerEvent {
-	if f == nil {
-		return nil
-	}
-	return &peerEvent{f.Time, f.Source, f.Kind.String()}
 }
 
 // Peers sends requests to the other nodes of the cluster.
@@ -117,31 +119,28 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 
 func parseResponse(b []byte, node string, q *Query) (found Found, err error) {
 	var r peerResponse
-	if json.Unmarshal(b, &r) != nil || len(r.Sources) > maxSources {
+	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
 		return found, errors.New("its response is malformed")
 	}
-	allowed := func(a netip.Addr) bool { return q.Allowed == nil || q.Allowed(a) }
-	valid := func(a netip.Addr) bool { return a.IsValid() && a.Zone() == "" && !a.Is4In6() }
-	forgers := 0
-	for _, s := range r.Sources {
-		if !valid(s.Addr) {
+	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
+	s := search{q: Query{Allowed: q.Allowed}}
+	for _, e := range r.Events {
+		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
 			continue
 		}
-		if !allowed(s.Addr) {
-			if forgers++; forgers > maxForgers {
-				continue
-			}
+		forger := !s.allowed(e.Source)
+		s.source(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, forger)
+		last := &s.found.Refused
+		if e.Accepted {
+			last = &s.found.Accepted
 		}
-		found.Sources = append(found.Sources, Source{s.Addr, s.Last, s.Accepted, !allowed(s.Addr)})
-	}
-	find := func(e *peerEvent) *Find {
-		if e == nil || !valid(e.Source) || !allowed(e.Source) {
-			return nil
+		if !forger && *last == nil {
+			kind, _ := maillog.ParseKind(e.Kind)
+			*last = &Find{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
-		kind, _ := maillog.ParseKind(e.Kind)
-		return &Find{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 	}
-	found.Accepted, found.Refused, found.Since, found.Whole = find(r.Accepted), find(r.Rejected), r.Since, r.Whole
+	found = s.found
+	found.Since, found.Whole = r.Since, r.Whole
 	if r.Error != "" {
 		err = errors.New(r.Error)
 	}
