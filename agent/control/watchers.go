@@ -18,7 +18,7 @@ type Watcher struct {
 type WatcherRegistry interface {
 	// WatchStarted records the start of a request. The server calls done when the request ends.
 	WatchStarted(w Watcher) (done func())
-	// WatchFailed records that the hook of a watcher has ended with an error.
+	// WatchFailed records that the hook of a watcher has ended with an error, or hangs.
 	WatchFailed(w Watcher, reason string)
 }
 

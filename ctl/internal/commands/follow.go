@@ -10,8 +10,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
-	"os/exec"
 	"os/signal"
 	"strings"
 	"syscall"
@@ -40,50 +38,21 @@ func watchCommand(c *ctl) *cli.Command {
 				return c.follow(ctx, x.String("after"), "", c.out)
 			}
 			program := x.Args().First()
-			err := feed(ctx, x.Args().Slice(), c.out, c.err, func(ctx context.Context, to io.Writer) error {
-				return c.follow(ctx, x.String("after"), program, to)
-			})
-			if err != nil && !errors.Is(err, control.ErrUnreachable) {
-				// If the agent does not take the report, the error is still printed.
-				failure := control.WatchFailure{Program: program, Error: strings.TrimPrefix(err.Error(), program+" ended: ")}
+			report := func(reason string) { // if the agent does not take it, the reason is still printed
+				failure := control.WatchFailure{Program: program, Error: reason}
 				_ = control.NewClient(watchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
+			}
+			h := watchHook{args: x.Args().Slice(), stdout: c.out, stderr: c.err, stallTimeout: hookStallTimeout, stalled: func() {
+				fmt.Fprintln(c.err, program, "does not read its input")
+				report("it does not read its input, so its blocks are out of date")
+			}}
+			err := h.run(ctx, func(ctx context.Context, to io.Writer) error { return c.follow(ctx, x.String("after"), program, to) })
+			if err != nil && !errors.Is(err, control.ErrUnreachable) {
+				report(strings.TrimPrefix(err.Error(), program+" ended: "))
 			}
 			return err
 		},
 	}
-}
-
-// feed runs a program, and has write write to its standard input until one of them ends.
-func feed(ctx context.Context, program []string, stdout, stderr io.Writer, write func(context.Context, io.Writer) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, program[0], program[1:]...)
-	cmd.Stdout, cmd.Stderr = stdout, stderr
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		return err
-	}
-	cmd.Cancel = in.Close // a program that reads its input to the end ends by itself
-	cmd.WaitDelay = 5 * time.Second
-	if err := cmd.Start(); err != nil {
-		return hint.Add(fmt.Errorf("start the program: %w", err), "the program is the first word behind --")
-	}
-	written := make(chan error, 1)
-	go func() {
-		err := write(ctx, in)
-		cancel()
-		written <- err
-	}()
-	ended := cmd.Wait()
-	stopped := ctx.Err() != nil
-	cancel()
-	if err := <-written; err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
-		return err
-	}
-	if ended != nil && !stopped {
-		return fmt.Errorf("%s ended: %w", program[0], ended)
-	}
-	return nil
 }
 
 const (

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -61,12 +62,12 @@ func switchOff(c *ctl, x *cli.Context) error {
 	// Beside an agent that runs a purge mends nothing: the agent pins the old objects again.
 	purge := x.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
 	was, unwritten, oerr := detachAlone(c, x.String("reason"), purge)
-	if oerr != nil {
-		return onlyRoot("take the shield off without an agent", oerr)
-	}
 	var unpaused error
 	if err != nil {
-		unpaused = control.PauseWatchers(c.socket)
+		unpaused = pauseWatchers(x.Context, c.socket)
+	}
+	if oerr != nil {
+		return onlyRoot("take the shield off without an agent", oerr)
 	}
 	if x.Bool("purge") && !purge {
 		return refused("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "the shield is off, but its pinned objects stay: an agent is using them")
@@ -85,6 +86,20 @@ func switchOff(c *ctl, x *cli.Context) error {
 		d.Words += "\nthe pinned objects are gone; an agent that starts makes new ones and fills them from its state file"
 	}
 	return c.show(d, func() { fmt.Fprintln(c.out, d.Words) })
+}
+
+// pauseWatchers returns when the watchers have had time to notice the pause. systemd deletes its file whenever the agent ends, which in a
+// crash loop may be at any moment.
+func pauseWatchers(ctx context.Context, socket string) error {
+	for range 5 {
+		if err := control.PauseWatchers(socket); err != nil {
+			return err
+		}
+		if !sleep(ctx, pauseInterval*3/2) || control.WatchersPaused(socket) {
+			return ctx.Err()
+		}
+	}
+	return errors.New("the agent's runtime directory is deleted again and again")
 }
 
 // detachAlone takes the programs off by itself. The marker comes first: an agent that starts in this instant must find it. unwritten is

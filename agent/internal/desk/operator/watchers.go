@@ -17,9 +17,7 @@ const (
 	maxWatchers = 64
 	// requestGap is how long a watcher without a hook stays listed between two requests.
 	requestGap = 2 * time.Second
-	// stallTimeout is how long a hook may keep its watcher from sending the next request before status warns.
-	stallTimeout = time.Minute
-	// failureTimeout is how long status warns after a hook has failed. The service restarts a hook every five seconds.
+	// failureTimeout is how long status warns after a hook has failed. A failure that lasts is reported again within that time.
 	failureTimeout = time.Minute
 )
 
@@ -75,7 +73,6 @@ func (t *watchers) WatchFailed(w control.Watcher, reason string) {
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.expireLocked(now)
-	delete(t.clients, w)
 	if _, ok := t.failures[w.Program]; ok || len(t.failures) < maxWatchers {
 		t.failures[w.Program] = hookFailure{now, reason}
 	}
@@ -94,17 +91,13 @@ func (t *watchers) expireLocked(now time.Time) {
 	})
 }
 
-// report adds the watchers to the status, and warns of hooks that fail or have stopped reading.
+// report adds the watchers to the status, and warns of hooks that fail.
 func (t *watchers) report(to *control.Status, warnings map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.expireLocked(now)
 	for w, s := range t.clients {
-		if s.requests == 0 && now.Sub(s.last) > stallTimeout {
-			warnings["watcher stalled "+w.Program] = fmt.Sprintf("the watch hook %s has not read any changes since %s, so its blocks are out of date: restart it (watcher pid %d)",
-				w.Program, control.LocalTime(s.last), w.PID)
-		}
 		w.Since = s.since.UTC().Truncate(time.Second)
 		to.Watchers = append(to.Watchers, w)
 	}

@@ -1,0 +1,100 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// hookStallTimeout is how long a hook may leave its input unread. A longer stall is reported at this interval.
+const hookStallTimeout = 30 * time.Second
+
+// A watchHook is a program that reads the output of watch.
+type watchHook struct {
+	args           []string
+	stdout, stderr io.Writer
+	stallTimeout   time.Duration
+	stalled        func()
+}
+
+// run starts the program, and has write write to its standard input until one of them ends.
+func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writer) error) error {
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	running, cancel := context.WithCancel(ctx)
+	defer cancel()
+	cmd := exec.CommandContext(running, h.args[0], h.args[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = r, h.stdout, h.stderr
+	cmd.Cancel = w.Close // a program that reads its input to the end then exits
+	cmd.WaitDelay = 5 * time.Second
+	err = cmd.Start()
+	if r.Close(); err != nil {
+		return hint.Add(fmt.Errorf("start the program: %w", err), "the program is the first word behind --")
+	}
+	in := &countedPipe{file: w}
+	go h.detectStalls(running, in)
+	written := make(chan error, 1)
+	go func() {
+		err := write(running, in)
+		cancel()
+		written <- err
+	}()
+	ended := cmd.Wait()
+	cancel()
+	w.Close() // ends a write that is blocked because a child of the program has inherited the pipe
+	if err := <-written; err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
+		return err
+	}
+	if ended != nil && ctx.Err() == nil && !errors.Is(ended, context.Canceled) {
+		return fmt.Errorf("%s ended: %w", h.args[0], ended)
+	}
+	return nil
+}
+
+// detectStalls calls h.stalled whenever input has waited for a whole interval in which the program has read nothing.
+func (h *watchHook) detectStalls(ctx context.Context, in *countedPipe) {
+	for last := int64(-1); sleep(ctx, h.stallTimeout); {
+		read, waiting := in.progress()
+		switch {
+		case !waiting:
+			read = -1
+		case read == last:
+			h.stalled()
+		}
+		last = read
+	}
+}
+
+// countedPipe is the write end of a pipe.
+type countedPipe struct {
+	file    *os.File
+	written atomic.Int64
+}
+
+func (p *countedPipe) Write(b []byte) (int, error) {
+	n, err := p.file.Write(b)
+	p.written.Add(int64(n))
+	return n, err
+}
+
+// progress returns how many bytes the reader has taken, and whether more are waiting (FIONREAD in pipe(7)).
+func (p *countedPipe) progress() (read int64, waiting bool) {
+	unread := 0
+	if raw, err := p.file.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) }) // the same request as FIONREAD
+	}
+	return p.written.Load() - int64(unread), unread > 0
+}

@@ -1,0 +1,41 @@
+package commands
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestHookThatDoesNotReadIsReported(t *testing.T) {
+	release := filepath.Join(t.TempDir(), "release")
+	h := watchHook{
+		args: []string{"sh", "-c", `until [ -e "$0" ]; do sleep 0.05; done; exit 7`, release}, stallTimeout: 10 * time.Millisecond,
+		stalled: func() { _ = os.WriteFile(release, nil, 0o600) },
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	err := h.run(ctx, func(ctx context.Context, to io.Writer) error {
+		_, err := io.WriteString(to, "all\nnow\n")
+		<-ctx.Done()
+		return err
+	})
+	if err == nil || !strings.Contains(err.Error(), "exit status 7") {
+		t.Errorf("the stall was not reported: %v", err)
+	}
+}
+
+// The exit status counts although the writer fails first.
+func TestHookThatExitsEarlyIsAnError(t *testing.T) {
+	h := watchHook{args: []string{"sh", "-c", "exec <&-; sleep 0.1; exit 3"}, stallTimeout: time.Hour}
+	err := h.run(t.Context(), func(_ context.Context, to io.Writer) error {
+		_, err := to.Write(make([]byte, 4<<20))
+		return err
+	})
+	if err == nil || !strings.Contains(err.Error(), "exit status 3") {
+		t.Errorf("got %v", err)
+	}
+}
