@@ -59,12 +59,10 @@ type jail struct {
 // jailReason begins the reason of every ban.
 const jailReason = "fail2ban "
 
-// node returns the name of this host in the cluster, or "" if the agent does not answer.
-func (j jail) node() string {
-	if s := howThingsAre(j.ctl, j.x); s != nil {
-		return s.Node
-	}
-	return ""
+// mayBeLocal reports whether this host has made the entry, or whether that is not known because no agent answers.
+func (j jail) mayBeLocal(e *block.Entry) bool {
+	s := howThingsAre(j.ctl, j.x)
+	return s == nil || s.Node == e.Origin
 }
 
 // usualPorts are what an agent closes that does not answer now.
@@ -143,11 +141,11 @@ func (j jail) ban(addr string) error {
 		return notBanned(addr+" is not banned: somebody unblocked it a short time ago", "`mxshieldctl why` says who, and how long that holds")
 	case d.Rule == block.RuleManualBlock && (d.Until.IsZero() || !forever && d.Until.After(w.Now.Add(lasts))):
 		return j.say(addr + " is blocked already, and for longer")
-	case d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, jailReason) && d.By.Origin == j.node():
-		// The ban would replace the operator's block, and its unban would then end it.
-		return j.say(addr + " is blocked already by an operator, " + endWords(d.Until))
 	}
 	r := control.BlockRequest{Prefix: p.String(), For: lasts.String(), Reason: j.reason}
+	if d.Rule == block.RuleManualBlock && d.By.Prefix == p && !strings.HasPrefix(d.By.Reason, jailReason) && j.mayBeLocal(d.By) {
+		r.Reason = d.By.Reason // the ban replaces an operator's block, which an unban must not end
+	}
 	if forever {
 		r.For = "forever"
 	}
