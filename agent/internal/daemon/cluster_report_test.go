@@ -99,6 +99,22 @@ func TestBrokenClusterSectionIsIgnored(t *testing.T) {
 	}
 }
 
+func TestPeersOfBrokenClusterSectionAreAllowed(t *testing.T) {
+	file, write := inUnit(t)
+	write("cluster:\n  bind: 0.0.0.0\n  peer: [192.0.2.7:7000, mx3, \"[2001:db8::7]:7946\", 2001:db8::8] # not 192.0.2.9\n")
+	cfg, err := file().start()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, a := range cfg.Allow {
+		got = append(got, a.Prefix.String())
+	}
+	if want := []string{"192.0.2.7/32", "2001:db8::7/128", "2001:db8::8/128"}; !slices.Equal(got, want) {
+		t.Errorf("allowed %q, want %q", got, want)
+	}
+}
+
 // Probation on one node must not use up the self-service unblocks of the others.
 func TestProbationIsNotSelfService(t *testing.T) {
 	c := newCrew(t)

@@ -17,7 +17,7 @@ const (
 )
 
 // Confirm calls change, and waits until all live peers have confirmed the entries that it made, at most for confirmTimeout. The result is
-// nil if change fails or there is no cluster. It implements control.ConfirmAgent.
+// nil if change fails or makes no entry, or if there is no cluster. It implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()
@@ -27,6 +27,9 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 		return nil, err
 	}
 	to := c.replica.Position()
+	if to == from {
+		return nil, nil
+	}
 	c.replica.Flush(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
