@@ -55,14 +55,14 @@ func TestCheckJSON(t *testing.T) {
 		return report, code
 	}
 	r, code := check("dry_run: true\nweights: {auth_failure: 40}\n")
-	if code != exitOK || !r.OK || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
+	if code != exitOK || !r.OK || !r.CanStart || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
 		t.Errorf("a valid config: exit %d, %+v", code, r)
 	}
 	if r, code = check("block: {for: soon, threshold: 0}\n"); code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
 		t.Errorf("an invalid config: exit %d, %+v", code, r)
 	}
 	r, code = check("")
-	if code == exitOK || r.OK || !strings.Contains(fmt.Sprint(r.Errors), "not on a bpf file system") {
+	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a bpf file system") {
 		t.Errorf("pins outside bpffs: exit %d, %+v", code, r)
 	}
 }

@@ -65,9 +65,10 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	switch n := len(c.faults); {
 	case n > 0: // the program ends with them
 		c.print("result", "%s to fix:", hint.Count(n, "fault", "faults"))
-	case c.incomplete:
-		c.print("result", "the config is valid, but the agent cannot start as this user; run check as root to check the kernel too")
+	case c.cannotLoad:
+		c.print("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
 	default:
+		c.report.CanStart = true
 		c.print("result", "good: the agent can start with this config")
 	}
 	return c.report, errors.Join(c.faults...)
@@ -82,7 +83,7 @@ type checkup struct {
 
 	running    *control.Status // of the running agent; nil: none answers
 	report     Report
-	incomplete bool // a check was skipped for lack of privileges
+	cannotLoad bool // this process could not load the BPF program
 }
 
 // shield prints the config file, and which packets are checked.

@@ -2,29 +2,25 @@ package checkup
 
 import (
 	"context"
-	"errors"
-	"os"
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/desk/replay"
 	"github.com/mxshield/mxshield/agent/internal/shield/child"
 	"github.com/mxshield/mxshield/agent/internal/shield/shielding"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// kernel checks that the program can be loaded. A user other than root may lack capabilities that the service has, so that is no error.
+// kernel warns if this process could not load the program. That is no error, because check may run as another user than the service, or
+// while an image is built.
 func (c *checkup) kernel() {
 	if c.cfg.DryRun {
 		return
 	}
 	for _, err := range bpf.CheckHost(c.cfg.Pins) {
-		if os.Geteuid() != 0 && (errors.Is(err, bpf.ErrPermission) || errors.Is(err, os.ErrPermission)) {
-			c.print("kernel", "not checked, because this user is not root: %v", err)
-			c.incomplete = true
-		} else {
-			c.faults = append(c.faults, err)
-		}
+		c.print("kernel", "WARNING: %s", hint.Text(err))
+		c.cannotLoad = true
 	}
 }
 

@@ -12,7 +12,8 @@ import (
 
 // Report is the output of `check -o json`.
 type Report struct {
-	OK       bool              `json:"ok"` // there are no errors
+	OK       bool              `json:"ok"`        // there are no errors
+	CanStart bool              `json:"can_start"` // OK, and this user could load the BPF program; false with --config-only
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
