@@ -292,6 +292,7 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.RequireNodeNames = true
 	m.EnableCompression = false
 	m.HandoffQueueDepth = handoffDepth
+	m.RetransmitMult *= 2 // acknowledgements of our probes carry broadcasts too, and use up their transmissions
 	m.UDPBufferSize = packet4
 	if c.trans.advertise.Addr().Is6() {
 		m.UDPBufferSize = packet6

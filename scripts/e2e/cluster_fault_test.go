@@ -225,8 +225,13 @@ func (c *cluster) strangers() {
 			}
 		}
 	}
-	// Without a key and not on loopback it does not even start.
+	// Without a key and not on loopback it protects its host alone, and opens no port.
 	none.kill()
 	none.configure("cluster: {name: mx9, peers: [192.0.2.25]}\n" + noLog)
-	none.fails("no key", 2, "key_file is missing")
+	none.start()
+	c.eventually("it warns", func() bool { return strings.Contains(strings.Join(none.peek().Warnings, "\n"), "key_file is missing") })
+	if s := none.status(); s.Cluster != nil || len(s.Interfaces) == 0 {
+		t.Errorf("cluster %+v, interfaces %v", s.Cluster, s.Interfaces)
+	}
+	c.doors([]*rig{none}, true, src[1])
 }

@@ -116,16 +116,16 @@ func TestFireRefused(t *testing.T) {
 	}
 }
 
-// TestFloodUnseen: the agent says that it would not notice a flood, because the mail server is not in its network namespace.
+// TestFloodUnseen: without a listener, a note says that floods of a mail server in a container would not be detected. It is no warning.
 func TestFloodUnseen(t *testing.T) {
 	r := bareRig(t, "limits: {flood: auto}\n")
 	r.start()
-	const words = "a flood at ports [25] is not noticed, because the mail server is in another network namespace"
+	const words = "nothing listens on a protected port here"
 	r.eventually("status says so", func() bool {
 		return slices.ContainsFunc(r.status().Notes, func(n string) bool { return strings.HasPrefix(n, words) })
 	})
 	out, err := r.host.Command(filepath.Join(binaries, "mxshield-agent"), "check", "--config", filepath.Join(r.dir, "conf.yaml")).CombinedOutput()
-	if !strings.Contains(string(out), "WARNING: "+words) {
+	if !strings.Contains(string(out), "note: "+words) || !strings.Contains(string(out), "floods are not detected") || strings.Contains(string(out), "WARNING: "+words) {
 		t.Errorf("check: %v\n%s", err, out)
 	}
 }

@@ -290,7 +290,7 @@ func TestInterfacesComeAndGo(t *testing.T) {
 		t.Error("the block does not hold beside an exempt address")
 	}
 	r.eventually("status says that nothing listens", func() bool {
-		return slices.ContainsFunc(r.status().Warnings, func(w string) bool { return strings.Contains(w, "nothing listens on a protected port") })
+		return slices.ContainsFunc(r.status().Notes, func(w string) bool { return strings.Contains(w, "nothing listens on a protected port") })
 	})
 }
 

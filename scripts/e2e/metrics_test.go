@@ -233,10 +233,9 @@ func TestMetricsInTheWay(t *testing.T) {
 	held.Close()
 	r.start()
 	r.eventually("it is scraped", func() bool { _, err := r.scrape(); return err == nil })
-	r.eventually("status warns of strangers", func() bool {
-		w := strings.Join(r.status().Warnings, "\n")
-		return strings.Contains(w, "everybody who reaches") && !strings.Contains(w, "there are no metrics")
-	})
+	if w := strings.Join(r.status().Warnings, "\n"); strings.Contains(w, "metrics") {
+		t.Errorf("status warns of the metrics: %s", w)
+	}
 	out, code = r.check()
 	if code != 0 || !strings.Contains(out, "http://0.0.0.0:9725/metrics") {
 		t.Errorf("check beside the agent: exit %d\n%s", code, out)

@@ -16,7 +16,7 @@ func TestOwnDomainAsTrap(t *testing.T) {
 	}
 	var said, errs bytes.Buffer
 	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &said, &errs)
-	if strings.Contains(said.String(), "good") || !strings.Contains(said.String(), "fault to fix:") {
+	if strings.Contains(said.String(), "good:") || !strings.Contains(said.String(), "fault to fix:") {
 		t.Errorf("check contradicts its errors: %s%s", &said, &errs)
 	}
 	if code == 0 || !strings.Contains(errs.String(), "mail for example.org is ours") || !strings.Contains(errs.String(), "honeypot@example.org") {

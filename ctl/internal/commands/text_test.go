@@ -170,6 +170,9 @@ func TestHostileText(t *testing.T) {
 				var stdout, stderr bytes.Buffer
 				args := append([]string{"mxshieldctl", "--socket", socket, "-o", format}, strings.Fields(command+" "+arguments[command])...)
 				code := run(t.Context(), args, &stdout, &stderr)
+				if err := control.ResumeWatchers(socket); err != nil { // off pauses them if the agent rejects it
+					t.Fatal(err)
+				}
 				local := needsNoAgent(command)
 				if want := map[bool]int{true: exitRefused}[refuse && !local && command != "off"]; code != want { // off needs no consent
 					t.Errorf("%s -o %s: exit %d, want %d: %s", command, format, code, want, stderr.String())
