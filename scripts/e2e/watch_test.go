@@ -163,3 +163,17 @@ func TestWatch(t *testing.T) {
 		t.Errorf("syslog got %q, %v", b[:n], err)
 	}
 }
+
+// In MySQL, CREATE TABLE commits an open transaction, so it must precede BEGIN, also if the full set starts again within a batch.
+func TestDatabaseHookCreatesTableFirst(t *testing.T) {
+	hook := exec.Command("../hooks/database.sh", "cat")
+	hook.Stdin = strings.NewReader("all\nblock 192.0.2.1/32 0 all manual mx1 -\nall\nblock 192.0.2.2/32 0 all manual mx1 -\nnow\n")
+	out, err := hook.Output()
+	var verbs []string
+	for line := range strings.Lines(string(out)) {
+		verbs = append(verbs, strings.Fields(line)[0])
+	}
+	if got := strings.Join(verbs, " "); err != nil || got != "create begin; delete delete insert commit;" {
+		t.Errorf("%v\n%s", err, out)
+	}
+}

@@ -115,3 +115,21 @@ func TestDeadDisk(t *testing.T) {
 		t.Errorf("the audit trail has %v, %v", h, err)
 	}
 }
+
+// An entry of WriteFirst reaches the disk without the queued batches, which this test's Changes never adds it to.
+func TestWriteFirst(t *testing.T) {
+	w := open(t)
+	r, err := w.o.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.WriteFirst(r.Entry)
+	if err := w.Commit(); err != nil || len(w.first) > 0 {
+		t.Fatalf("%v, %d entries still wait", err, len(w.first))
+	}
+	var stored []block.Entry
+	_, err = w.Load(store.State{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})
+	if err != nil || len(stored) != 1 || stored[0].Prefix != r.Entry.Prefix || stored[0].SelfService() {
+		t.Errorf("stored %+v, %v", stored, err)
+	}
+}
