@@ -54,7 +54,7 @@ func (x *site) namedLogin(o *offence, r offender, e *maillog.Event) {
 	network := x.keys.levels(r.key)[0].hash()
 	seen, seenInNetwork := x.repeats(e.User, uint32(r.hash), r.at), x.repeats(e.User, network, r.at)
 	seen = seen && seenInNetwork // both are always added together, so one without the other is a false positive of the filter
-	if x.rejected.full() { // or each retry of a phone would count as a new name
+	if x.rejected.full() {       // or each retry of a phone would count as a new name
 		seen, seenInNetwork = seen || r.tried(e.User), true
 	}
 	r.names.Add(e.User)
