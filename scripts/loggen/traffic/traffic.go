@@ -3,7 +3,7 @@
 // not written down one by one.
 //
 // Stamps are ISO 8601 in UTC, as rsyslog writes them. Attackers are documentation and benchmark addresses (198.18/15,
-// 198.51.100/23, 2001:db8::/32), honest hosts stand in 192.0.2/24, 203.0.113/24, 100.128/9 and 2001:db8:600d::/48. With Habits, hosts
+// 198.51.100/23, 2001:db8::/32), legitimate hosts are in 192.0.2/24, 203.0.113/24, 100.128/9 and 2001:db8:600d::/48. With Habits, hosts
 // of both kinds share 198.18/15 and 2001:db8::/32.
 package traffic
 
