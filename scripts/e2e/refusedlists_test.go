@@ -423,7 +423,7 @@ func TestRefusedFriend(t *testing.T) {
 	turn := func(on bool) {
 		t.Helper()
 		listed.Store(on)
-		if _, err := r.mta.(*lab.Postfix).Run("postfix", "reload"); err != nil { // its processes remember answers
+		if err := r.mta.(*lab.Postfix).Reload(t.Context()); err != nil { // smtpd caches DNSBL results
 			t.Fatal(err)
 		}
 	}

@@ -145,6 +145,51 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	return p, nil
 }
 
+// Reload runs "postfix reload" and waits until the smtpd processes that were running have exited. The command itself
+// only signals the master process, so an old smtpd, with its cached DNSBL results, can still accept the next
+// connection. An smtpd exits only after its current session: call Reload when no client is connected.
+func (p *Postfix) Reload(ctx context.Context) error {
+	old, err := p.smtpdProcesses()
+	if err != nil {
+		return err
+	}
+	if _, err := p.Run("postfix", "reload"); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	for {
+		running, err := p.smtpdProcesses()
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(old, func(pid string) bool { return slices.Contains(running, pid) }) {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("wait for the old smtpd processes to exit: %w", ctx.Err())
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// smtpdProcesses returns the PIDs of the smtpd processes in the server's PID namespace.
+func (p *Postfix) smtpdProcesses() ([]string, error) {
+	proc := fmt.Sprintf("/proc/%d/root/proc", p.cmd.Process.Pid)
+	entries, err := os.ReadDir(proc)
+	if err != nil {
+		return nil, err
+	}
+	var pids []string
+	for _, e := range entries {
+		if comm, _ := os.ReadFile(filepath.Join(proc, e.Name(), "comm")); string(comm) == "smtpd\n" {
+			pids = append(pids, e.Name())
+		}
+	}
+	return pids, nil
+}
+
 // writeFiles makes the working folder: conf, dovecot and log (mounted into the
 // root), bin.
 func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
