@@ -125,11 +125,11 @@ files: build
 	install -D -m 0755 $(BIN)/mxshield-agent '$(DESTDIR)$(PREFIX)/sbin/mxshield-agent'
 	install -D -m 0755 $(BIN)/mxshieldctl '$(DESTDIR)$(PREFIX)/bin/mxshieldctl'
 	cd bin/share && find . -type f -exec install -D -m 0644 {} '$(DESTDIR)$(PREFIX)/share/{}' \;
-	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield' agent/internal/desk/metrics/share/alerts.yaml agent/internal/desk/metrics/share/grafana.json
+	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield' agent/internal/ops/export/share/alerts.yaml agent/internal/ops/export/share/grafana.json
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/lib/systemd/system' scripts/mxshield-*.service scripts/mxshield-hook.socket
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/fail2ban' scripts/fail2ban/mxshield.conf
 	install -D -m 0755 -t '$(DESTDIR)$(PREFIX)/share/mxshield/hooks' scripts/hooks/*
-	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/formats' agent/internal/shield/format/shipped/*
+	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/formats' agent/internal/parse/format/shipped/*
 	sed -i 's|@PREFIX@|$(PREFIX)|g' '$(DESTDIR)$(PREFIX)/lib/systemd/system'/mxshield-*.service
 
 install: pages files ## install into PREFIX (/usr/local); starts nothing

@@ -9,8 +9,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/answer"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -21,7 +21,7 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 		return control.Answer{}, err
 	}
 	defer r.Close()
-	desk := answer.Desk{Shield: a, Resolver: r, Us: a.us(), Now: a.now}
+	desk := diagnose.Desk{Shield: a, Resolver: r, Us: a.us(), Now: a.now}
 	if off, err := control.ReadMarker(a.dir); err == nil && off != nil {
 		desk.Passes = control.PassWords(true, false)
 	}
@@ -45,7 +45,7 @@ func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 }
 
 // us is who we are, as far as the state file and the host tell.
-func (a *Agent) us() (us answer.Us) {
+func (a *Agent) us() (us diagnose.Us) {
 	host, _ := os.Hostname()
 	us.Hosts = []string{strings.ToLower(host), strings.ToLower(a.node)}
 	own, _ := bpf.Addresses()

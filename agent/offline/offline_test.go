@@ -14,7 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/store"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }

@@ -96,7 +96,7 @@ func hurried(t *testing.T, times int) (dir string) {
 		t.Skip("skipped: " + why)
 	}
 	dir = t.TempDir()
-	flags := fmt.Sprintf("-X github.com/mxshield/mxshield/agent/internal/desk/messenger.hurry=%[1]d -X github.com/mxshield/mxshield/agent/internal/shield/parole.hurry=%[1]d", times)
+	flags := fmt.Sprintf("-X github.com/mxshield/mxshield/agent/internal/ops/notify.hurry=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.hurry=%[1]d", times)
 	if out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags, "-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

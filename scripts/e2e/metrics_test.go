@@ -192,7 +192,7 @@ func TestQuietHost(t *testing.T) {
 		t.Fatalf("%d series, %v", len(series), err)
 	}
 	quiet := lab.PromTest{Interval: "1m", Series: series, Queries: []lab.PromQuery{{Expr: "ALERTS", At: "3h"}}}
-	if err := lab.TestRules(t.Context(), tool, "../../agent/internal/desk/metrics/share/alerts.yaml", []lab.PromTest{quiet}); err != nil {
+	if err := lab.TestRules(t.Context(), tool, "../../agent/internal/ops/export/share/alerts.yaml", []lab.PromTest{quiet}); err != nil {
 		t.Errorf("%v; status warns of %q", err, r.status().Warnings)
 	}
 }

@@ -40,7 +40,7 @@ var kernels = []struct {
 }
 
 // packages whose tests are run: those that talk to the kernel by what has changed since 5.10.
-var packages = []string{"./bpf", "./agent/internal/shield/sessions"}
+var packages = []string{"./bpf", "./agent/internal/enforce/sessions"}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

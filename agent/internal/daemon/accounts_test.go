@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // guessAccount writes that so many addresses tried the password of an account.
@@ -57,7 +57,7 @@ func TestGuessedAccountFromLog(t *testing.T) {
 	if n := d.Table.Count(time.Now()).Blocks; n != 500-4 { // 198.18.0.2 has more tries, because people log in from its network
 		t.Errorf("%d blocks", n)
 	}
-	w, err := operator.New(d.Office, nil, nil).Why(netip.MustParsePrefix("198.18.9.1/32"))
+	w, err := api.New(d.Office, nil, nil).Why(netip.MustParsePrefix("198.18.9.1/32"))
 	if b := w.Decision.By; err != nil || b == nil || b.Cause != block.AuthBrute || b.Scope != block.ScopeAll || b.Until.Sub(now) > time.Hour+time.Second {
 		t.Fatalf("%+v, %v", w.Decision, err)
 	}
@@ -92,7 +92,7 @@ func TestForgetAccount(t *testing.T) {
 	if err := d.Keeper.WrittenAll(); err != nil {
 		t.Fatal(err)
 	}
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	if a, err := desk.Accounts("anna"); err != nil || len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 2 {
 		t.Fatalf("%+v, %v", a, err)
 	}
@@ -207,11 +207,11 @@ func TestGuests(t *testing.T) {
 
 // TestAccountsCommand: what status tells to run can be pasted into a shell, whatever name somebody has tried.
 func TestAccountsCommand(t *testing.T) {
-	if got := office.AccountsCommand([]string{"carol+x@example.org"}); got != "mxshieldctl accounts carol+x@example.org" {
+	if got := dispatch.AccountsCommand([]string{"carol+x@example.org"}); got != "mxshieldctl accounts carol+x@example.org" {
 		t.Error(got)
 	}
 	for _, logins := range [][]string{nil, {"a", "b"}, {"a b"}, {"--all"}, {"$(reboot)"}} {
-		if got := office.AccountsCommand(logins); got != "mxshieldctl accounts" {
+		if got := dispatch.AccountsCommand(logins); got != "mxshieldctl accounts" {
 			t.Errorf("%q: %s", logins, got)
 		}
 	}

@@ -18,11 +18,11 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -85,7 +85,7 @@ func TestLogStops(t *testing.T) {
 
 	now := time.Now()
 	log := slog.New(slog.DiscardHandler)
-	d := &agent{office.Join(intake.New(&config.Config{MXPorts: []uint16{25}, State: filepath.Join(t.TempDir(), "state.db")}, "test", nil, nil, log, alarms.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(&config.Config{MXPorts: []uint16{25}, State: filepath.Join(t.TempDir(), "state.db")}, "test", nil, nil, log, health.New(log)))}
 	minutes := func(n int, want bool) {
 		t.Helper()
 		for range n * int(time.Minute/inspectEvery) {
@@ -202,7 +202,7 @@ func newStandstill(t *testing.T, kind string, attach bpf.Mode) *standstill {
 	if err := shield.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	s.d = &agent{office.Join(intake.New(&config.Config{Attach: string(attach), State: filepath.Join(t.TempDir(), "state.db")}, "test", shield, nil, log, alarms.New(log)))}
+	s.d = &agent{dispatch.Join(pipeline.New(&config.Config{Attach: string(attach), State: filepath.Join(t.TempDir(), "state.db")}, "test", shield, nil, log, health.New(log)))}
 	return s
 }
 

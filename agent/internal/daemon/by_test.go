@@ -17,13 +17,13 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/geo"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/lib/geoip"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // withNetworks gives the desk a database, with networks as "PREFIX AS COUNTRY".
-func withNetworks(t testing.TB, d *operator.Desk, networks ...string) {
+func withNetworks(t testing.TB, d *api.Desk, networks ...string) {
 	t.Helper()
 	tree, err := mmdbwriter.New(mmdbwriter.Options{IncludeReservedNetworks: true})
 	if err != nil {
@@ -53,7 +53,7 @@ func withNetworks(t testing.TB, d *operator.Desk, networks ...string) {
 	if _, err := tree.WriteTo(f); err != nil {
 		t.Fatal(err)
 	}
-	d.Networks.Book = geo.New([]string{path})
+	d.Networks.Book = geoip.New([]string{path})
 	d.Networks.Book.Refresh()
 }
 
@@ -108,7 +108,7 @@ func rows(g control.Groups) string {
 
 func TestGroups(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	for _, by := range []string{"as", "country"} {
 		if _, err := desk.Groups(block.Query{}, by, "", 0); err == nil || !strings.Contains(err.(*control.Error).Hint, "geoip:") {
 			t.Errorf("by %s without a database: %v", by, err)
@@ -147,7 +147,7 @@ func TestGroups(t *testing.T) {
 // TestCloseAS: an AS is closed by one order and opened by one. Known senders in it stay open.
 func TestCloseAS(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	withNetworks(t, desk, "198.51.100.0/24 64496 DE", "203.0.113.0/24 64496 DE", "32.0.0.0/8 64498 US")
 	friend, now := netip.MustParseAddr("198.51.100.1"), time.Now()
 	for i := range 10 {
@@ -174,7 +174,7 @@ func TestCloseAS(t *testing.T) {
 // BenchmarkGroups counts a million blocks.
 func BenchmarkGroups(b *testing.B) {
 	d := openTrapped(b, b.TempDir())
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	var networks []string
 	for i := range 20_000 {
 		networks = append(networks, fmt.Sprintf("%d.%d.%d.0/20 %d DE", 20+i>>12, i>>4&0xff, i<<4&0xff, 1000+i/3))

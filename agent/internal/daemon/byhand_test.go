@@ -9,14 +9,14 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // TestScopeOfOrders: a block that comes from another host closes the ports that it closed there.
 func TestScopeOfOrders(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	for a, want := range map[string]block.Scope{"198.18.0.1/32": block.ScopeMX, "198.18.0.2/32": block.ScopeAll} {
 		p := netip.MustParsePrefix(a)
 		o := control.Order{Kind: block.Block, Prefix: p, For: "forever"}
@@ -35,7 +35,7 @@ func TestScopeOfOrders(t *testing.T) {
 // TestKnownSendersOnAList: who blocks a list hears which senders on it have had mail accepted here. A feed does not block them.
 func TestKnownSendersOnAList(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	desk, now := api.New(d.Office, nil, nil), time.Now()
 	const friend = "198.18.0.7"
 	for i := range 10 {
 		d.Scorer.Observe(&maillog.Event{Source: netip.MustParseAddr(friend), Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}, now)
@@ -69,7 +69,7 @@ func TestKnownSendersOnAList(t *testing.T) {
 
 func TestSkipKnownSenders(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	desk, now := api.New(d.Office, nil, nil), time.Now()
 	for _, a := range []string{"198.18.0.7", "198.18.2.7", "2001:db8:1::25"} {
 		d.Scorer.Observe(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: now, Count: 1, User: 1 << 58}, now)
 	}

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // TestWrongClockForgetsNobody: an agent starts while the clock is a year ahead. That deletes no account and no known sender, also not from
@@ -63,7 +63,7 @@ func TestWrongClockForgetsNobody(t *testing.T) {
 // TestPast: at the first start, only what is older than the agent by ten minutes leads to no block, whenever the line is read.
 func TestPast(t *testing.T) {
 	now := time.Now()
-	d := &intake.Intake{FirstStart: true, Started: now.Add(-time.Hour)}
+	d := &pipeline.Intake{FirstStart: true, Started: now.Add(-time.Hour)}
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
 		if got := d.IsPast(now.Add(-age).UTC().Round(0), now); got != want {
 			t.Errorf("%s: %v", age, got)

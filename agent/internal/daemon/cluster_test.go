@@ -27,9 +27,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/members"
-	"github.com/mxshield/mxshield/agent/internal/shield/store"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -804,7 +804,7 @@ type other struct {
 	g     *gossip.Cluster
 	node  *replica.Node
 	table *block.Table
-	net   members.Net
+	net   cluster.Net
 }
 
 func (c *crew) other(name string, wire gossip.Wire) *other {

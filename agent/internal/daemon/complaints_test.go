@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
 // mailbox is a host whose users complain.

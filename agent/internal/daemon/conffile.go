@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
 // confFile is the config file, with a copy of the last valid one. People who start the agent by hand, check the file or reload
@@ -116,7 +116,7 @@ func (f *confFile) worked() error {
 }
 
 // works is called when the agent is running. It saves the copy, or warns that the agent is running with the copy.
-func (f *confFile) works(alarms *alarms.Board, log *slog.Logger) {
+func (f *confFile) works(alarms *health.Board, log *slog.Logger) {
 	if f.refused != "" {
 		alarms.Warn("reload", f.refused, nil)
 	}
@@ -149,7 +149,7 @@ func (f *confFile) reloaded(cfg *config.Config) {
 }
 
 // compare warns in status if the config on disk is not the one that the agent uses, and says what to do.
-func (f *confFile) compare(alarms *alarms.Board) {
+func (f *confFile) compare(alarms *health.Board) {
 	if !f.changed() {
 		return
 	}

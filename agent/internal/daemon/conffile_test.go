@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/inputs"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 )
 
 // inUnit returns the config file of an agent that systemd starts.
@@ -85,7 +85,7 @@ func TestBrokenConfigWithoutCopy(t *testing.T) {
 		t.Errorf("%+v, it says %q", cfg, f.problem)
 	}
 	log := slog.New(slog.DiscardHandler)
-	logs := inputs.New(cfg, nil, log, alarms.New(log))
+	logs := inputs.New(cfg, nil, log, health.New(log))
 	if logs.Open(t.Context(), nil, 0); len(logs.All) > 0 {
 		t.Error("it reads logs")
 	}
@@ -97,7 +97,7 @@ func TestConfigOnDiskDiffers(t *testing.T) {
 	file, write := inUnit(t)
 	write("allow: [198.18.0.0/24]\n")
 	log := slog.New(slog.DiscardHandler)
-	alarms, conf := alarms.New(log), file()
+	alarms, conf := health.New(log), file()
 	if _, err := conf.start(); err != nil {
 		t.Fatal(err)
 	}

@@ -5,43 +5,42 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/desk/ownaddresses"
-	"github.com/mxshield/mxshield/agent/internal/desk/reputation"
-	"github.com/mxshield/mxshield/agent/internal/desk/serving"
-	"github.com/mxshield/mxshield/agent/internal/shield/handover"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 )
 
 // desk is the wing that helps the people around the shield: it answers them, tells them, and takes their complaints.
 type desk struct {
-	*office.Office
+	*dispatch.Office
 	shield    *shield
-	operator  *operator.Desk
-	own       *ownaddresses.Watch
-	publisher *serving.Publisher
-	scrapes   *serving.Scrapes
-	orders    *operator.OfflineOrders
+	operator  *api.Desk
+	own       *reputation.Monitor
+	publisher *export.Publisher
+	scrapes   *export.Scrapes
+	orders    *api.OfflineOrders
 }
 
-func newDesk(s *shield, o *office.Office, sockets *handover.Sockets) (d *desk, err error) {
+func newDesk(s *shield, o *dispatch.Office, sockets *fdstore.Sockets) (d *desk, err error) {
 	d = &desk{Office: o, shield: s}
 	o.Teller = o.NewTeller(s.floods.On)
 	o.OpenMessenger(func() (control.Status, map[string]string) { return d.operator.Collect() }, func() []reputation.Own { return d.own.Listed() })
-	o.Page = office.NewBlockedPage(o)
+	o.Page = dispatch.NewBlockedPage(o)
 	if o.Reporter, err = o.NewReporter(); err != nil {
 		return nil, err
 	}
 	now := func() time.Time { return s.Steady(time.Now()) }
-	if d.own, err = ownaddresses.New(s.Config, s.Lists.Engine, s.Resolver, s.MXs, s.Keeper, now, o.Messenger.CallOwnHook, s.Log); err != nil {
+	if d.own, err = reputation.NewMonitor(s.Config, s.Lists.Engine, s.Resolver, s.MXs, s.Keeper, now, o.Messenger.CallOwnHook, s.Log); err != nil {
 		return nil, err
 	}
 	o.OwnMail = d.own.MailCounter()
 	open := func() bool { return s.Config.DryRun || s.Power.Off() != nil }
-	d.publisher = serving.NewPublisher(s.Config.DNS.Publish, s.Node, s.Table, s.Known, open, sockets, s.Log, s.Alarms)
-	d.operator = operator.New(o, s.first, d.own)
+	d.publisher = export.NewPublisher(s.Config.DNS.Publish, s.Node, s.Table, s.Known, open, sockets, s.Log, s.Alarms)
+	d.operator = api.New(o, s.first, d.own)
 	d.operator.Floods, d.operator.Mxs = s.floods, s.MXs
-	d.scrapes = serving.NewScrapes(s.Config.Metrics, sockets, d.operator.Figures, s.Log, s.Alarms)
+	d.scrapes = export.NewScrapes(s.Config.Metrics, sockets, d.operator.Figures, s.Log, s.Alarms)
 	return d, nil
 }
 
@@ -61,7 +60,7 @@ func (d *desk) restore() {
 		d.scrapes.Status,
 		d.Messenger.Report,
 	)
-	d.orders = operator.NewOfflineOrders(d.operator)
+	d.orders = api.NewOfflineOrders(d.operator)
 	d.orders.CarryOut()
 }
 

@@ -18,15 +18,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/inputs"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // hangs is a resolver that never answers.
@@ -83,7 +83,7 @@ func bareDaemon(t testing.TB, r dnslist.Resolver, sites ...string) *agent {
 	cfg.Senders = nil                                  // no server answers here, so no verdict may wait for names
 	cfg.State = filepath.Join(t.TempDir(), "state.db") // not that of the host
 	log := slog.New(slog.DiscardHandler)
-	d := &agent{office.Join(intake.New(cfg, "test", nil, nil, log, alarms.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(cfg, "test", nil, nil, log, health.New(log)))}
 	d.Keeper.Seed = 1
 
 	d.NewScorer()
@@ -100,7 +100,7 @@ func bareDaemon(t testing.TB, r dnslist.Resolver, sites ...string) *agent {
 		}
 		cfg.DNS.Lists = append(cfg.DNS.Lists, l)
 	}
-	d.Lists = intake.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Intake, r)
 	d.Judges = d.NewJudge()
 	d.NewParser()
 	if r != nil {
@@ -335,7 +335,7 @@ func TestDeafResolver(t *testing.T) {
 	if warns() {
 		t.Error("warned after a moment")
 	}
-	passed.Store(int64(intake.DeafLong))
+	passed.Store(int64(pipeline.DeafLong))
 	if !warns() {
 		t.Error("no warning")
 	}

@@ -11,16 +11,16 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/feeds"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // TestFeedOfConfig: the agent keeps a feed in force that the config names, and ends it with the config. Nobody can change it by hand
 // meanwhile, and feeds that people made go on.
 func TestFeedOfConfig(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	desk, now := api.New(d.Office, nil, nil), time.Now()
 	const friend = "198.18.0.7"
 	for i := range 10 {
 		d.Scorer.Observe(&maillog.Event{Source: netip.MustParseAddr(friend), Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}, now)
@@ -119,7 +119,7 @@ func TestFeedWithProvider(t *testing.T) {
 // TestAcceptFeed: a list with many known senders comes into force when somebody agrees, and spares them.
 func TestAcceptFeed(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	desk, now := api.New(d.Office, nil, nil), time.Now()
 	for i := range 4 {
 		d.Scorer.Observe(&maillog.Event{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Kind: maillog.Delivered, Time: now, Count: 10, User: uint64(i+1) << 58}, now)
 	}

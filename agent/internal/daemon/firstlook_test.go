@@ -12,14 +12,14 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/firstlook"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -42,14 +42,14 @@ func TestFirstLook(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{
 		Pins: dir + "/pins", Interfaces: []string{"eth0"}, Attach: bpf.Auto, MXPorts: cfg.MXPorts, MaxExact: 1024, MaxCIDRs: 1024,
-		Hold: true, HoldBudget: firstlook.HoldBudget(cfg.DNS.Lists), Log: log,
+		Hold: true, HoldBudget: preaccept.HoldBudget(cfg.DNS.Lists), Log: log,
 	})
 	if err != nil {
 		t.Skip("skipped:", err)
 	}
 	t.Cleanup(shield.Close)
 
-	d := &agent{office.Join(intake.New(cfg, "test", shield, nil, log, alarms.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(cfg, "test", shield, nil, log, health.New(log)))}
 	if _, err := d.OpenState(); err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestFirstLook(t *testing.T) {
 	}
 	d.Resolver = r
 	d.OpenNeverBlock()
-	d.Lists = intake.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Intake, r)
 	d.Judges = d.NewJudge()
 	first := d.NewFirstLook()
 	if err := d.Power.Attach(); err != nil {
@@ -87,7 +87,7 @@ func TestFirstLook(t *testing.T) {
 	if !drops(d, "198.18.0.1") || drops(d, "198.18.0.2") {
 		t.Errorf("listed: blocked %t, clean: blocked %t", drops(d, "198.18.0.1"), drops(d, "198.18.0.2"))
 	}
-	desk := operator.New(d.Office, first, nil)
+	desk := api.New(d.Office, first, nil)
 	if w, err := desk.Why(netip.PrefixFrom(listed, 32)); err != nil || !strings.Contains(w.Before, "before its first connection was accepted") {
 		t.Errorf("why: %v %q", err, w.Before)
 	}

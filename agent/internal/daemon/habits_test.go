@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 )
 
 // sends writes that somebody who has logged in sent a message to one recipient elsewhere.
@@ -45,7 +45,7 @@ func TestHackedAccount(t *testing.T) {
 		}
 	}
 	d.takeLog(&log)
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	if a, err := desk.Accounts(login); err != nil || len(a.Accounts) != 1 || a.Accounts[0].Mail == nil || a.Accounts[0].Mail.Usual != 5 || a.Accounts[0].Cases != nil || a.Server != "postfix" {
 		t.Fatalf("before: %+v, %v", a, err)
 	}
@@ -99,7 +99,7 @@ func TestHackedAccount(t *testing.T) {
 
 // TestProgramName: Postfix logs the number of a program's user. People and the manual name him.
 func TestProgramName(t *testing.T) {
-	var u office.LocalUsers
+	var u dispatch.LocalUsers
 	for logged, want := range map[string]string{"0": "root", "4294967290": "4294967290", "www-data": "www-data"} {
 		if got := string(u.Name([]byte(logged))); got != want {
 			t.Errorf("%s: %s, want %s", logged, got, want)

@@ -6,12 +6,12 @@ import (
 	"os"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/firstlook"
-	"github.com/mxshield/mxshield/agent/internal/shield/neverblock"
-	"github.com/mxshield/mxshield/agent/internal/shield/shielding"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 )
 
 // How often the periodic work is done.
@@ -25,17 +25,17 @@ const (
 
 // house does the periodic work, one job after the other.
 type house struct {
-	core      *office.Office
+	core      *dispatch.Office
 	conf      *confFile            // nil in tests
-	firstLook *firstlook.FirstLook // nil without dns.before_accept
-	mxs       *neverblock.OwnMXs
+	firstLook *preaccept.FirstLook // nil without dns.before_accept
+	mxs       *allowlist.OwnMXs
 	log       *slog.Logger
-	alarms    *alarms.Board
+	alarms    *health.Board
 	alive     <-chan struct{}     // whoever sends wants to know whether this goes on
 	restart   chan *config.Config // receives the config with which the agent must start again
 }
 
-func newHouse(core *office.Office, conf *confFile, first *firstlook.FirstLook, mxs *neverblock.OwnMXs) *house {
+func newHouse(core *dispatch.Office, conf *confFile, first *preaccept.FirstLook, mxs *allowlist.OwnMXs) *house {
 	return &house{core: core, conf: conf, firstLook: first, mxs: mxs, log: core.Log, alarms: core.Alarms, restart: make(chan *config.Config, 1)}
 }
 
@@ -43,7 +43,7 @@ func newHouse(core *office.Office, conf *confFile, first *firstlook.FirstLook, m
 func (h *house) run(ctx context.Context, hup <-chan os.Signal) {
 	expire, inspect := time.NewTicker(expireEvery), time.NewTicker(inspectEvery)
 	postfix, compact := time.NewTicker(postfixEvery), time.NewTicker(compactEvery)
-	compare, minute := time.NewTicker(shielding.BlindEvery), time.NewTicker(time.Minute)
+	compare, minute := time.NewTicker(datapath.BlindEvery), time.NewTicker(time.Minute)
 	defer func() {
 		for _, t := range []*time.Ticker{expire, inspect, postfix, compact, compare, minute} {
 			t.Stop()

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // attacker returns source number i of attackLines.
@@ -72,7 +72,7 @@ func TestHandBeforeQueue(t *testing.T) {
 		d.Keeper.Cut()
 	}
 	innocent, other := netip.PrefixFrom(attacker(7), 32), netip.PrefixFrom(attacker(8), 32)
-	if _, err := operator.New(d.Office, nil, nil).Unblock("root", []netip.Prefix{innocent}, 0, "a customer"); err != nil {
+	if _, err := api.New(d.Office, nil, nil).Unblock("root", []netip.Prefix{innocent}, 0, "a customer"); err != nil {
 		t.Fatal(err)
 	}
 	next := d.onDisk(t)
@@ -107,7 +107,7 @@ func TestHistoryInOrder(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
 	d.Take(&tail.Batch{Input: "file:/log", Lines: attackLines(0, 1), Mark: []byte("1")})
 	p := netip.MustParsePrefix("20.0.0.0/32")
-	if _, err := operator.New(d.Office, nil, nil).Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
+	if _, err := api.New(d.Office, nil, nil).Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 { // first in memory, then on disk
@@ -131,10 +131,10 @@ func TestStateLostWhileRunning(t *testing.T) {
 	if err := os.Truncate(d.Config.State, 8192); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := operator.New(d.Office, nil, nil).Why(netip.MustParsePrefix("20.7.0.0/32")); err != nil {
+	if _, err := api.New(d.Office, nil, nil).Why(netip.MustParsePrefix("20.7.0.0/32")); err != nil {
 		t.Errorf("why: %v", err)
 	}
-	if _, err := operator.New(d.Office, nil, nil).Block("root", netip.MustParsePrefix("198.18.0.1/32"), 0, true, ""); err != nil {
+	if _, err := api.New(d.Office, nil, nil).Block("root", netip.MustParsePrefix("198.18.0.1/32"), 0, true, ""); err != nil {
 		t.Errorf("block: %v", err)
 	}
 	next := d.onDisk(t)

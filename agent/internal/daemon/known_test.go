@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
 // whyKnownOnDisk says why a source is known to an agent that starts from a copy of a state file.

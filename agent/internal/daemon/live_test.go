@@ -7,15 +7,15 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 // TestLive: the newest blocks come first, and of the logs only those that are late or cannot be read.
 func TestLive(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	desk := operator.New(d.Office, nil, nil)
-	desk.Reports = []operator.Report{func(s *control.Status, warnings map[string]string) {
+	desk := api.New(d.Office, nil, nil)
+	desk.Reports = []api.Report{func(s *control.Status, warnings map[string]string) {
 		s.Inputs = []control.Input{{ID: "good", Lag: 100, LagSeconds: 1}, {ID: "late", Lag: 100, LagSeconds: 60}, {ID: "gone", LastError: "no such file"}}
 		warnings["x"] = "mind the gap"
 	}}
@@ -40,7 +40,7 @@ func BenchmarkLive(b *testing.B) {
 	for i := range 5 {
 		d.blockMany(b, 100_000, netip.AddrFrom4([4]byte{byte(11 + i)}).String(), block.Dictionary, time.Now())
 	}
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	desk.Live(40)
 	for b.Loop() {
 		desk.Live(40)

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // TestLookup: the answer shows what each list says and means, whether the names lead back to the address, and why the address
@@ -49,12 +49,12 @@ func TestLookup(t *testing.T) {
 	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "mta1.yahoo.test.")
-	d.Lists = intake.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Intake, r)
 	d.Judges = d.NewJudge()
 	d.runNames(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	l, err := operator.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.1"))
+	l, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.1"))
 	if err != nil || len(l.Lists) != 3 {
 		t.Fatalf("%v %+v", err, l)
 	}
@@ -68,11 +68,11 @@ func TestLookup(t *testing.T) {
 	if l.Sum != 60 || l.RDNS != "verified" || len(l.Names) != 1 || !l.Names[0].Verified || l.Names[0].Name != "mta1.yahoo.test" || l.Allowed != "domain:yahoo.test" {
 		t.Errorf("%+v", l)
 	}
-	other, err := operator.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.2"))
+	other, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.2"))
 	if err != nil || other.RDNS != "mismatch" || len(other.Names) != 1 || other.Names[0].Verified || other.Allowed != "" {
 		t.Errorf("%v %+v", err, other)
 	}
-	if own, err := operator.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("127.0.0.1")); err != nil || len(own.Lists) != 0 || len(own.Warnings) == 0 {
+	if own, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("127.0.0.1")); err != nil || len(own.Lists) != 0 || len(own.Warnings) == 0 {
 		t.Errorf("%v %+v", err, own)
 	}
 	if b, _ := json.Marshal([]any{l, other, d.dnsWhole()}); strings.Contains(string(b), key) {

@@ -12,11 +12,11 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/neverblock"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 // restarted returns the next agent after d, with what d has written.
@@ -45,7 +45,7 @@ func TestAllowHost(t *testing.T) {
 	if !drops(d, "198.18.0.1") {
 		t.Fatal("he is not blocked")
 	}
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	s, err := desk.AllowName(t.Context(), "root", "host:Home.example.net", 30*24*time.Hour, false, "works from home")
 	if err != nil || s.Rule != "host:home.example.net" || s.Ranges != 1 || s.By != "root" || s.Reason != "works from home" || time.Until(s.Until) < 29*24*time.Hour {
 		t.Errorf("%+v, %v", s, err)
@@ -69,7 +69,7 @@ func TestAllowHost(t *testing.T) {
 	if !drops(d, "198.18.0.1") {
 		t.Error("the allow has no end")
 	}
-	if _, err := operator.New(next.Office, nil, nil).DisallowName("root", "host:home.example.net"); err != nil {
+	if _, err := api.New(next.Office, nil, nil).DisallowName("root", "host:home.example.net"); err != nil {
 		t.Fatal(err)
 	}
 	if last := next.restarted(t, r); len(last.Names.Known()) != 0 || last.Book.Len() != 0 {
@@ -83,7 +83,7 @@ func TestAllowedNameTurnsBad(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r)
 	n.Set("sold.test.", "TXT", `"v=spf1 ip4:198.18.0.0/24 ip4:0.0.0.0/0 ip4:10.0.0.0/8 +all"`)
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	if s, err := desk.AllowName(t.Context(), "root", "spf:sold.test", 0, true, ""); err != nil || s.Ranges != 1 || len(s.Notes) != 3 {
 		t.Fatalf("%+v, %v", s, err)
 	}
@@ -114,7 +114,7 @@ func TestAllowDomain(t *testing.T) {
 	d.runNames(t)
 	d.read("198.18.0.1", 100)
 	eventually(t, "it is blocked", func() bool { return drops(d, "198.18.0.1") })
-	if _, err := operator.New(d.Office, nil, nil).AllowName(t.Context(), "root", "domain:partner.test", 0, true, ""); err != nil {
+	if _, err := api.New(d.Office, nil, nil).AllowName(t.Context(), "root", "domain:partner.test", 0, true, ""); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "it is let in", func() bool { return !drops(d, "198.18.0.1") })
@@ -128,7 +128,7 @@ func TestAllowNameRefused(t *testing.T) {
 	n.Set("all.test.", "TXT", `"v=spf1 ip4:0.0.0.0/0 ip6:::/0 +all"`)
 	n.Set("silent.test.", "A", "198.18.0.7")
 	n.Hush("silent.test.")
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	add := func(name string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -160,8 +160,8 @@ func TestAllowNameRefused(t *testing.T) {
 	if err := add("host:silent.test"); err != nil {
 		t.Errorf("the DNS fails, and the order is refused: %v", err)
 	}
-	for i := range neverblock.MaxNames {
-		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == neverblock.MaxNames-1) {
+	for i := range allowlist.MaxNames {
+		if err := add(fmt.Sprintf("domain:d%d.test", i)); (err != nil) != (i == allowlist.MaxNames-1) {
 			t.Fatalf("name %d: %v", i, err)
 		}
 	}
@@ -171,7 +171,7 @@ func TestAllowNameRefused(t *testing.T) {
 func TestAllowPrefixUsed(t *testing.T) {
 	_, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r)
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	p := netip.MustParsePrefix("198.18.1.0/24")
 	if _, err := desk.Allow("anna (uid 1000)", p, 0, true, "office"); err != nil {
 		t.Fatal(err)
@@ -184,7 +184,7 @@ func TestAllowPrefixUsed(t *testing.T) {
 	d.Book.Keep(time.Now(), true)
 	list := func(d *agent) control.Listed {
 		t.Helper()
-		l := operator.New(d.Office, nil, nil).List(block.Query{Kinds: []block.Kind{block.Allow}})
+		l := api.New(d.Office, nil, nil).List(block.Query{Kinds: []block.Kind{block.Allow}})
 		if len(l.Entries) != 1 {
 			t.Fatalf("%+v", l)
 		}

@@ -15,13 +15,13 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/shield/senders"
-	"github.com/mxshield/mxshield/agent/internal/shield/store"
-	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // namedDaemon is a bareDaemon with allows by name and a state file.
@@ -30,14 +30,14 @@ func namedDaemon(t testing.TB, r *resolve.Resolver, rules ...string) *agent {
 	d := bareDaemon(t, nil)
 	d.Resolver = r
 	for _, rule := range rules {
-		s, err := senders.Parse(rule)
+		s, err := dnsallow.Parse(rule)
 		if err != nil {
 			t.Fatal(err)
 		}
 		d.Config.Senders = append(d.Config.Senders, s)
 	}
 	d.OpenNeverBlock()
-	d.Lists = intake.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Intake, r)
 	d.Judges = d.NewJudge()
 	s, _, err := store.Open(filepath.Join(t.TempDir(), "state.db"), time.Now())
 	if err != nil {
@@ -119,7 +119,7 @@ func TestAllowByDomain(t *testing.T) {
 	}
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	eventually(t, "the allowed one is known to the table", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
-	w, err := operator.New(d.Office, nil, nil).Why(p)
+	w, err := api.New(d.Office, nil, nil).Why(p)
 	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by domain:yahoo.test") {
 		t.Errorf("%v %+v", err, w.Words)
 	}
@@ -132,7 +132,7 @@ func TestAllowByDomain(t *testing.T) {
 	if err := d.Keeper.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	again := senders.New(senders.Options{Senders: d.Config.Senders, Saved: d.saved(t)["senders"], Log: d.Log})
+	again := dnsallow.New(dnsallow.Options{Senders: d.Config.Senders, Saved: d.saved(t)["senders"], Log: d.Log})
 	if rule, ok := again.Covers(p.Addr()); !ok || rule != "domain:yahoo.test" {
 		t.Errorf("after a restart: %q", rule)
 	}
@@ -166,7 +166,7 @@ func TestVerdictWaits(t *testing.T) {
 	n.Set(rev, "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	ahead.Store(int64(time.Minute)) // the resolver no longer remembers the failure
-	for _, a := range next.Waiting.DueAgain(time.Now().Add(intake.UnsureAfter[0])) {
+	for _, a := range next.Waiting.DueAgain(time.Now().Add(pipeline.UnsureAfter[0])) {
 		next.Waiting.AskAgain(t.Context(), a)
 	}
 	eventually(t, "it is let in", func() bool { return !drops(next, "198.18.0.1") })
@@ -214,7 +214,7 @@ func TestManyVerdictsWait(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r, "domain:yahoo.test")
 	var list []string
-	for i := range 2 * intake.MaxHeld {
+	for i := range 2 * pipeline.MaxHeld {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
 		n.Hush(resolvetest.Reverse(t, a))
 		list = append(list, a)
@@ -222,7 +222,7 @@ func TestManyVerdictsWait(t *testing.T) {
 	for _, a := range list {
 		d.read(a, 50)
 	}
-	if len(d.Waiting.Held) != intake.MaxHeld || !drops(d, list[len(list)-1]) {
+	if len(d.Waiting.Held) != pipeline.MaxHeld || !drops(d, list[len(list)-1]) {
 		t.Fatalf("%d wait", len(d.Waiting.Held))
 	}
 	stop := d.runNames(t)
@@ -259,8 +259,8 @@ func TestNamesWithoutLists(t *testing.T) {
 
 // FuzzHeld: with any waiting verdicts in the state file, the result is either a normal automatic block or none.
 func FuzzHeld(f *testing.F) {
-	v := verdict.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
-	b, err := json.Marshal([]intake.Held{{Verdict: v, Source: v.Prefix.Addr()}})
+	v := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
+	b, err := json.Marshal([]pipeline.Held{{Verdict: v, Source: v.Prefix.Addr()}})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -275,7 +275,7 @@ func FuzzHeld(f *testing.F) {
 	d := bareDaemon(f, nil)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d.Table = block.New(block.Options{Origin: "test"})
-		d.Keeper.Kept = map[string][]byte{intake.HeldKey: b}
+		d.Keeper.Kept = map[string][]byte{pipeline.HeldKey: b}
 		d.Waiting.Resume()
 		list, _ := d.Table.List(block.Query{All: true}, time.Now())
 		for _, e := range list {

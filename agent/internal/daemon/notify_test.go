@@ -16,11 +16,11 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/desk/reputation"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
-	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 )
 
 // inbox is a webhook that keeps the messages it gets.
@@ -62,7 +62,7 @@ func TestMessages(t *testing.T) {
 	}
 	var stop func()
 	start := func() {
-		d.OpenMessenger(operator.New(d.Office, nil, nil).Collect, func() []reputation.Own { _, _, listed := own.Listed(); return listed })
+		d.OpenMessenger(api.New(d.Office, nil, nil).Collect, func() []reputation.Own { _, _, listed := own.Listed(); return listed })
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { d.Messenger.Notifier.Run(ctx); close(done) }()
@@ -132,14 +132,14 @@ func TestMessages(t *testing.T) {
 }
 
 // openTalking opens a host whose messages arrive in an inbox.
-func openTalking(t *testing.T) (*agent, *operator.Desk, *inbox) {
+func openTalking(t *testing.T) (*agent, *api.Desk, *inbox) {
 	t.Helper()
 	in := &inbox{}
 	srv := httptest.NewServer(in)
 	t.Cleanup(srv.Close)
 	d := openTrapped(t, t.TempDir())
 	d.Config.Notify.Webhook = srv.URL
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	d.OpenMessenger(desk.Collect, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -153,7 +153,7 @@ func TestWrongBlock(t *testing.T) {
 	d, desk, in := openTalking(t)
 
 	sender, now := netip.MustParsePrefix("198.18.0.7/32"), time.Now()
-	v := &verdict.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
+	v := &score.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
 	v.Evidence.Accepted, v.Evidence.Last = 3, now
 	d.Locked(func() { d.JudgeLocked(v, sender.Addr(), now) })
 	d.Messenger.Look(now)
@@ -182,7 +182,7 @@ func TestNotifyStatus(t *testing.T) {
 	done := make(chan struct{})
 	go func() { d.Messenger.Notifier.Run(ctx); close(done) }()
 	defer func() { cancel(); <-done }()
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	a, err := desk.TestNotify(t.Context())
 	if err != nil || len(a.Answers) != 1 || !strings.Contains(a.Answers[0].Error, "no such file") {
 		t.Errorf("%+v %v", a, err)

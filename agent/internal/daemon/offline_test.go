@@ -13,7 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
@@ -101,13 +101,13 @@ func TestOrderOlderThanTheTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Keeper.Store.Close()
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	if _, err := desk.Block("root", p, time.Hour, false, ""); err != nil {
 		t.Fatal(err)
 	}
 	old := offline.Order{Time: time.Now().Add(-time.Minute), Who: "ann", Do: offline.Unblock, Prefixes: []netip.Prefix{p}, Until: time.Now()}
-	if err := operator.NewOfflineOrders(desk).Follow(old); err != nil {
+	if err := api.NewOfflineOrders(desk).Follow(old); err != nil {
 		t.Fatal(err)
 	}
 	if got := d.Table.Decide(p, time.Now()); got.Rule != block.RuleManualBlock {

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // TestOwnMX: the MXs of our own domains pass on hundreds of guesses. They are not blocked, and `why` gives the reason. Their
@@ -40,7 +40,7 @@ func TestOwnMX(t *testing.T) {
 	eventually(t, "the stranger is blocked", func() bool { return drops(d, "198.18.0.9") })
 	stop()
 	for a, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
-		w, err := operator.New(d.Office, nil, nil).Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
+		w, err := api.New(d.Office, nil, nil).Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
 		if err != nil || w.Decision.Drop || w.Decision.Rule != "sender_allow" || !strings.Contains(w.Words, "would be blocked because of 300 unknown recipients") || !strings.Contains(w.Words, rule) {
 			t.Errorf("%s: %v %s", a, err, w.Words)
 		}

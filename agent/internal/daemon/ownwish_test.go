@@ -12,11 +12,11 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/desk/token"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 const pageConfig = "blocked_page: https://mx.example.org/blocked"
@@ -68,12 +68,12 @@ func TestOwnWish(t *testing.T) {
 	if k := w.Known; k == nil || k.Score < 0.45*k.Threshold || k.Score > 0.5*k.Threshold {
 		t.Errorf("the points: %+v", k)
 	}
-	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != intake.ByOwnWish {
+	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.ByOwnWish {
 		t.Errorf("the history: %+v", w.History)
 	}
 	b.await("has it in its history", func() bool {
 		return slices.ContainsFunc(b.why(source).History, func(h control.Audit) bool {
-			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, intake.ByOwnWish)
+			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.ByOwnWish)
 		})
 	})
 	stays(a, neighbour, control.StaysMonth)
@@ -99,35 +99,35 @@ func TestOwnWish(t *testing.T) {
 }
 
 // paged is an agent without a cluster that has a page for blocked senders.
-func paged(t *testing.T) *operator.Desk {
+func paged(t *testing.T) *api.Desk {
 	d, _ := pagedAt(t)
 	return d
 }
 
 // pagedAt returns it with its DNS server.
-func pagedAt(t *testing.T) (*operator.Desk, *resolvetest.Names) {
+func pagedAt(t *testing.T) (*api.Desk, *resolvetest.Names) {
 	n, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r)
 	d.Config.BlockedPage = "https://mx.example.org/blocked/"
-	d.Page = office.NewBlockedPage(d.Office)
-	return operator.New(d.Office, nil, nil), n
+	d.Page = dispatch.NewBlockedPage(d.Office)
+	return api.New(d.Office, nil, nil), n
 }
 
 // TestLinks: links that are forged, too old or of another site open nothing.
 func TestLinks(t *testing.T) {
 	d, other := paged(t), paged(t)
 	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
-	link := func(of *operator.Desk, until time.Time) string { return path.Base(of.Core.Page.Link(source, until)) }
+	link := func(of *api.Desk, until time.Time) string { return path.Base(of.Core.Page.Link(source, until)) }
 	for name, x := range map[string]struct {
 		word string
 		ok   bool
 	}{
 		"a good one":           {link(d, now.Add(time.Hour)), true},
-		"over since yesterday": {link(d, now.Add(-office.Day)), true},
+		"over since yesterday": {link(d, now.Add(-dispatch.Day)), true},
 		"without end":          {link(d, time.Time{}), true},
-		"old":                  {link(d, now.Add(-office.PageAfter-time.Minute)), false},
+		"old":                  {link(d, now.Add(-dispatch.PageAfter-time.Minute)), false},
 		"of another site":      {link(other, now.Add(time.Hour)), false},
-		"of a known key":       {token.Make(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
+		"of a known key":       {responder.Make(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
 		"none":                 {"", false},
 	} {
 		o, err := d.OwnBlock(x.word)
@@ -167,7 +167,7 @@ func TestOwnWishBudget(t *testing.T) {
 			t.Errorf("%s: %q, want %q", source, got, want)
 		}
 	}
-	for i := range office.LetInPerDay {
+	for i := range dispatch.LetInPerDay {
 		a := netip.AddrFrom4([4]byte{198, 18, byte(i), 1})
 		try(a.String()+"/32", now.Add(time.Duration(i)*time.Minute), "")
 	}
@@ -177,12 +177,12 @@ func TestOwnWishBudget(t *testing.T) {
 	if !changed {
 		t.Fatal("nothing to store")
 	}
-	d.Keeper.Kept[office.PageKey] = kept
-	d.Page = office.NewBlockedPage(d)
-	try("2001:db8:1:2::/64", now.Add(office.Day+time.Hour), "")
-	try("2001:db8:1:3::/64", now.Add(office.Day+time.Hour), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(office.LetInOnce-time.Minute), control.StaysMonth)
-	try("198.18.0.200/32", now.Add(office.LetInOnce), "")
+	d.Keeper.Kept[dispatch.PageKey] = kept
+	d.Page = dispatch.NewBlockedPage(d)
+	try("2001:db8:1:2::/64", now.Add(dispatch.Day+time.Hour), "")
+	try("2001:db8:1:3::/64", now.Add(dispatch.Day+time.Hour), control.StaysMonth)
+	try("198.18.0.200/32", now.Add(dispatch.LetInOnce-time.Minute), control.StaysMonth)
+	try("198.18.0.200/32", now.Add(dispatch.LetInOnce), "")
 }
 
 // TestPageIsTrue: the page does not say that mail is refused while nothing is dropped. It names the network that is blocked as a whole,

@@ -15,20 +15,20 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/neverblock"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // oursAt gives an agent the domain of the texts in desk/answer/testdata.
-func oursAt(t *testing.T, d *operator.Desk, n *resolvetest.Names) {
+func oursAt(t *testing.T, d *api.Desk, n *resolvetest.Names) {
 	t.Helper()
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
 	n.Set("mx1.ours.example.", "A", "203.0.113.5")
-	d.Mxs = neverblock.NewOwnMXs([]string{"ours.example"}, d.Core.Resolver, d.Core.Keeper, func() {}, d.Core.Log)
+	d.Mxs = allowlist.NewOwnMXs([]string{"ours.example"}, d.Core.Resolver, d.Core.Keeper, func() {}, d.Core.Log)
 	if !d.Mxs.Refresh(t.Context()) {
 		t.Fatal("the MX was not found")
 	}
@@ -39,7 +39,7 @@ func TestWhoRefusedIt(t *testing.T) {
 	d, n := pagedAt(t)
 	oursAt(t, d, n)
 	asked := n.Asked("")
-	files, _ := filepath.Glob("../desk/answer/testdata/texts/*.txt")
+	files, _ := filepath.Glob("../ops/diagnose/testdata/texts/*.txt")
 	told := map[control.Verdict]int{}
 	for _, f := range files {
 		b, err := os.ReadFile(f)
@@ -111,7 +111,7 @@ func TestPolicy(t *testing.T) {
 		}
 		d := paged(t)
 		*d.Core.Config = *c
-		d.Core.Lists = intake.NewDNSLists(d.Core.Intake, r)
+		d.Core.Lists = pipeline.NewDNSLists(d.Core.Intake, r)
 		p, err := d.Policy()
 		if err != nil {
 			t.Fatal(err)
@@ -174,7 +174,7 @@ func TestCheckSender(t *testing.T) {
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
 	d.Core.Config.DNS.Lists = []dnslist.List{l}
-	d.Core.Lists = intake.NewDNSLists(d.Core.Intake, d.Core.Resolver)
+	d.Core.Lists = pipeline.NewDNSLists(d.Core.Intake, d.Core.Resolver)
 	(&agent{d.Core}).runNames(t)
 	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
 	d.Core.Table.SetRefusing([]uint16{psbl}, time.Now()) // else its blocks do not count

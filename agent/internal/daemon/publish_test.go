@@ -9,10 +9,10 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/serving"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
 )
 
 // TestPublishedListIsRight: our own DNS list engine uses the zone that the agent serves. The engine tests each list before it
@@ -28,7 +28,7 @@ func TestPublishedListIsRight(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	p := serving.NewPublisher(d.Config.DNS.Publish, d.Node, d.Table, d.Known, func() bool { return d.Config.DryRun || d.Power.Off() != nil }, nil, d.Log, d.Alarms)
+	p := export.NewPublisher(d.Config.DNS.Publish, d.Node, d.Table, d.Known, func() bool { return d.Config.DryRun || d.Power.Off() != nil }, nil, d.Log, d.Alarms)
 	go func() { p.Run(ctx); close(done) }()
 	defer stop()
 	eventually(t, "it is served", func() bool { return p.Server.Load() != nil })

@@ -10,7 +10,7 @@ import (
 	"github.com/mdlayher/sdnotify"
 
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
+	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
 // This file applies a changed config. Most keys that a reload can change are applied while the agent runs. But limits and
@@ -37,8 +37,8 @@ func takeOver(running, cfg *config.Config) *config.Config {
 
 // reload applies what it can, and logs what needs a restart.
 func (h *house) reload(ctx context.Context) {
-	notify(h.log, sdnotify.Reloading)
-	defer notify(h.log, sdnotify.Ready)
+	sdNotify(h.log, sdnotify.Reloading)
+	defer sdNotify(h.log, sdnotify.Ready)
 	cfg, err := h.conf.read()
 	if err != nil {
 		h.alarms.Warn("config", "the config was not reloaded, the old one stays", err)
@@ -80,7 +80,7 @@ func (h *house) answer(changed []string) {
 		words += "; this waits for a restart, which opens no gap: " + strings.Join(wait, ", ")
 	}
 	h.log.Info("reloaded the config: " + words)
-	notify(h.log, sdnotify.Statusf("config reloaded; %s", words))
+	sdNotify(h.log, sdnotify.Statusf("config reloaded; %s", words))
 }
 
 // change passes the new settings to the parts of the running agent.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
 // reloaded is a whole agent in a dry run, whose config the test changes.

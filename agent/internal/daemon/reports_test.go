@@ -20,11 +20,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	abuse "github.com/mxshield/mxshield/agent/internal/desk/report"
-	"github.com/mxshield/mxshield/agent/internal/desk/reporter"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // outsiders are all whom the agent may write to: a mail server, AbuseIPDB and the registries. They keep what they get.
@@ -72,9 +71,9 @@ func reporting(t *testing.T) (*agent, *outsiders, *resolvetest.Names) {
 	o := &outsiders{}
 	srv := httptest.NewServer(o)
 	t.Cleanup(srv.Close)
-	was := [2]string{reporter.AbuseIPDB, reporter.Registries}
-	reporter.AbuseIPDB, reporter.Registries = srv.URL, srv.URL
-	t.Cleanup(func() { reporter.AbuseIPDB, reporter.Registries = was[0], was[1] })
+	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RegistryURLs}
+	abusereport.AbuseIPDBURL, abusereport.RegistryURLs = srv.URL, srv.URL
+	t.Cleanup(func() { abusereport.AbuseIPDBURL, abusereport.RegistryURLs = was[0], was[1] })
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -118,15 +117,15 @@ func refused(err error, words string) bool {
 // TestReport: a person reads the mail about an attacker, and sends what he has read. The network gets one mail a day, also after a restart.
 func TestReport(t *testing.T) {
 	d, o, n := reporting(t)
-	n.Set("1.0.18.198."+abuse.Zone+".", "TXT", "desk@example.net")
-	n.Set("99.0.18.198."+abuse.Zone+".", "TXT", "desk@example.net")
-	n.Set("2.0.18.198."+abuse.Zone+".", "TXT", "desk@example.net")
-	n.Set("77.0.18.198."+abuse.Zone+".", "TXT", "another@example.net")
+	n.Set("1.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
+	n.Set("99.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
+	n.Set("2.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
+	n.Set("77.0.18.198."+abusereport.Zone+".", "TXT", "another@example.net")
 	guess(t, d, "198.18.0.1")
 	guess(t, d, "198.18.0.99")
 	guess(t, d, "198.18.0.77")
 	guess(t, d, "198.18.1.1")
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	r, err := desk.WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), "")
 	if err != nil || r.To != "desk@example.net" || r.From != "abuse@example.com" || r.Earlier != "" || len(o.mails) > 0 {
 		t.Fatalf("%v %+v", err, r)
@@ -166,14 +165,14 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	guess(t, next, "198.18.0.2")
-	r, err = operator.New(next.Office, nil, nil).WriteReport(t.Context(), netip.MustParseAddr("198.18.0.2"), "")
+	r, err = api.New(next.Office, nil, nil).WriteReport(t.Context(), netip.MustParseAddr("198.18.0.2"), "")
 	if err != nil || !strings.Contains(r.Earlier, "198.18.0.0/24 got a mail") {
 		t.Errorf("%v %+v", err, r)
 	}
-	if _, err := operator.New(next.Office, nil, nil).SendReport(t.Context(), "root", r.Draft); !refused(err, "got a mail at") {
+	if _, err := api.New(next.Office, nil, nil).SendReport(t.Context(), "root", r.Draft); !refused(err, "got a mail at") {
 		t.Errorf("its neighbour is reported, too: %v", err)
 	}
-	if r, err := operator.New(next.Office, nil, nil).WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), ""); err != nil || !strings.Contains(strings.Join(r.Lines, "\n"), "User unknown") {
+	if r, err := api.New(next.Office, nil, nil).WriteReport(t.Context(), netip.MustParseAddr("198.18.0.1"), ""); err != nil || !strings.Contains(strings.Join(r.Lines, "\n"), "User unknown") {
 		t.Errorf("the evidence is gone after a restart: %v\n%q", err, r.Lines)
 	}
 }
@@ -181,7 +180,7 @@ func TestReport(t *testing.T) {
 // TestWhoIsNotReported: nobody hears of a source that is not blocked, allowed, known, or the business of another member.
 func TestWhoIsNotReported(t *testing.T) {
 	d, _, _ := reporting(t)
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	now := time.Now()
 	try := func(a, words string) {
 		t.Helper()
@@ -257,7 +256,7 @@ func TestAbuseIPDB(t *testing.T) {
 	d, o, _ := reporting(t)
 	guess(t, d, "198.18.0.1")
 	guess(t, d, "198.18.0.2")
-	desk := operator.New(d.Office, nil, nil)
+	desk := api.New(d.Office, nil, nil)
 	if _, err := desk.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.2/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +267,7 @@ func TestAbuseIPDB(t *testing.T) {
 		t.Errorf("%v", o.asked)
 	}
 	d.OpenNeverBlock()
-	d.Lists = intake.NewDNSLists(d.Intake, d.Resolver)
+	d.Lists = pipeline.NewDNSLists(d.Intake, d.Resolver)
 	l, err := desk.Lookup(t.Context(), netip.MustParseAddr("198.18.0.1"))
 	if err != nil || l.AbuseIPDB == nil || l.AbuseIPDB.Confidence != 87 || l.AbuseIPDB.Reporters != 12 {
 		t.Errorf("%v %+v", err, l)
@@ -316,7 +315,7 @@ func TestFirstBlock(t *testing.T) {
 		{[]block.Entry{a, old}, "mx4"},
 		{[]block.Entry{old, clear, b}, "mx2"}, // a person has ended the old one
 	} {
-		if got := reporter.FirstBlock(c.about, now).Origin; got != c.want {
+		if got := abusereport.FirstBlock(c.about, now).Origin; got != c.want {
 			t.Errorf("%v: %s, want %s", c.about, got, c.want)
 		}
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/mdlayher/sdnotify"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/office"
-	"github.com/mxshield/mxshield/agent/internal/desk/serving"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/handover"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
 )
 
 // serve runs the agent until ctx ends. If a reloaded config needs it, the agent starts again with that config. If it cannot, it
@@ -25,7 +25,7 @@ func serve(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Lo
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP) // this must come first, because until then a SIGHUP ends the process
 	defer signal.Stop(hup)
-	sockets := handover.Receive(log, serving.Addresses(cfg)...) // before a child process could inherit them
+	sockets := fdstore.Receive(log, export.Addresses(cfg)...) // before a child process could inherit them
 	var before *config.Config
 	for {
 		l := life{hup: hup, sockets: sockets}
@@ -47,7 +47,7 @@ func serve(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Lo
 // life is the time from one start of the agent to the next.
 type life struct {
 	hup     <-chan os.Signal
-	sockets *handover.Sockets
+	sockets *fdstore.Sockets
 	ran     bool           // the start succeeded
 	next    *config.Config // the config for the next start; nil: the agent stops
 }
@@ -59,7 +59,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 		return err
 	}
 	defer s.close()
-	office := office.Join(s.Intake) // it gets its part of the state file
+	office := dispatch.Join(s.Intake) // it gets its part of the state file
 	if err := s.open(l.sockets); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 		return err
 	}
 	house := newHouse(office, conf, s.first, s.MXs)
-	watchdog := newWatchdog(os.Getenv, func() { notify(log, "WATCHDOG=1") })
+	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	s.Alive, house.alive = watchdog.lines, watchdog.house
 	s.restore(ctx, l.sockets)
 	d.restore()
@@ -80,7 +80,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	s.run(t, d.operator.RespondToPeer)
 	d.run(t)
 	t.run(func(ctx context.Context) { house.run(ctx, l.hup) }, watchdog.run)
-	notify(log, sdnotify.Ready)
+	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
 		conf.works(s.Alarms, log)
 	}
@@ -92,7 +92,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	case err = <-t.failed:
 	}
 	if l.next == nil {
-		notify(log, sdnotify.Stopping)
+		sdNotify(log, sdnotify.Stopping)
 	}
 	t.end()
 	select {

@@ -6,8 +6,8 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/shielding"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -23,8 +23,8 @@ func TestKernelRefusesFloods(t *testing.T) {
 		"it refuses a part": {with: refuses, warns: true},
 		"nothing works":     {with: fails, without: errors.New("another"), want: fails},
 	} {
-		a := alarms.New(slog.New(slog.DiscardHandler))
-		_, err := shielding.OpenKernel(func(o bpf.Options) (*bpf.Shield, error) {
+		a := health.New(slog.New(slog.DiscardHandler))
+		_, err := datapath.OpenKernel(func(o bpf.Options) (*bpf.Shield, error) {
 			if o.Flood {
 				return nil, c.with
 			}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/desk/checkup"
 )
 
 func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
@@ -40,7 +39,7 @@ func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 
 func TestCheckJSON(t *testing.T) {
 	dir := t.TempDir()
-	check := func(config string) (report checkup.Report, code int) {
+	check := func(config string) (report Report, code int) {
 		t.Helper()
 		path := filepath.Join(dir, "conf.yaml")
 		base := fmt.Sprintf("interfaces: [lo]\nlogs: none\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\n", dir)

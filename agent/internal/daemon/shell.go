@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/cmdline"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // This file makes shell completion and man pages.

@@ -8,28 +8,28 @@ import (
 	"path/filepath"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/alarms"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/firstlook"
-	"github.com/mxshield/mxshield/agent/internal/shield/floodguard"
-	"github.com/mxshield/mxshield/agent/internal/shield/handover"
-	"github.com/mxshield/mxshield/agent/internal/shield/inputs"
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/members"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve"
-	"github.com/mxshield/mxshield/agent/internal/shield/shielding"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
 
 // shield is the wing that reads the log, blocks, and shares blocks. It works without the other one.
 type shield struct {
-	*intake.Intake
+	*pipeline.Intake
 	listener net.Listener // of the control socket
-	first    *firstlook.FirstLook
-	floods   floodguard.Doors
+	first    *preaccept.FirstLook
+	floods   flood.Doors
 	marks    map[string][]byte // how far each log was read
-	past     *intake.Past
+	past     *pipeline.Past
 	learned  chan struct{} // closed when the old logs have been read
 }
 
@@ -48,16 +48,16 @@ func newShield(cfg *config.Config, log *slog.Logger) (*shield, error) {
 		return nil, err
 	}
 	off, err := control.ReadMarker(filepath.Dir(cfg.State))
-	board := alarms.New(log)
+	board := health.New(log)
 	var kernel *bpf.Shield
 	if err == nil {
-		kernel, err = shielding.OpenShield(cfg, firstlook.HoldBudget(cfg.DNS.Lists), log, board)
+		kernel, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, board)
 	}
 	if err != nil {
 		s.listener.Close()
 		return nil, err
 	}
-	s.Intake = intake.New(cfg, node, kernel, off, log, board)
+	s.Intake = pipeline.New(cfg, node, kernel, off, log, board)
 	return s, nil
 }
 
@@ -73,7 +73,7 @@ func (s *shield) close() {
 }
 
 // open reads the state file and makes the other parts.
-func (s *shield) open(sockets *handover.Sockets) (err error) {
+func (s *shield) open(sockets *fdstore.Sockets) (err error) {
 	if s.marks, err = s.OpenState(); err != nil {
 		return err
 	}
@@ -86,10 +86,10 @@ func (s *shield) open(sockets *handover.Sockets) (err error) {
 		return err
 	}
 	s.OpenNeverBlock()
-	s.Lists, s.Refusals = intake.NewDNSLists(s.Intake, s.Resolver), intake.NewRefusals(s.Intake, s.Resolver)
+	s.Lists, s.Refusals = pipeline.NewDNSLists(s.Intake, s.Resolver), pipeline.NewRefusals(s.Intake, s.Resolver)
 	s.Judges = s.NewJudge()
 	s.first = s.NewFirstLook()
-	s.floods = floodguard.New(floodguard.Options{
+	s.floods = flood.New(flood.Options{
 		Config: s.Config, Shield: s.Shield, Table: s.Table, Known: s.Known, Alarms: s.Alarms, Log: s.Log,
 		Off: func() bool { return s.Power.Off() != nil }, Talks: s.Desk.Talks, Score: s.WithScores, News: s.News,
 	})
@@ -98,11 +98,11 @@ func (s *shield) open(sockets *handover.Sockets) (err error) {
 }
 
 // restore goes on where an earlier agent stopped, and opens the logs.
-func (s *shield) restore(ctx context.Context, sockets *handover.Sockets) {
+func (s *shield) restore(ctx context.Context, sockets *fdstore.Sockets) {
 	s.Waiting.Resume()
 	s.Ports.ResumeMailboxes()
 	s.Inputs = inputs.New(s.Config, sockets, s.Log, s.Alarms)
-	s.past = intake.NewPast(s.Intake, s.marks)
+	s.past = pipeline.NewPast(s.Intake, s.marks)
 	s.Inputs.Open(ctx, s.marks, s.past.Journal())
 	s.NewParser()
 	s.Never.Refresh(ctx, true)
@@ -117,7 +117,7 @@ func (s *shield) attach() error {
 }
 
 // run starts the parts. respond answers the queries of peers.
-func (s *shield) run(t *tasks, respond members.Responder) {
+func (s *shield) run(t *tasks, respond cluster.Responder) {
 	lines := make(chan tail.Batch, 4)
 	for _, in := range s.Inputs.All {
 		t.start(func(ctx context.Context) error { return in.Run(ctx, s.marks[in.ID()], lines) })

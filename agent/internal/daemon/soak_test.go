@@ -22,10 +22,10 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/config"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/store"
-	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
@@ -306,11 +306,11 @@ func compare(t *testing.T, state string, h *busyHost) {
 	}
 	defer st.Close()
 	var seed uint64
-	type score struct{ k, v []byte }
-	var scores []score
+	type record struct{ k, v []byte }
+	var scores []record
 	err = st.Load(store.State{
 		Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }, Mark: func(string, []byte) {},
-		Balance: func(k, v []byte) { scores = append(scores, score{slices.Clone(k), slices.Clone(v)}) },
+		Balance: func(k, v []byte) { scores = append(scores, record{slices.Clone(k), slices.Clone(v)}) },
 		Extra: func(name string, v []byte) {
 			if name == "seed" {
 				seed = binary.BigEndian.Uint64(v)
@@ -321,7 +321,7 @@ func compare(t *testing.T, state string, h *busyHost) {
 		t.Fatal(err)
 	}
 	cfg := busyConfig()
-	got := verdict.New(cfg.Scoring(cfg.Weights, seed))
+	got := score.New(cfg.Scoring(cfg.Weights, seed))
 	for _, s := range scores {
 		if err := got.Load(s.k, s.v); err != nil {
 			t.Fatal(err)
@@ -343,8 +343,8 @@ func busyConfig() *config.Config {
 }
 
 // cleanPass scores all lines in the order of writing.
-func (h *busyHost) cleanPass(cfg *config.Config, seed uint64, now time.Time) *verdict.Scorer {
-	s := verdict.New(cfg.Scoring(cfg.Weights, seed))
+func (h *busyHost) cleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
+	s := score.New(cfg.Scoring(cfg.Weights, seed))
 	p := maillog.New(maillog.Options{Seed: seed, Several: true})
 	var e maillog.Event
 	for i, l := range h.lines {
@@ -357,7 +357,7 @@ func (h *busyHost) cleanPass(cfg *config.Config, seed uint64, now time.Time) *ve
 }
 
 // compareScores compares the scores of all sources, and returns how many events want has.
-func compareScores(t *testing.T, got, want *verdict.Scorer, now time.Time) (events int) {
+func compareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events int) {
 	t.Helper()
 	var differing []string
 	for i := range busySources {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
 // TestHelpdeskSocket: the helpdesk lets in an address that an admin has blocked. The history says who did it, and for which ticket.

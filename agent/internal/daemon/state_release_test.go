@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/shield/maillog"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
-	"github.com/mxshield/mxshield/agent/internal/shield/verdict"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // openFixture starts an agent on a copy of a compressed state file. No record may be rejected.
@@ -71,12 +71,12 @@ func TestStateOfRelease030(t *testing.T) {
 			t.Errorf("%s is not blocked", a)
 			continue
 		}
-		if g, err := verdict.ReadGrounds(x.By.Grounds); err != nil || g.Words() != want {
+		if g, err := score.ReadGrounds(x.By.Grounds); err != nil || g.Words() != want {
 			t.Errorf("%s: reason %q (%v), want %q", a, g.Words(), err, want)
 		}
 	}
 
-	evidence := func(a string) verdict.Evidence {
+	evidence := func(a string) score.Evidence {
 		x, _ := d.Scorer.Lookup(netip.MustParseAddr(a), then)
 		return x.Evidence
 	}

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
-	"github.com/mxshield/mxshield/agent/internal/shield/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 // blockMany makes n automatic blocks that began at the given time.
@@ -29,7 +29,7 @@ func (d *agent) blockMany(t testing.TB, n int, first string, cause block.Cause, 
 func TestUnblockAll(t *testing.T) {
 	_, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r)
-	desk, now := operator.New(d.Office, nil, nil), time.Now()
+	desk, now := api.New(d.Office, nil, nil), time.Now()
 	d.blockMany(t, 30, "198.18.0.0", block.DNSBL, now.Add(-time.Minute))
 	d.blockMany(t, 20, "198.18.1.0", block.DNSBL, now.Add(-2*time.Hour))
 	d.blockMany(t, 10, "198.18.2.0", block.Dictionary, now.Add(-time.Minute))
@@ -63,7 +63,7 @@ func BenchmarkUnblockAll(b *testing.B) {
 		_, r, _ := resolvetest.Serve(b)
 		d := namedDaemon(b, r)
 		d.blockMany(b, 100_000, fmt.Sprintf("%d.0.0.0", 11+i%100), block.Dictionary, time.Now())
-		desk := operator.New(d.Office, nil, nil)
+		desk := api.New(d.Office, nil, nil)
 		b.StartTimer()
 		if n, err := desk.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 100_000 || err != nil {
 			b.Fatal(n, err)

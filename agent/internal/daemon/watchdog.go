@@ -57,7 +57,7 @@ func (w *watchdog) run(ctx context.Context) {
 }
 
 // notify sends states to systemd, if systemd started the agent.
-func notify(log *slog.Logger, states ...string) {
+func sdNotify(log *slog.Logger, states ...string) {
 	n, err := sdnotify.New()
 	if err != nil {
 		return // systemd did not start the agent

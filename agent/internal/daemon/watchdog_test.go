@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/shield/intake"
-	"github.com/mxshield/mxshield/agent/internal/shield/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 // TestWatchdog: systemd is notified often enough, but not while one of the main loops hangs.
@@ -21,7 +21,7 @@ func TestWatchdog(t *testing.T) {
 		var beats atomic.Int32
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
-		d := &intake.Intake{Alive: watchdog.lines}
+		d := &pipeline.Intake{Alive: watchdog.lines}
 		go watchdog.run(ctx)
 		go d.ReadLines(ctx, make(chan tail.Batch))
 		work := func() (hang func()) { // the housekeeper

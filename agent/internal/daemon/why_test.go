@@ -8,7 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/desk/operator"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 // TestWhyInDryRun: the first line is true for who reads no further.
@@ -19,7 +19,7 @@ func TestWhyInDryRun(t *testing.T) {
 	if _, err := d.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: now.Add(time.Hour)}, now); err != nil {
 		t.Fatal(err)
 	}
-	w, err := operator.New(d.Office, nil, nil).Why(p)
+	w, err := api.New(d.Office, nil, nil).Why(p)
 	if err != nil || !strings.HasPrefix(w.Words, "198.18.0.1 would be BLOCKED") || !strings.HasSuffix(w.Words, "this is a dry run: its packets pass") {
 		t.Errorf("%q, %v", w.Words, err)
 	}
@@ -42,7 +42,7 @@ func TestWhyWords(t *testing.T) {
 		{control.Why{}, "198.18.1.165 is not blocked: nothing is known against it. If its mail is refused, the mail server does that, and its log says why"},
 	} {
 		c.w.Prefix = p
-		if got := operator.WhyWords(&c.w, "mx1", now); got != c.want {
+		if got := api.WhyWords(&c.w, "mx1", now); got != c.want {
 			t.Errorf("%s\nwant %s", got, c.want)
 		}
 	}

@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// Confirm waits at most confirmTimeout. It asks again after firstConfirmPause, and doubles that pause up to maxConfirmPause.
+const (
+	confirmTimeout    = 3 * time.Second
+	firstConfirmPause = 20 * time.Millisecond
+	maxConfirmPause   = 400 * time.Millisecond
+)
+
+// Confirm calls change, and waits until all live peers have confirmed the entries that it made, at most for confirmTimeout. The result is
+// nil if change fails or makes no entry, or if there is no cluster. It implements control.ConfirmAgent.
+func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
+	if c.replica == nil {
+		return nil, change()
+	}
+	from := c.replica.Position()
+	if err := change(); err != nil {
+		return nil, err
+	}
+	to := c.replica.Position()
+	if to == from {
+		return nil, nil
+	}
+	c.replica.Flush(time.Now())
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	confirmed := c.replica.Confirmed(from, to)
+	for pause := firstConfirmPause; len(confirmed) < len(c.net.Peers()) && ctx.Err() == nil; pause = min(2*pause, maxConfirmPause) {
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		}
+		confirmed = c.replica.Confirmed(from, to)
+	}
+	result := &control.Confirmation{Confirmed: len(confirmed)}
+	for _, name := range c.PeerNames() {
+		if !slices.Contains(confirmed, name) {
+			result.Unconfirmed = append(result.Unconfirmed, name)
+		}
+	}
+	return result, nil
+}
+
+// leftFor is how long a peer that was shut down is expected to return.
+const leftFor = 7 * 24 * time.Hour
+
+// PeerNames returns the names of all peers, whether they are alive or not. While this node is not connected, these are the peers of the config.
+func (c *Cluster) PeerNames() (names []string) {
+	if c.replica == nil {
+		return nil
+	}
+	g := c.net.To.Load()
+	if g == nil {
+		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.o.Node })
+	}
+	for _, m := range g.Members() {
+		if !m.Self && (m.State != gossip.Left || time.Since(m.Since) < leftFor) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}

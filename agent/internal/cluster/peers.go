@@ -1,0 +1,363 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+// This file answers what mxshieldctl asks about the cluster (control.ClusterAgent).
+
+// lagWarn is how long an entry of another node may be missing before there is a warning.
+const lagWarn = time.Minute
+
+// clockWarn is the difference between the clocks of two nodes from which on there is a warning.
+const clockWarn = 10 * time.Second
+
+// Peers answers `peers`.
+func (c *Cluster) Peers() control.Peers {
+	p := control.Peers{Node: c.o.Node, Clustered: c.replica != nil, Members: []control.Peer{}, Counters: map[string]uint64{}}
+	if c.replica == nil {
+		return p
+	}
+	st := c.replica.Stats()
+	p.Muted = st.Muted
+	var offset time.Duration
+	if g := c.net.To.Load(); g != nil {
+		p.Addr, p.Encrypted = g.Addr().String(), c.cfg.KeyFile != ""
+		offset, _ = g.ClockOffset()
+		for _, m := range g.Members() {
+			p.Members = append(p.Members, control.Peer{
+				Name: m.Name, Self: m.Self, State: string(m.State), Since: m.Since.UTC(), Addr: m.Addr, Version: m.Version,
+				Wire: m.Wire, WireMin: m.WireMin, WireMax: m.WireMax, Key: m.Key, Keys: m.Keys,
+				ClockOffset: m.ClockOffset, RTT: m.RTT, Queued: m.Queued, Problem: m.Problem, UDP: string(m.UDP),
+			})
+		}
+		gossipCounters(p.Counters, g.Counters())
+	}
+	p.ClockOffset = offset.Seconds()
+	replicaCounters(p.Counters, &st)
+	for _, o := range st.Origins {
+		m := peerNamed(&p, o.Origin)
+		m.Entries += o.Live
+		m.Lag += o.Lag
+		m.Suspended = o.Suspended
+		if !o.LagSince.IsZero() {
+			m.LagSeconds = max(m.LagSeconds, time.Since(o.LagSince).Seconds())
+		}
+	}
+	for _, name := range c.o.Table.Suspended() {
+		peerNamed(&p, name).Suspended = true
+	}
+	for i := range p.Members {
+		if m := &p.Members[i]; !m.Self {
+			m.OverBudget = c.o.Table.OverBudget(m.Name)
+		}
+	}
+	warnings := map[string]string{}
+	c.warnings(&p, &st, warnings)
+	for _, k := range slices.Sorted(maps.Keys(warnings)) {
+		p.Warnings = append(p.Warnings, warnings[k])
+	}
+	return p
+}
+
+// peerNamed returns the peer with that name. It adds one if the node has left the cluster.
+func peerNamed(p *control.Peers, name string) *control.Peer {
+	i := slices.IndexFunc(p.Members, func(m control.Peer) bool { return m.Name == name && m.State != string(gossip.Unreached) })
+	if i < 0 {
+		i = len(p.Members)
+		p.Members = append(p.Members, control.Peer{Name: name, Self: name == p.Node, State: "gone"})
+		if name == p.Node {
+			p.Members[i].State = string(gossip.Alive)
+		}
+	}
+	return &p.Members[i]
+}
+
+func gossipCounters(to map[string]uint64, c gossip.Counters) {
+	for k, n := range map[string]uint64{
+		"packets": c.Packets, "streams": c.Streams, "sent_packets": c.SentPackets, "sent_messages": c.SentMessages, "sent_streams": c.SentBatches,
+		"refused": c.Refused, "malformed": c.Malformed, "busy": c.Busy, "stranger": c.Stranger, "inbox_full": c.InboxFull,
+		"queue_full": c.QueueFull, "unsent": c.Unsent, "send_errors": c.SendErrors, "crashed": c.Crashed,
+	} {
+		to[k] = n
+	}
+}
+
+func replicaCounters(to map[string]uint64, s *replica.Stats) {
+	for k, n := range map[string]uint64{
+		"entries_merged": s.Merged, "entries_early": s.Early, "entries_refused": s.Refused, "bursts_cut": s.Dropped,
+		"unknown_version": s.UnknownVersion, "unknown_kind": s.UnknownKind, "unknown_records": s.UnknownRecords, "messages_malformed": s.Malformed,
+		"pulls": s.Pulls, "pull_timeouts": s.Timeouts, "conflicts": s.Conflicts, "suspensions": s.Suspensions,
+		"evidence": uint64(s.Evidence), "evidence_dropped": s.EvidenceDropped,
+	} {
+		to[k] = n
+	}
+}
+
+// warnings adds warnings about the cluster.
+func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[string]string) {
+	for _, a := range st.Alarms {
+		warnings["cluster "+a.Key] = a.Text
+	}
+	by := map[string][]string{}
+	for i := range p.Members {
+		m := &p.Members[i]
+		if m.Self {
+			if m.Problem != "" {
+				warnings["cluster name"] = "another host uses the name of this one: " + m.Problem
+			}
+			continue
+		}
+		switch m.State {
+		case string(gossip.Unreached):
+			if m.Problem != "" {
+				by["unreached"] = append(by["unreached"], fmt.Sprintf("%.100s (%.200s)", m.Name, m.Problem))
+			} else {
+				by["unreached"] = append(by["unreached"], fmt.Sprintf("%.100s", m.Name))
+			}
+		case string(gossip.Incompatible):
+			by["incompatible"] = append(by["incompatible"], fmt.Sprintf("%s (agent %.64s, wire %d to %d)", m.Name, m.Version, m.WireMin, m.WireMax))
+		case string(gossip.Failed):
+			by["failed"] = append(by["failed"], m.Name+" since "+control.LocalTime(m.Since))
+		default:
+			if m.Problem != "" {
+				by["problem"] = append(by["problem"], fmt.Sprintf("%s: %.200s", m.Name, m.Problem))
+			}
+		}
+		if m.UDP != "" {
+			by["udp "+m.UDP] = append(by["udp "+m.UDP], fmt.Sprintf("%s (%s)", m.Name, m.Addr))
+		}
+		if m.LagSeconds >= lagWarn.Seconds() {
+			by["lag"] = append(by["lag"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.Lag, "entry", "entries")))
+		}
+		if o := m.ClockOffset; o != nil && (*o > clockWarn.Seconds() || *o < -clockWarn.Seconds()) {
+			by["clocks"] = append(by["clocks"], fmt.Sprintf("%s by %+.0f s", m.Name, *o))
+		}
+		if m.Suspended {
+			if k := "cluster breaker " + m.Name; warnings[k] == "" {
+				warnings[k] = fmt.Sprintf("host %.64q is suspended: nothing it says is enforced here", m.Name)
+			}
+			warnings["cluster breaker "+m.Name] += fmt.Sprintf(" (`mxshieldctl origin clear %s` undoes it everywhere, `origin resume %s` trusts it again)", m.Name, m.Name)
+		}
+		if m.OverBudget > 0 {
+			by["budget"] = append(by["budget"], fmt.Sprintf("%s %d", m.Name, m.OverBudget))
+		}
+	}
+	ports := portsOf(p.Members)
+	for k, text := range map[string]string{
+		"unreached":                          "configured peers that do not answer: %s",
+		"incompatible":                       "hosts that share no protocol version with this one, so nothing is exchanged with them: %s; upgrade the older side",
+		"failed":                             "hosts that do not answer: %s; this host keeps trying, and they catch up when they are back",
+		"lag":                                "blocks and unblocks of these hosts have been missing here for more than a minute: %s; check that " + ports + " is open for TCP and UDP in both directions, and `mxshieldctl status` there",
+		"udp " + string(gossip.UDPBlocked):   "UDP does not get through between this host and %s, so this host uses TCP: open UDP " + ports + " in both directions",
+		"udp " + string(gossip.UDPLargeLost): "large UDP packets to %s are lost, so this host uses TCP: the path to UDP " + ports + " must carry packets of 1280 bytes; check the MTU and the firewall",
+		"problem":                            "hosts with a problem: %s",
+		"clocks":                             "the clocks of hosts are ahead of this one's: %s; from 30 s off the median on a host tells the others nothing new",
+		"budget":                             "automatic blocks that wait because one host made too many at once: %s; they are enforced as there is room, and `mxshieldctl origin clear` undoes all that the host did",
+	} {
+		if list := by[k]; len(list) > 0 {
+			warnings["cluster "+k] = fmt.Sprintf(text, control.Few(list))
+		}
+	}
+	if n := st.UnknownVersion + st.UnknownKind + st.UnknownRecords; n > 0 {
+		warnings["cluster unknown"] = fmt.Sprintf("%s skipped because this version does not know the kind: upgrade this agent", hint.Count(n, "message or entry was", "messages or entries were"))
+	}
+}
+
+// portsOf names the ports on which the members listen: "port 7946".
+func portsOf(members []control.Peer) string {
+	var ports []string
+	for _, m := range members {
+		if a, err := netip.ParseAddrPort(m.Addr); err == nil && (m.Self || m.UDP != "" || m.Lag > 0) {
+			ports = append(ports, fmt.Sprint(a.Port()))
+		}
+	}
+	slices.Sort(ports)
+	return "port " + control.Few(slices.Compact(ports))
+}
+
+// Status adds the cluster to the status. It must be called without the core's lock.
+func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
+	if c.replica == nil {
+		return
+	}
+	p := c.Peers()
+	st := &control.ClusterStatus{Addr: p.Addr, ClockOffset: p.ClockOffset, Counters: p.Counters, States: map[string]int{}}
+	for _, state := range []gossip.State{gossip.Alive, gossip.Failed, gossip.Left, gossip.Incompatible, gossip.Unreached} {
+		st.States[string(state)] = 0
+	}
+	for _, m := range p.Members {
+		if m.Self {
+			continue
+		}
+		if m.State != "gone" {
+			st.Peers++
+			st.States[m.State]++
+		}
+		if m.State == string(gossip.Alive) {
+			st.Alive++
+		}
+		if m.Suspended {
+			st.Suspended = append(st.Suspended, m.Name)
+		}
+		st.Learned += m.Entries
+		st.Lag += m.Lag
+	}
+	s.Cluster = st
+	for i, w := range p.Warnings {
+		warnings[fmt.Sprintf("cluster %03d", i)] = w
+	}
+}
+
+// errAlone answers requests that need a cluster.
+var errAlone = &control.Error{Status: http.StatusConflict, Text: "this host is alone: the config has no cluster", Hint: "`mxshieldctl manual cluster` tells how to make one"}
+
+// conflict converts an error of the cluster to an answer of the API.
+func conflict(err error) error {
+	var h *gossip.HintError
+	if errors.As(err, &h) {
+		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
+	}
+	return err
+}
+
+// Gossip returns the open cluster connection, or an error that says why there is none.
+func (c *Cluster) Gossip() (*gossip.Cluster, error) {
+	if c.replica == nil {
+		return nil, errAlone
+	}
+	g := c.net.To.Load()
+	if g == nil {
+		return nil, &control.Error{Status: http.StatusConflict, Text: "this host is not in the cluster yet", Hint: "`mxshieldctl status` says why"}
+	}
+	return g, nil
+}
+
+// Keys answers `cluster key list`.
+func (c *Cluster) Keys() ([]control.Key, error) {
+	g, err := c.Gossip()
+	if err != nil {
+		return nil, err
+	}
+	list := []control.Key{}
+	for _, k := range g.Keys() {
+		list = append(list, control.Key{ID: k.Name, Held: k.Held, Used: k.Used, HeldBy: k.HeldBy, UsedBy: k.UsedBy, Missing: k.Missing})
+	}
+	return list, nil
+}
+
+// ChangeKey answers `cluster key add`, `use` and `remove`. It changes this node only, because keys are never sent to other
+// nodes.
+func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err error) {
+	g, err := c.Gossip()
+	if err != nil {
+		return "", err
+	}
+	var id gossip.KeyID
+	if r.Do == "add" {
+		if id, err = g.AddKey(r.Key); err != nil {
+			return "", conflict(err)
+		}
+	} else {
+		i := slices.IndexFunc(g.Keys(), func(k gossip.Key) bool { return k.Name == strings.ToLower(r.ID) })
+		if i < 0 {
+			return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no key %.20q is known", r.ID), Hint: "`mxshieldctl cluster key list` shows the ids"}
+		}
+		id = g.Keys()[i].ID
+	}
+	switch r.Do {
+	case "use":
+		err = g.UseKey(id, r.Force)
+	case "remove":
+		err = g.RemoveKey(id, r.Force)
+	}
+	if err != nil {
+		return "", conflict(err)
+	}
+	c.keeper.ByHand(who, "key "+r.Do, netip.Prefix{}, id.String())
+	var missing, others []string
+	for _, k := range g.Keys() {
+		if k.ID == id {
+			missing = k.Missing
+			for _, m := range g.Members() {
+				if m.State != gossip.Left && !slices.Contains(k.UsedBy, m.Name) {
+					others = append(others, m.Name)
+				}
+			}
+		}
+	}
+	switch r.Do {
+	case "add":
+		words = fmt.Sprintf("key %s is understood here now; ", id)
+		if len(missing) > 0 {
+			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.keeper.Written()
+		}
+		return words + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.keeper.Written()
+	case "use":
+		words = fmt.Sprintf("this host seals with key %s now; ", id)
+		if len(others) > 0 {
+			return words + "not known to do so yet: " + control.Few(others), c.keeper.Written()
+		}
+		return words + "all hosts do: the old key can be removed in half a minute, on every host", c.keeper.Written()
+	}
+	return fmt.Sprintf("key %s is gone from this host", id), c.keeper.Written()
+}
+
+// ChangeOrigin answers `origin suspend`, `resume` and `clear`.
+func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, error) {
+	if c.replica == nil {
+		return "", errAlone
+	}
+	p := c.Peers()
+	i := slices.IndexFunc(p.Members, func(m control.Peer) bool {
+		return m.Name == r.Node && m.State != string(gossip.Unreached)
+	})
+	if i < 0 {
+		return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no host %.64q is known", r.Node), Hint: "`mxshieldctl peers` lists the names"}
+	}
+	m := &p.Members[i]
+	self := r.Node == c.o.Node
+	switch r.Do {
+	case "suspend":
+		if self {
+			return "", &control.Error{Status: http.StatusConflict, Text: "this host cannot suspend itself", Hint: "`mxshieldctl off` stops all dropping here; suspend it on the others"}
+		}
+		if !c.replica.Suspend(r.Node) {
+			return fmt.Sprintf("host %s was suspended here already", r.Node), nil
+		}
+		c.keeper.ByHand(who, "origin suspend", netip.Prefix{}, r.Node)
+		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.keeper.WrittenAll()
+	case "resume":
+		if !c.replica.Resume(r.Node) {
+			return fmt.Sprintf("host %s was not suspended here", r.Node), nil
+		}
+		c.o.Blocked()
+		c.keeper.ByHand(who, "origin resume", netip.Prefix{}, r.Node)
+		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.keeper.WrittenAll()
+	}
+	e, err := c.o.Table.ClearOrigin(r.Node, time.Now())
+	if err != nil {
+		return "", err
+	}
+	if self {
+		c.o.Reset()
+	}
+	c.keeper.ByHand(who, "origin clear", netip.Prefix{}, r.Node)
+	words := fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; what it says from now on counts", r.Node, hint.Count(m.Entries, "entry", "entries"))
+	if m.Suspended {
+		words = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
+	}
+	return words, c.keeper.Written(e)
+}

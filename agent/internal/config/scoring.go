@@ -1,0 +1,45 @@
+package config
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Scoring returns the settings of the score. weights are those of the config, or what somebody has made of them.
+func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.Config {
+	v, b := score.DefaultConfig(), c.Block
+	v.Threshold, v.HalfLife, v.For, v.Max, v.IPv6Prefix, v.Weights, v.Seed = b.Threshold, b.HalfLife, b.For, b.Max, b.IPv6Prefix, weights, seed
+	v.Points = c.Points
+	return v
+}
+
+// Settings returns the scoring settings that apply.
+func (c *Config) Settings() control.Settings {
+	b := c.Block
+	s := control.Settings{
+		Threshold: b.Threshold, HalfLifeSeconds: b.HalfLife.Seconds(), ForSeconds: b.For.Seconds(), MaxSeconds: b.Max.Seconds(), IPv6Prefix: b.IPv6Prefix,
+		Points: score.EffectivePoints(c.Weights, c.Points),
+	}
+	defaults := score.EffectivePoints(defaultWeights(), nil)
+	for name := range defaults {
+		if _, ok := s.Points[name]; !ok {
+			s.Points[name] = 0
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Points)) {
+		if s.Points[name] != defaults[name] {
+			s.Changed = append(s.Changed, name)
+		}
+	}
+	return s
+}
+
+func defaultWeights() [maillog.NumKinds]float64 {
+	w := score.DefaultWeights()
+	w[maillog.DNSBLReject] = confirmedReject
+	return w
+}

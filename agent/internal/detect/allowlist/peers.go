@@ -1,0 +1,27 @@
+package allowlist
+
+import (
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// RulesOfPeers returns the never-block rules for peers that the config names by address.
+func RulesOfPeers(c *config.Cluster) (list []block.Never) {
+	if c == nil {
+		return nil
+	}
+	for _, p := range c.Peers {
+		if a, ok := gossip.PeerAddr(p); ok {
+			list = append(list, PeerRule(a, p))
+		}
+	}
+	return list
+}
+
+// PeerRule is the rule of one member of the cluster.
+func PeerRule(a netip.Addr, name string) block.Never {
+	return block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "cluster peer " + name}
+}

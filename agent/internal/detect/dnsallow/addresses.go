@@ -1,0 +1,29 @@
+package dnsallow
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+const maxAddresses = 16 // of a host, in each family
+
+// Addresses returns the addresses of a host, at most 16 of each family. failed is called if the DNS does not tell them.
+func Addresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
+	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
+		if err != nil {
+			failed(err)
+			continue
+		}
+		for _, rr := range ans.Records[:min(len(ans.Records), maxAddresses)] {
+			if a, ok := resolve.Addr(rr); ok && a.IsGlobalUnicast() {
+				list = append(list, a)
+			}
+		}
+	}
+	return list
+}

@@ -1,0 +1,395 @@
+package dnsallow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"blitiri.com.ar/go/spf"
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// zone is a DNS of the tests: lines of a zone file, by name. A name under .broken.test fails for the moment.
+type zone map[string][]dns.RR
+
+func newZone(t testing.TB, text string) zone {
+	t.Helper()
+	z := zone{}
+	p := dns.NewZoneParser(strings.NewReader(text), "", "")
+	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
+		name := strings.ToLower(rr.Header().Name)
+		z[name] = append(z[name], rr)
+	}
+	if err := p.Err(); err != nil {
+		t.Fatal(err)
+	}
+	return z
+}
+
+func (z zone) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	name = strings.ToLower(dns.Fqdn(name))
+	if strings.HasSuffix(name, ".broken.test.") {
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail, Name: name, Type: qtype}
+	}
+	all, ok := z[name]
+	a := resolve.Answer{NXDomain: !ok}
+	for _, rr := range all {
+		if rr.Header().Rrtype == qtype {
+			a.Records = append(a.Records, rr)
+		}
+	}
+	a.NoData = ok && len(a.Records) == 0
+	return a, nil
+}
+
+const world = `
+$TTL 300
+plain.test.      TXT "v=spf1 ip4:192.0.2.0/24 ip4:198.51.100.77/25 ip6:2001:db8:1::/48 -all"
+split.test.      TXT "v=spf1 ip4:192.0" ".2.0/24 -all"
+other.test.      TXT "google-site-verification=x"
+other.test.      TXT "V=SPF1 a mx ~all"
+other.test.      A   203.0.113.5
+other.test.      AAAA 2001:db8:5::5
+other.test.      MX  10 mx.other.test.
+other.test.      MX  20 mx2.other.test.
+mx.other.test.   A   203.0.113.25
+mx2.other.test.  AAAA 2001:db8:5::25
+nets.test.       TXT "v=spf1 a:mx.other.test/28 a:mx2.other.test//56 mx:other.test/30//64 -all"
+big.test.        TXT "v=spf1 include:_a.big.test include:_b.big.test ?include:_c.big.test -all"
+_a.big.test.     TXT "v=spf1 ip4:192.0.2.0/26 ip4:192.0.2.64/26 ~all"
+_b.big.test.     TXT "v=spf1 include:_c.big.test ip6:2001:db8:b::/48 ~all"
+_c.big.test.     TXT "v=spf1 ip4:198.51.100.0/25 ~all"
+redir.test.      TXT "v=spf1 redirect=plain.test"
+deadredir.test.  TXT "v=spf1 ip4:192.0.2.1 redirect=void.test"
+unused.test.     TXT "v=spf1 ip4:192.0.2.1 -all redirect=plain.test"
+minus.test.      TXT "v=spf1 -ip4:192.0.2.128/25 ~ip4:192.0.2.7 ip4:192.0.2.0/24 -all"
+minusinc.test.   TXT "v=spf1 -include:_c.big.test ip4:198.51.100.0/24 -all"
+late.test.       TXT "v=spf1 ip4:192.0.2.1 -all ip4:192.0.2.2"
+loop.test.       TXT "v=spf1 ip4:192.0.2.1 include:loop2.test -all"
+loop2.test.      TXT "v=spf1 ip4:192.0.2.2 include:loop.test include:loop2.test redirect=loop.test"
+selfredir.test.  TXT "v=spf1 ip4:192.0.2.9 redirect=selfredir.test"
+everybody.test.  TXT "v=spf1 ip4:192.0.2.1 +all"
+bareall.test.    TXT "v=spf1 all"
+wide.test.       TXT "v=spf1 ip4:0.0.0.0/0 ip4:10.0.0.0/8 ip4:172.16.0.0/11 ip4:172.16.0.0/12 ip6:::/0 ip6:2001:db8::/28 ip6:2001:db8::/29 a:mx.other.test/0 -all"
+macro.test.      TXT "v=spf1 exists:%{i}._spf.macro.test include:%{l}.macro.test a:%{d} ptr:macro.test -all"
+macro.test.      A   203.0.113.9
+void.test.       TXT "no spf here"
+voids.test.      TXT "v=spf1 a:none1.test a:none2.test a:none3.test mx:none4.test include:none5.test ip4:192.0.2.3 -all"
+two.test.        TXT "v=spf1 ip4:192.0.2.1 -all"
+two.test.        TXT "v=spf1 ip4:192.0.2.2 -all"
+almost.test.     TXT "v=spf10 ip4:192.0.2.1 -all"
+junk.test.       TXT "v=spf1 ip4:300.1.1.1 ip4:2001:db8::1 ip6:192.0.2.1 ip4: ip4:192.0.2.1/33 a:/24 a:x.test/99 include: bogus foo:bar - + ip4:192.0.2.5 exp=why.test mod=1 -all"
+bad.test.        TXT "v=spf1 ip4:192.0.2.1 include:spf.broken.test -all"
+badmx.test.      TXT "v=spf1 ip4:192.0.2.1 mx:x.broken.test -all"
+manymx.test.     TXT "v=spf1 mx ip4:192.0.2.8 -all"
+`
+
+func TestExpand(t *testing.T) {
+	text := world
+	for i := range 11 {
+		text += fmt.Sprintf("manymx.test. 300 MX %d mx.other.test.%d.test.\n", i, i)
+	}
+	// Twelve includes in a row are more than an evaluation may ask for, and no reason to give up; twelve inside
+	// each other are.
+	text += "twelve.test. 300 TXT \"v=spf1"
+	for i := range 12 {
+		text += fmt.Sprintf(" include:t%d.test", i)
+	}
+	text += " -all\"\n"
+	for i := range 12 {
+		text += fmt.Sprintf("t%d.test. 300 TXT \"v=spf1 ip4:192.0.2.%d -all\"\n", i, 2*i)
+		text += fmt.Sprintf("deep%d.test. 300 TXT \"v=spf1 include:deep%d.test -all\"\n", i, i+1)
+	}
+	z := newZone(t, text)
+	var twelve []string
+	for i := range 12 {
+		twelve = append(twelve, fmt.Sprintf("192.0.2.%d/32", 2*i))
+	}
+	for _, c := range []struct {
+		domain string
+		want   []string
+		notes  int
+		err    error // errors.Is; errAny: any
+	}{
+		{"plain.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil}, // host bits masked
+		{"PLAIN.test.", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
+		{"split.test", []string{"192.0.2.0/24"}, 0, nil},
+		{"other.test", []string{"203.0.113.5/32", "203.0.113.25/32", "2001:db8:5::5/128", "2001:db8:5::25/128"}, 0, nil},
+		{"nets.test", []string{"203.0.113.16/28", "2001:db8:5::/56"}, 0, nil},
+		{"big.test", []string{"192.0.2.0/25", "198.51.100.0/25", "2001:db8:b::/48"}, 0, nil},
+		{"redir.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
+		{"deadredir.test", []string{"192.0.2.1/32"}, 1, nil},
+		{"unused.test", []string{"192.0.2.1/32"}, 0, nil},
+		{"minus.test", []string{"192.0.2.0/30", "192.0.2.4/31", "192.0.2.6/32", "192.0.2.8/29", "192.0.2.16/28", "192.0.2.32/27", "192.0.2.64/26"}, 0, nil},
+		{"minusinc.test", []string{"198.51.100.128/25"}, 0, nil},
+		{"late.test", []string{"192.0.2.1/32"}, 0, nil},
+		{"loop.test", []string{"192.0.2.1/32", "192.0.2.2/32"}, 3, nil},
+		{"selfredir.test", []string{"192.0.2.9/32"}, 1, nil},
+		{"everybody.test", []string{"192.0.2.1/32"}, 1, nil},
+		{"bareall.test", nil, 1, nil},
+		{"wide.test", []string{"172.16.0.0/12", "2001:db8::/29"}, 6, nil},
+		{"macro.test", []string{"203.0.113.9/32"}, 3, nil},
+		{"void.test", nil, 0, ErrNoSPF},
+		{"missing.test", nil, 0, ErrNoSPF},
+		{"voids.test", []string{"192.0.2.3/32"}, 1, nil},
+		{"two.test", nil, 0, ErrNoSPF},
+		{"almost.test", nil, 0, ErrNoSPF},
+		{"junk.test", []string{"192.0.2.5/32"}, 11, nil},
+		{"bad.test", nil, 0, errAny},
+		{"badmx.test", nil, 0, errAny},
+		{"manymx.test", []string{"192.0.2.8/32"}, 1, nil},
+		{"twelve.test", twelve, 0, nil},
+		{"deep0.test", nil, 0, errBound},
+	} {
+		got, err := Expand(context.Background(), z, c.domain)
+		switch {
+		case c.err == nil && err != nil, c.err == errAny && err == nil, c.err != nil && c.err != errAny && !errors.Is(err, c.err):
+			t.Errorf("%s: error %v, want %v", c.domain, err, c.err)
+			continue
+		case c.err != nil:
+			continue
+		}
+		var ranges []string
+		for _, p := range got.Ranges {
+			ranges = append(ranges, p.String())
+		}
+		if !slices.Equal(ranges, c.want) {
+			t.Errorf("%s:\n got %v\nwant %v", c.domain, ranges, c.want)
+		}
+		if len(got.Notes) != c.notes {
+			t.Errorf("%s: %d notes, want %d: %q", c.domain, len(got.Notes), c.notes, got.Notes)
+		}
+	}
+}
+
+var errAny = errors.New("any error")
+
+// TestBounds lets a hostile owner try to keep the expander busy.
+func TestBounds(t *testing.T) {
+	var b strings.Builder
+	// A tree in which every node includes 20 others.
+	for i := range 400 {
+		fmt.Fprintf(&b, "n%d.test. 300 TXT \"v=spf1", i)
+		for j := range 12 {
+			fmt.Fprintf(&b, " include:n%d.test", (i*12+j+1)%400)
+		}
+		b.WriteString(" -all\"\n")
+	}
+	b.WriteString("ranges.test. 300 TXT \"v=spf1 include:r0.test include:r1.test include:r2.test include:r3.test include:r4.test include:r5.test include:r6.test include:r7.test include:r8.test include:r9.test include:r10.test include:r11.test include:r12.test -all\"\n")
+	for i := range 13 {
+		fmt.Fprintf(&b, "r%d.test. 300 TXT \"v=spf1\"", i)
+		for j := range 450 {
+			fmt.Fprintf(&b, " \" ip4:10.%d.%d.%d\"", i, j/100, 2*(j%100))
+		}
+		b.WriteString("\n")
+	}
+	b.WriteString("pieces.test. 300 TXT \"v=spf1\"")
+	for i := range 17 {
+		fmt.Fprintf(&b, " \" ip4:%d.%d.0.0/12\"", 20+i/16, i%16*16)
+	}
+	b.WriteString("\n")
+	z := newZone(t, b.String())
+	if _, err := Expand(context.Background(), z, "pieces.test"); err == nil {
+		t.Error("more than a /8 was taken, in pieces of /12")
+	}
+	if got, err := Expand(context.Background(), z, "n0.test"); err == nil || got.Lookups > maxLookups+1 {
+		t.Errorf("a tree of 400 records: %d questions, error %v", got.Lookups, err)
+	}
+	if _, err := Expand(context.Background(), z, "ranges.test"); err == nil {
+		t.Error("5,850 ranges were taken")
+	}
+}
+
+// oracle asks the same zone for a library that judges messages.
+type oracle struct{ z zone }
+
+func (o oracle) LookupTXT(ctx context.Context, name string) (list []string, err error) {
+	a, _ := o.z.Lookup(ctx, name, dns.TypeTXT)
+	for _, rr := range a.Records {
+		list = append(list, strings.Join(rr.(*dns.TXT).Txt, ""))
+	}
+	return list, missing(name, list)
+}
+
+func (o oracle) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
+	a, _ := o.z.Lookup(ctx, name, dns.TypeMX)
+	for _, rr := range a.Records {
+		list = append(list, &net.MX{Host: rr.(*dns.MX).Mx, Pref: rr.(*dns.MX).Preference})
+	}
+	return list, missing(name, list)
+}
+
+func (o oracle) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
+	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		a, _ := o.z.Lookup(ctx, name, qtype)
+		for _, rr := range a.Records {
+			ip, _ := resolve.Addr(rr)
+			list = append(list, net.IPAddr{IP: ip.AsSlice()})
+		}
+	}
+	return list, missing(name, list)
+}
+
+func (o oracle) LookupAddr(context.Context, string) ([]string, error) { return nil, nil }
+
+func missing[T any](name string, list []T) error {
+	if len(list) == 0 {
+		return &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
+	}
+	return nil
+}
+
+// TestOracle compares with an evaluator over random addresses in and around the ranges, and over random records.
+func TestOracle(t *testing.T) {
+	seed := rand.Uint64()
+	r := rand.New(rand.NewPCG(seed, 1))
+	t.Logf("seed %d", seed)
+	pick := func(list ...string) string { return list[r.IntN(len(list))] }
+	term := func(depth int) string {
+		q := pick("", "", "", "+", "-", "~", "?")
+		switch r.IntN(6) {
+		case 0, 1:
+			return fmt.Sprintf("%sip4:198.18.%d.%d/%d", q, r.IntN(2), r.IntN(256), 22+r.IntN(11))
+		case 2:
+			return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", q, r.IntN(2), r.IntN(4), pick6(r))
+		case 3:
+			return fmt.Sprintf("%sa:h%d.test/%d//%d", q, r.IntN(3), 24+r.IntN(9), pick6(r))
+		case 4:
+			return fmt.Sprintf("%smx:m.test/%d", q, 24+r.IntN(9))
+		}
+		if depth == 0 {
+			return "ip4:198.18.3.3"
+		}
+		return fmt.Sprintf("%sinclude:s%d-%d.test", q, depth-1, r.IntN(2))
+	}
+	addrs := 0
+	for round := range 40 {
+		text := "m.test. 300 MX 10 h0.test.\nm.test. 300 MX 20 h1.test.\n"
+		for i := range 3 {
+			text += fmt.Sprintf("h%d.test. 300 A 198.18.%d.%d\nh%d.test. 300 AAAA 2001:db8:%x::%x\n", i, r.IntN(2), r.IntN(256), i, r.IntN(2), r.IntN(4))
+		}
+		for depth := range 4 {
+			for i := range 2 {
+				terms := make([]string, 1+r.IntN(4))
+				for j := range terms {
+					terms[j] = term(depth)
+				}
+				text += fmt.Sprintf("s%d-%d.test. 300 TXT \"v=spf1 %s %s\"\n", depth, i, strings.Join(terms, " "), pick("-all", "~all", "?all", "", "redirect=s0-0.test"))
+			}
+		}
+		text = strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ") // ends redirects
+		z := newZone(t, text)
+		got, err := Expand(context.Background(), z, "s3-0.test")
+		if err != nil || len(got.Notes) > 0 {
+			t.Fatalf("round %d: %v %q\n%s", round, err, got.Notes, text)
+		}
+		for range 50 {
+			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(256))})
+			if r.IntN(3) == 0 {
+				a = netip.MustParseAddr(fmt.Sprintf("2001:db8:%x::%x", r.IntN(3), r.IntN(6)))
+			}
+			addrs++
+			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@s3-0.test", spf.WithResolver(oracle{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
+			if res == spf.PermError || res == spf.TempError {
+				t.Fatalf("the oracle: %v %v\n%s", res, err, text)
+			}
+			mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) })
+			if mine != (res == spf.Pass) {
+				t.Fatalf("round %d: %s listed %v, the oracle says %s\n%s", round, a, mine, res, text)
+			}
+		}
+	}
+	if addrs < 1000 {
+		t.Fatalf("only %d addresses", addrs)
+	}
+}
+
+// TestOracleShapes compares on a thousand addresses at the edges of each well-formed record of the world above. What an evaluator
+// takes and we do not believe (+all, what is too wide) or cannot list (macros), is not among them.
+func TestOracleShapes(t *testing.T) {
+	text := world + "dmacro.test. TXT \"v=spf1 a:%{d} mx:%{D} -all\"\ndmacro.test. A 203.0.113.77\ndmacro.test. MX 10 mx2.other.test.\n"
+	text += "twelve.test. TXT \"v=spf1"
+	for i := range 12 {
+		text += fmt.Sprintf(" include:t%d.test", i)
+	}
+	text += " ?all\"\n"
+	for i := range 12 {
+		text += fmt.Sprintf("t%d.test. TXT \"v=spf1 -ip4:192.0.2.%d ip4:192.0.2.%d/31 ~all\"\n", i, 4*i+1, 4*i)
+	}
+	z := newZone(t, text)
+	for _, domain := range []string{
+		"plain.test", "split.test", "other.test", "nets.test", "big.test", "redir.test", "unused.test", "minus.test", "minusinc.test", "late.test", "dmacro.test", "twelve.test",
+	} {
+		seed := rand.Uint64()
+		r := rand.New(rand.NewPCG(seed, 1))
+		got, err := Expand(t.Context(), z, domain)
+		if err != nil || len(got.Notes) > 0 || len(got.Ranges) == 0 {
+			t.Errorf("%s: %v %+v", domain, err, got)
+			continue
+		}
+		pass := 0
+		for range 1000 {
+			// Near the first or the last address of a range, or inside it.
+			p := got.Ranges[r.IntN(len(got.Ranges))]
+			b := p.Addr().AsSlice()
+			for i := p.Bits(); i < 8*len(b); i++ {
+				if r.IntN(4) == 0 {
+					b[i/8] ^= 1 << (7 - i%8)
+				}
+			}
+			a, _ := netip.AddrFromSlice(b)
+			for range r.IntN(4) {
+				if a = a.Next(); r.IntN(2) == 0 {
+					a = p.Addr().Prev()
+				}
+			}
+			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@"+domain, spf.WithResolver(oracle{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
+			if res == spf.PermError || res == spf.TempError {
+				t.Fatalf("%s, the oracle: %v %v", domain, res, err)
+			}
+			if mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) }); mine != (res == spf.Pass) {
+				t.Fatalf("%s, seed %d: %s listed %v, the oracle says %s (%v)", domain, seed, a, mine, res, got.Ranges)
+			}
+			if res == spf.Pass {
+				pass++
+			}
+		}
+		if pass < 100 || pass > 990 {
+			t.Errorf("%s: %d of 1000 pass: the test shows little", domain, pass)
+		}
+	}
+}
+
+func pick6(r *rand.Rand) int { return []int{48, 64, 126, 127, 128}[r.IntN(5)] }
+
+// FuzzRecord gives the expander any record: it must end within its bounds and list nothing that is too wide.
+func FuzzRecord(f *testing.F) {
+	for _, s := range []string{
+		"v=spf1 ip4:192.0.2.0/24 a mx include:a.test -all", "v=spf1 +all", "v=spf1 redirect=%{d}", "v=spf1 a:%{d}/0//0",
+		"v=spf1 ip6:::ffff:192.0.2.1/96 ip4:1.2.3.4/011", "v=spf1 - + ~ ? : / = a/ mx//", "V=spf1 EXISTS:%{i} IP4:10.0.0.0/8",
+	} {
+		f.Add(s)
+	}
+	f.Fuzz(func(t *testing.T, record string) {
+		z := zone{
+			"a.test.": {&dns.TXT{Hdr: dns.RR_Header{Name: "a.test.", Rrtype: dns.TypeTXT}, Txt: []string{record}}, &dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, 9)}},
+		}
+		got, err := Expand(context.Background(), z, "a.test")
+		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Notes) > maxNotes {
+			t.Fatalf("%v %+v", err, got)
+		}
+		for _, p := range got.Ranges {
+			if p != p.Masked() || p.Bits() < widest(p)-5 || p.Addr().Is4In6() {
+				t.Fatalf("%q lists %s", record, p)
+			}
+		}
+	})
+}

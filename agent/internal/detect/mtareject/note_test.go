@@ -1,0 +1,42 @@
+package mtareject
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+func TestRejectedBouncesDoNotCount(t *testing.T) {
+	const rejection = `is in a black list at bl.example.net`
+	for _, c := range []struct {
+		line string
+		due  bool
+	}{
+		{`exim[7]: H=(h) [192.0.2.7] F=<a@example.net> rejected RCPT <b@example.org>: 192.0.2.7 ` + rejection, true},
+		{`exim[7]: H=(h) [192.0.2.7] F=<> rejected RCPT <b@example.org>: 192.0.2.7 ` + rejection, false},
+		{postfixRejection("a@example.net"), true},
+		{postfixRejection(""), false},
+		{postfixRejection("postmaster@example.net"), false},
+	} {
+		b, p := New(Options{Enforce: func([]string) {}}), maillog.New(maillog.Options{})
+		at := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+		for range 3 {
+			at = at.Add(time.Minute)
+			var e maillog.Event
+			if !p.Parse([]byte(at.Format(time.RFC3339)+" mx1 "+c.line), at, &e) || e.List == nil {
+				t.Fatalf("no DNSBL rejection: %s", c.line)
+			}
+			b.Note(&e, false, at, at)
+		}
+		if r, due := b.Due(); due != c.due || due && r.Source != netip.MustParseAddr("192.0.2.7") {
+			t.Errorf("due %v, want %v: %s", due, c.due, c.line)
+		}
+	}
+}
+
+func postfixRejection(sender string) string {
+	return "postfix/smtpd[7]: NOQUEUE: reject: RCPT from h[192.0.2.7]: 554 5.7.1 Service unavailable; " +
+		"Client host [192.0.2.7] blocked using bl.example.net; from=<" + sender + "> to=<b@example.org> proto=ESMTP helo=<h>"
+}

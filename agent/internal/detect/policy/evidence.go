@@ -1,0 +1,33 @@
+package policy
+
+import (
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Evidence converts the evidence for a block to its form in the API. samples are log lines.
+func Evidence(p netip.Prefix, e *score.Evidence, samples []string) *control.Evidence {
+	counts := map[string]uint32{}
+	for k, n := range e.Counts {
+		if n > 0 {
+			counts[maillog.Kind(k).String()] = n
+		}
+	}
+	var sums []control.Sum
+	for _, c := range e.Charges() {
+		sums = append(sums, Sum(&c))
+	}
+	return &control.Evidence{
+		Prefix: p, Words: e.Words(), Score: e.Score, Threshold: e.Threshold, Counts: counts, Accepted: e.Accepted,
+		First: e.First.UTC(), Last: e.Last.UTC(), Samples: samples, Reason: e.Reason(), Sums: sums,
+	}
+}
+
+// ListAnswer converts the answer of a DNS list to its form in the API.
+func ListAnswer(r dnslist.Answer) control.ListAnswer {
+	return control.ListAnswer{Zone: r.Zone, Says: string(r.Says), Codes: r.Codes, Points: r.Points, Words: r.Words, TXT: r.TXT, Page: r.Page, Why: r.Why}
+}

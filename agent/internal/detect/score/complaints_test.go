@@ -1,0 +1,137 @@
+package score
+
+import (
+	"math"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// sendsMail lets a source deliver n messages, each for another recipient.
+func sendsMail(s *Scorer, a netip.Addr, n int, at time.Time) {
+	for i := range n {
+		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: at, Count: 1}, at)
+		s.Observe(&maillog.Event{Kind: maillog.Recipient, Source: a, Time: at, Count: 1, User: uint64(i+1) << 32 * 0x9e3779b1}, at)
+	}
+}
+
+// TestComplaints: twenty users who complain about an unknown source on one day have it blocked, although it reached a thousand mailboxes.
+func TestComplaints(t *testing.T) {
+	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	sendsMail(s, a, 1000, now)
+	for n := 1; n <= 20; n++ {
+		now = now.Add(45 * time.Minute)
+		v, ok := s.Complained(a, n, float64(n), false, now)
+		if ok != (n == 20) {
+			t.Fatalf("after %d complaints: %v, %s", n, ok, v.Evidence.Words())
+		}
+		if !ok {
+			continue
+		}
+		if v.Cause != block.Complaint || v.Scope != block.ScopeMX || !strings.HasPrefix(v.Evidence.Words(), "20 complaints, ") || v.Evidence.Reason() != "complaint 20x" {
+			t.Errorf("%+v: %s (%s)", v, v.Evidence.Words(), v.Evidence.Reason())
+		}
+		checkSums(t, &v.Evidence)
+	}
+	s.Reset(netip.PrefixFrom(a, 32))
+	if acc, _ := s.Lookup(a, now); acc.Evidence.Score != 0 {
+		t.Errorf("after an unblock: %s", acc.Evidence.Words())
+	}
+}
+
+// checkSums checks that each explanation adds up to its points.
+func checkSums(t *testing.T, e *Evidence) {
+	t.Helper()
+	for _, sum := range e.Charges() {
+		points := sum.Before + sum.Faded
+		for _, i := range sum.Rules {
+			points += i.Points
+		}
+		if math.Abs(points-sum.Points) > 1 {
+			t.Errorf("%s", sum.Words())
+		}
+	}
+}
+
+// TestComplaintsHarmNobodyElse: these sources stay open, whoever complains.
+func TestComplaintsHarmNobodyElse(t *testing.T) {
+	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		reporters int
+		weight    float64
+		known     bool
+	}{
+		"a newsletter that one user sorts into Junk":     {1, 1, false},
+		"a new shop with some angry customers":           {10, 10, false},
+		"a known newsletter about which all complain":    {500, 500, true},
+		"sources of users who complain about everything": {100, 15, false},
+	} {
+		s := New(DefaultConfig())
+		sendsMail(s, a, 50, now)
+		if v, ok := s.Complained(a, c.reporters, c.weight, c.known, now); ok {
+			t.Errorf("%s: %s", name, v.Evidence.Words())
+		}
+	}
+}
+
+// TestNewListServer: a list server writes ten thousand messages on its first day, and 30 users complain. A spammer has as many complaints
+// about fewer messages.
+func TestNewListServer(t *testing.T) {
+	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
+		s := New(DefaultConfig())
+		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: now, Count: messages}, now)
+		if v, ok := s.Complained(a, 30, 30, false, now.Add(time.Hour)); ok != blocked {
+			t.Errorf("%d messages: %v, %s", messages, ok, v.Evidence.Words())
+		}
+	}
+}
+
+// TestKnownKeepsCredit: what users say about a known source is set against its good mail.
+func TestKnownKeepsCredit(t *testing.T) {
+	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	sendsMail(s, a, 1, now)
+	s.Complained(a, 2, 2, true, now)
+	acc, _ := s.Lookup(a, now)
+	if got, want := acc.Evidence.Charges()[0].Words(), "sends spam, -10 points: before -20, complaint 2x +10"; got != want || acc.Evidence.Score != 0 {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+// TestComplaintsBesideOthers: what a filter refuses and what users complain about adds up.
+func TestComplaintsBesideOthers(t *testing.T) {
+	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s.Complained(a, 30, 30, true, now)
+	for i := 1; ; i++ {
+		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: a, Time: now, Count: 1}, now)
+		if ok != (i == 5) {
+			t.Fatalf("after %d refusals: %v", i, ok)
+		}
+		if ok {
+			checkSums(t, &v.Evidence)
+			return
+		}
+	}
+}
+
+// TestComplaintsEnd: they count for a day, and take a bounded room.
+func TestComplaintsEnd(t *testing.T) {
+	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
+	s.Complained(a, 10, 10, false, now)
+	if acc, _ := s.Lookup(a, now.Add(23*time.Hour)); acc.Evidence.Score != 50 || acc.Cause != block.Complaint {
+		t.Errorf("after 23 hours: %+v", acc)
+	}
+	if acc, _ := s.Lookup(a, now.Add(25*time.Hour)); acc.Evidence.Score != 0 {
+		t.Errorf("after 25 hours: %+v", acc)
+	}
+	for i := range 2 * maxComplained {
+		s.Complained(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 1, 1, false, now)
+	}
+	if n := len(s.complaints.views); n > maxComplained {
+		t.Errorf("%d sources", n)
+	}
+}

@@ -1,0 +1,51 @@
+package score
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// TestSpeaksFirst: whoever counts only the first accepted message and login of a day gets the right days, also when an older log is read
+// after a newer one.
+func TestSpeaksFirst(t *testing.T) {
+	s := New(DefaultConfig())
+	src, today := netip.MustParseAddr("192.0.2.1"), time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
+	see := func(e maillog.Event, day, hour int, live bool) bool {
+		e.Source, e.Time = src, today.Add(time.Duration(24*day+hour)*time.Hour)
+		now := today
+		if !live {
+			now = e.Time
+		}
+		s.Observe(&e, now)
+		return s.SpeaksFirst()
+	}
+	mail, refused := maillog.Event{Kind: maillog.Delivered}, maillog.Event{Kind: maillog.UnknownRecipient}
+	login := func(user uint64) maillog.Event { return maillog.Event{Kind: maillog.AuthSuccess, User: user << 56} }
+	for i, c := range []struct {
+		e     maillog.Event
+		day   int
+		hour  int
+		live  bool
+		first bool
+	}{
+		{mail, -9, 0, false, true}, {mail, -9, 1, false, false}, {mail, -8, 0, false, true},
+		{mail, -9, 2, false, true}, {mail, -9, 3, false, false}, // the next file
+		{login(1), -2, 0, true, true}, {login(1), -2, 1, true, false}, {login(2), -2, 1, true, true}, {mail, -2, 2, true, true},
+		{mail, -5, 0, true, true}, {mail, -2, 3, true, false}, {login(1), 0, -1, true, true}, {mail, 0, 0, true, true},
+	} {
+		if got := see(c.e, c.day, c.hour, c.live); got != c.first {
+			t.Errorf("event %d: first %v, want %v", i, got, c.first)
+		}
+	}
+	see(refused, 1, 0, false)
+	if !see(mail, 1, 1, false) {
+		t.Error("an offence hides the first message of a day")
+	}
+	spam := maillog.Event{Kind: maillog.SpamReject, Undone: true}
+	if see(spam, 1, 2, false); !see(mail, 1, 3, false) {
+		t.Error("the message after one that was taken back is not the first")
+	}
+}

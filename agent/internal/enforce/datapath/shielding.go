@@ -1,0 +1,36 @@
+// Package shielding runs the program in the kernel: it attaches it and switches it off (power.go), knows the protected ports and ends open sessions
+// of blocked sources there (ports.go, mailbox.go), and notices when packets bypass it or no log reports anything (sight.go).
+package datapath
+
+import (
+	"log/slog"
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Options of New.
+type Options struct {
+	Config *config.Config
+	Shield *bpf.Shield     // nil in a dry run
+	Off    *control.Marker // what an earlier agent left, if it was switched off
+	Table  *block.Table
+	Keeper *store.Keeper
+	Alarms *health.Board
+	Log    *slog.Logger
+	Talks  func(netip.Addr) bool // reports whether a blocked source is being told why: its session is no gap
+	Events func() uint64         // how many events were read from the logs
+	Resync func() error          // brings the kernel in line with the table
+}
+
+// New returns the parts. They do nothing until they are told to.
+func New(o Options) (*Power, *Ports, *Sight) {
+	ports := newPorts(&o)
+	ports.power = newPower(&o, ports.BlockedAny)
+	return ports.power, ports, &Sight{o: &o, power: ports.power, ports: ports}
+}

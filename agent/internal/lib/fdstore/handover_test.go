@@ -1,0 +1,366 @@
+package fdstore
+
+import (
+	"bytes"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// store plays the part of systemd in the protocol.
+type store struct {
+	t    *testing.T
+	path systemd
+	conn *net.UnixConn
+	mu   sync.Mutex
+	held []*os.File
+}
+
+func newStore(t *testing.T) *store {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "notify")
+	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &store{t: t, path: systemd(path), conn: c}
+	done := make(chan struct{})
+	go func() { defer close(done); s.serve() }()
+	t.Cleanup(func() {
+		c.Close()
+		<-done
+		s.remove(func(*os.File) bool { return true })
+	})
+	return s
+}
+
+func (s *store) serve() {
+	b, oob := make([]byte, 4096), make([]byte, 256)
+	for {
+		n, on, _, _, err := s.conn.ReadMsgUnix(b, oob)
+		if err != nil {
+			return
+		}
+		var fds []int
+		if msgs, err := unix.ParseSocketControlMessage(oob[:on]); err == nil && len(msgs) == 1 {
+			fds, _ = unix.ParseUnixRights(&msgs[0])
+		}
+		text := string(b[:n])
+		_, name, _ := strings.Cut(text, "FDNAME=")
+		switch {
+		case strings.HasPrefix(text, "FDSTORE=1\n"):
+			s.mu.Lock()
+			s.held = append(s.held, os.NewFile(uintptr(fds[0]), name))
+			s.mu.Unlock()
+		case strings.HasPrefix(text, "FDSTOREREMOVE=1\n"):
+			s.remove(func(f *os.File) bool { return f.Name() == name })
+		case text == "BARRIER=1":
+			unix.Close(fds[0])
+		default:
+			s.t.Errorf("systemd does not know %q", text)
+		}
+	}
+}
+
+func (s *store) remove(which func(*os.File) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.held = slices.DeleteFunc(s.held, func(f *os.File) bool { return which(f) && f.Close() == nil })
+}
+
+// names returns the names of the stored sockets, after all earlier messages have been processed.
+func (s *store) names() (list []string) {
+	s.t.Helper()
+	if err := s.path.remove([]string{"nobody"}); err != nil {
+		s.t.Fatal(err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.held {
+		list = append(list, f.Name())
+	}
+	slices.Sort(list)
+	return list
+}
+
+// start starts a new agent. systemd passes it the stored sockets and those in more. The agent ends with the test, or when end
+// is called.
+func (s *store) start(log *slog.Logger, more []*os.File, wanted ...net.Addr) (a *Sockets, end func()) {
+	s.t.Helper()
+	s.names()
+	files := more
+	s.mu.Lock()
+	for _, f := range s.held {
+		files = append(files, dup(s.t, f, f.Name()))
+	}
+	s.mu.Unlock()
+	a = receive(log, s.path, files, wanted)
+	end = func() {
+		for _, k := range a.kept {
+			k.Close()
+		}
+		a.kept = nil
+	}
+	s.t.Cleanup(end)
+	return a, end
+}
+
+func dup(t *testing.T, f interface{ Fd() uintptr }, name string) *os.File {
+	t.Helper()
+	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return os.NewFile(uintptr(fd), name)
+}
+
+var quiet = slog.New(slog.DiscardHandler)
+
+// freePort returns a port that is free for TCP and for UDP.
+func freePort(t *testing.T) uint16 {
+	t.Helper()
+	for range 20 {
+		c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4zero})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		port := c.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+		if l, err := net.ListenTCP("tcp4", &net.TCPAddr{Port: int(port)}); err == nil {
+			l.Close()
+			return port
+		}
+	}
+	t.Fatal("no port is free")
+	return 0
+}
+
+type pair struct {
+	udp *net.UDPConn
+	tcp *net.TCPListener
+}
+
+func (p pair) close() { p.udp.Close(); p.tcp.Close() }
+
+func listen(t *testing.T, a *Sockets, at netip.AddrPort) pair {
+	t.Helper()
+	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
+	if err != nil {
+		t.Fatal(err)
+	}
+	tcp, err := a.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(pair{udp, tcp}.close)
+	return pair{udp, tcp}
+}
+
+func both(at netip.AddrPort) []net.Addr {
+	return []net.Addr{net.UDPAddrFromAddrPort(at), net.TCPAddrFromAddrPort(at)}
+}
+
+// taken reports whether the port is in use, also for a program that sets the options to share a port.
+func taken(at netip.AddrPort) bool {
+	for _, kind := range []int{unix.SOCK_DGRAM, unix.SOCK_STREAM} {
+		fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			panic(err)
+		}
+		defer unix.Close(fd)
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
+		if unix.Bind(fd, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}) == nil {
+			return false
+		}
+	}
+	return true
+}
+
+// TestRestart: requests that arrive while no agent runs are answered by the next agent, and no other program can take the port.
+func TestRestart(t *testing.T) {
+	for _, host := range []string{"127.0.0.1", "0.0.0.0", "::", "::1"} {
+		t.Run(host, func(t *testing.T) {
+			s := newStore(t)
+			at := netip.AddrPortFrom(netip.MustParseAddr(host), freePort(t))
+			target := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), at.Port())
+			if host == "::1" {
+				target = at
+			}
+			first, end := s.start(quiet, nil, both(at)...)
+			listen(t, first, at).close()
+			end() // the agent is dead, and its sockets are closed
+
+			query, err := net.Dial("udp", target.String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer query.Close()
+			if _, err := query.Write([]byte("are you there")); err != nil {
+				t.Fatal(err)
+			}
+			conn, err := net.Dial("tcp", target.String())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if target.Addr().Is4() && !taken(target) {
+				t.Error("another program can have the port")
+			}
+
+			next, _ := s.start(quiet, nil, both(at)...)
+			if len(next.kept) != 2 {
+				t.Fatalf("took over %d sockets", len(next.kept))
+			}
+			now := listen(t, next, at)
+			b := make([]byte, 100)
+			_ = now.udp.SetReadDeadline(time.Now().Add(10 * time.Second))
+			if n, _, err := now.udp.ReadFrom(b); err != nil || string(b[:n]) != "are you there" {
+				t.Errorf("the query: %q, %v", b[:n], err)
+			}
+			_ = now.tcp.SetDeadline(time.Now().Add(10 * time.Second))
+			c, err := now.tcp.Accept()
+			if err != nil {
+				t.Fatal("the connection: ", err)
+			}
+			c.Close()
+			// A server may fail, and listen again in the same process.
+			now.close()
+			listen(t, next, at)
+			if names := s.names(); len(names) != 2 {
+				t.Errorf("systemd holds %v", names)
+			}
+		})
+	}
+}
+
+// TestMoved: sockets that the new config does not need are closed everywhere before any new one is opened. Otherwise 0.0.0.0
+// could not be opened while 127.0.0.1 is.
+func TestMoved(t *testing.T) {
+	s := newStore(t)
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	old, end := s.start(quiet, nil, both(at)...)
+	listen(t, old, at).close()
+	end()
+	wide := netip.AddrPortFrom(netip.IPv4Unspecified(), at.Port())
+	next, end := s.start(quiet, nil, both(wide)...)
+	listen(t, next, wide).close()
+	end()
+	if _, end = s.start(quiet, nil); taken(at) || s.names() != nil {
+		t.Errorf("an agent that serves nobody keeps the port: %v", s.names())
+	}
+	end()
+}
+
+// TestHalf: if only one of TCP and UDP can be opened, the other one is closed again, because nobody would answer there.
+func TestHalf(t *testing.T) {
+	s := newStore(t)
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	other, err := net.Listen("tcp4", at.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	a, _ := s.start(quiet, nil, both(at)...)
+	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := a.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
+		t.Fatal("two have the port")
+	}
+	udp.Close()
+	c, err := net.ListenPacket("udp4", at.String())
+	if err != nil {
+		t.Fatal("the other half is still open: ", err)
+	}
+	c.Close()
+}
+
+// TestSocketUnit: sockets of a .socket unit are used if the config has their addresses. systemd opens them in a way that lets
+// others share the UDP port, and the package ends that.
+func TestSocketUnit(t *testing.T) {
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	unit := func(kind, proto int, listen bool) *os.File {
+		t.Helper()
+		fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, proto)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f := os.NewFile(uintptr(fd), "mxshield-agent.socket")
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+			t.Fatal(err)
+		}
+		if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}); err != nil {
+			t.Fatal(err)
+		}
+		if listen {
+			if err := unix.Listen(fd, 8); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return f
+	}
+	s := newStore(t)
+	udp, tcp := unit(unix.SOCK_DGRAM, 0, false), unit(unix.SOCK_STREAM, 0, true)
+	defer udp.Close()
+	defer tcp.Close()
+	if taken(at) {
+		t.Fatal("nobody could share the UDP port: this test shows nothing")
+	}
+	a, end := s.start(quiet, []*os.File{dup(t, udp, udp.Name()), dup(t, tcp, tcp.Name())}, both(at)...)
+	listen(t, a, at).close()
+	end()
+	if !taken(at) {
+		t.Error("another program can share the port")
+	}
+	if names := s.names(); names != nil {
+		t.Errorf("systemd holds them twice: %v", names)
+	}
+	tcp.Close()
+
+	var log bytes.Buffer
+	pipe, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	local, err := net.Dial("udp", at.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer local.Close()
+	connected, err := local.(*net.UDPConn).File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	silent := unit(unix.SOCK_STREAM, 0, false)
+	a, _ = s.start(slog.New(slog.NewTextHandler(&log, nil)), []*os.File{pipe, connected, silent, dup(t, udp, "other.socket")}, net.TCPAddrFromAddrPort(at))
+	if len(a.kept) != 0 {
+		t.Errorf("took %v", a.kept[0])
+	}
+	for _, want := range []string{"no TCP or UDP socket", "is connected", "does not listen", "other.socket error=\"no listener of the config is at udp " + at.String()} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("the log does not say %q:\n%s", want, &log)
+		}
+	}
+}
+
+// TestAlone: without systemd, no socket stays open.
+func TestAlone(t *testing.T) {
+	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
+	a := receive(quiet, "", nil, both(at))
+	listen(t, a, at).close()
+	if taken(at) {
+		t.Error("the port is still taken")
+	}
+}

@@ -1,0 +1,107 @@
+package fdstore
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	firstPassed = 3               // SD_LISTEN_FDS_START
+	answerTime  = 5 * time.Second // systemd answers within a moment; versions before 246 do not answer
+	storePrefix = "stored-"       // begins the names that this package gives; the names of .socket units end in .socket
+)
+
+// storedName returns the name of a socket in systemd's store. Such a name must not have a colon.
+func storedName(network string, at netip.AddrPort) string {
+	return storePrefix + network + "-" + strings.ReplaceAll(at.String(), ":", "_")
+}
+
+func stored(name string) bool { return strings.HasPrefix(name, storePrefix) }
+
+// inherited returns the descriptors that systemd passes to this process, as sd_listen_fds_with_names(3) does.
+func inherited() (files []*os.File) {
+	pid, perr := strconv.Atoi(os.Getenv("LISTEN_PID"))
+	n, nerr := strconv.Atoi(os.Getenv("LISTEN_FDS"))
+	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
+	if perr != nil || nerr != nil || pid != os.Getpid() {
+		return nil
+	}
+	for _, key := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
+		os.Unsetenv(key) // child processes must not use them
+	}
+	for i := range n {
+		name := "unknown"
+		if i < len(names) {
+			name = names[i]
+		}
+		unix.CloseOnExec(firstPassed + i)
+		files = append(files, os.NewFile(uintptr(firstPassed+i), name))
+	}
+	return files
+}
+
+// systemd is the address of its notification socket (sd_notify(3)). It is empty if systemd did not start this process.
+type systemd string
+
+// store passes a socket to systemd. If the unit has no FileDescriptorStoreMax=, systemd ignores it without an error.
+func (m systemd) store(s socket, name string) error {
+	raw, err := s.SyscallConn()
+	if err != nil {
+		return err
+	}
+	cerr := raw.Control(func(fd uintptr) {
+		// With FDPOLL=0 systemd keeps the socket even after an error on it.
+		err = m.send([]int{int(fd)}, "FDSTORE=1", "FDPOLL=0", "FDNAME="+name)
+	})
+	return errors.Join(err, cerr)
+}
+
+// remove tells systemd to close stored sockets. When it returns, their ports are free.
+func (m systemd) remove(names []string) error {
+	for _, name := range names {
+		if err := m.send(nil, "FDSTOREREMOVE=1", "FDNAME="+name); err != nil {
+			return err
+		}
+	}
+	// This is a barrier: systemd closes its end of the pipe when it has processed all earlier messages.
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	err = m.send([]int{int(w.Fd())}, "BARRIER=1")
+	w.Close()
+	if err != nil {
+		return err
+	}
+	if err := r.SetReadDeadline(time.Now().Add(answerTime)); err != nil {
+		return err
+	}
+	if _, err := r.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
+		return fmt.Errorf("systemd does not answer: %w", err)
+	}
+	return nil
+}
+
+func (m systemd) send(fds []int, lines ...string) error {
+	c, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(c)
+	var rights []byte
+	if fds != nil {
+		rights = unix.UnixRights(fds...)
+	}
+	if err := unix.Sendmsg(c, []byte(strings.Join(lines, "\n")), rights, &unix.SockaddrUnix{Name: string(m)}, 0); err != nil {
+		return fmt.Errorf("tell systemd: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,36 @@
+// Package keyfile reads the files that the config names as key_file. They have the keys of services that the agent asks. The key of a
+// cluster has rules of its own: see package gossip.
+package privsep
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+const maxSize = 4096
+
+// Read returns the first line of a file, without the blanks around it. No error repeats what stands there.
+func Read(path string) (string, error) {
+	info, err := os.Stat(path)
+	switch {
+	case err != nil:
+		return "", err
+	case !info.Mode().IsRegular() || info.Size() > maxSize:
+		return "", fmt.Errorf("%s is no file with a key", path)
+	case info.Mode().Perm()&0o007 != 0:
+		return "", hint.New("chmod 640 "+path, "%s can be read by everybody", path)
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	first, _, _ := strings.Cut(string(text), "\n")
+	key := strings.TrimSpace(first)
+	if key == "" || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return "", hint.New("write the key alone into the first line", "%s has no key in its first line", path)
+	}
+	return key, nil
+}

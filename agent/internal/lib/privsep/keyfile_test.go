@@ -1,0 +1,42 @@
+package privsep
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// TestRead: a key is the first line of a file that not everybody can read, and stands in no error.
+func TestRead(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "key")
+	for text, c := range map[string]struct {
+		mode      os.FileMode
+		key, says string
+	}{
+		"s3cret\n":                            {0o640, "s3cret", ""},
+		" s3cret\r\n# from the web page\n":    {0o600, "s3cret", ""},
+		"s3cret":                              {0o644, "", "read by everybody"},
+		"":                                    {0o600, "", "no key"},
+		"\ns3cret\n":                          {0o600, "", "no key"},
+		"key: s3cret\n":                       {0o600, "", "no key"},
+		strings.Repeat("s3cret", maxSize/6+1): {0o600, "", "no file with a key"},
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Chmod(path, c.mode); err != nil {
+			t.Fatal(err)
+		}
+		key, err := Read(path)
+		if key != c.key || (err == nil) != (c.says == "") || err != nil && (!strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "s3cret")) {
+			t.Errorf("%.20q %o: %q, %v", text, c.mode, key, err)
+		}
+	}
+	for _, other := range []string{dir, filepath.Join(dir, "missing")} {
+		if key, err := Read(other); err == nil {
+			t.Errorf("%s: %q", other, key)
+		}
+	}
+}

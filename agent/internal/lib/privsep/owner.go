@@ -1,0 +1,130 @@
+// Package owner has the file operations that root performs on behalf of the agent's user. None of them follows a path that another user
+// controls.
+package privsep
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// Give changes the owner of a file, or of a directory and all its content. A missing file is not an error. The user may change the content
+// meanwhile, so Give follows no symbolic link below path, and skips files with several hard links, which may be another user's.
+//
+// If only is not nil, it selects among the entries directly in the directory. A directory with other entries keeps its owner, because the
+// owner of a directory can replace every entry; that is an error.
+func Give(path string, uid, gid int, only func(name string) bool) error {
+	resolved, err := resolve(path, 0)
+	if err == nil {
+		err = give(unix.AT_FDCWD, resolved, uid, gid, only)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+func give(parent int, name string, uid, gid int, only func(string) bool) error {
+	fail := func(err error) error { return &os.PathError{Op: "give", Path: name, Err: err} }
+	f, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return fail(err)
+	}
+	defer unix.Close(f)
+	var st unix.Stat_t
+	if err := unix.Fstat(f, &st); err != nil {
+		return fail(err)
+	}
+	foreign := ""
+	switch {
+	case st.Mode&unix.S_IFMT == unix.S_IFDIR:
+		foreign, err = giveEntries(f, name, uid, gid, only)
+	case st.Nlink > 1:
+		return nil
+	}
+	switch {
+	case int(st.Uid) == uid:
+	case foreign != "":
+		err = errors.Join(err, fmt.Errorf("%s keeps its owner, because it also contains %s: give the agent a directory of its own", name, foreign))
+	default:
+		if cerr := unix.Fchownat(f, "", uid, gid, unix.AT_EMPTY_PATH); cerr != nil {
+			err = errors.Join(err, fail(cerr))
+		}
+	}
+	return err
+}
+
+// giveEntries gives the entries of a directory that only selects, and returns the name of one that it does not select.
+func giveEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
+	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return "unreadable entries", &os.PathError{Op: "give", Path: name, Err: err}
+	}
+	d := os.NewFile(uintptr(fd), name)
+	defer d.Close()
+	names, err := d.Readdirnames(-1)
+	slices.Sort(names)
+	for _, n := range names {
+		if only == nil || only(n) {
+			if gerr := give(fd, n, uid, gid, nil); !errors.Is(gerr, fs.ErrNotExist) {
+				err = errors.Join(err, gerr)
+			}
+		} else if foreign == "" && n != "lost+found" {
+			foreign = n
+		}
+	}
+	return foreign, err
+}
+
+// MkdirAll creates a directory with mode perm, and its missing parents with mode 0755.
+func MkdirAll(path string, perm fs.FileMode) error {
+	_, err := mkdirAll(path, perm)
+	return err
+}
+
+func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
+	if resolved, err = resolve(path, 0); !errors.Is(err, fs.ErrNotExist) {
+		return resolved, err
+	}
+	parent, err := mkdirAll(filepath.Dir(path), 0o755)
+	if err == nil {
+		parent, err = OnlyOf(parent, 0)
+	}
+	if err != nil {
+		return "", err
+	}
+	resolved = filepath.Join(parent, filepath.Base(path))
+	return resolved, os.Mkdir(resolved, perm)
+}
+
+// MakeGroupDir creates or updates a set-group-ID directory that belongs to uid and gid. Its parent may belong to that user.
+func MakeGroupDir(path string, uid, gid int) error {
+	dir, err := resolve(filepath.Dir(path), 0)
+	if err != nil {
+		return err
+	}
+	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
+	fail := func(err error) error { return &os.PathError{Op: "make the group directory", Path: path, Err: err} }
+	parent, err := unix.Open(dir, flags, 0)
+	if err != nil {
+		return fail(err)
+	}
+	defer unix.Close(parent)
+	if err := unix.Mkdirat(parent, filepath.Base(path), 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fail(err)
+	}
+	fd, err := unix.Openat(parent, filepath.Base(path), flags, 0)
+	if err != nil {
+		return fail(err)
+	}
+	defer unix.Close(fd)
+	if err := errors.Join(unix.Fchown(fd, uid, gid), unix.Fchmod(fd, 0o700|unix.S_ISGID)); err != nil {
+		return fail(err)
+	}
+	return nil
+}

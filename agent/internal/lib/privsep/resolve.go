@@ -1,0 +1,96 @@
+package privsep
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+)
+
+// maxLinks is the kernel's limit on symbolic links in one path (path_resolution(7)).
+const maxLinks = 40
+
+// OnlyOf resolves path. It returns an error if a user other than root and uid could change the file, or any directory or symbolic link
+// on the way to it.
+func OnlyOf(path string, uid int) (string, error) {
+	resolved, err := resolve(path, uid)
+	if err != nil {
+		return "", err
+	}
+	fi, err := os.Lstat(resolved)
+	if err != nil {
+		return "", err
+	}
+	return resolved, checkOwner(resolved, fi, uid)
+}
+
+// resolve follows path one element at a time, and returns a path without symbolic links. Every directory and link on the way must be under
+// the sole control of root and uid, so that no other user can redirect the result. The last element is not checked.
+func resolve(path string, uid int) (string, error) {
+	if !filepath.IsAbs(path) {
+		wd, err := os.Getwd()
+		if err != nil {
+			return "", err
+		}
+		path = wd + "/" + path
+	}
+	at, rest := "/", path
+	for links := 0; rest != ""; {
+		var name string
+		if name, rest, _ = strings.Cut(rest, "/"); name == "" {
+			continue
+		}
+		next := filepath.Join(at, name) // at has no links, so ".." can be resolved as text
+		fi, err := lookup(at, next, uid)
+		if err != nil {
+			return "", err
+		}
+		if fi.Mode()&fs.ModeSymlink == 0 {
+			at = next
+			continue
+		}
+		if links++; links > maxLinks {
+			return "", &fs.PathError{Op: "resolve", Path: path, Err: syscall.ELOOP}
+		}
+		target, err := os.Readlink(next)
+		if err != nil {
+			return "", err
+		}
+		if rest = target + "/" + rest; filepath.IsAbs(target) {
+			at = "/"
+		}
+	}
+	return at, nil
+}
+
+// lookup checks dir, and returns its entry at path.
+func lookup(dir, path string, uid int) (fs.FileInfo, error) {
+	parent, err := os.Lstat(dir)
+	if err == nil {
+		err = checkOwner(dir, parent, uid)
+	}
+	if err != nil {
+		return nil, err
+	}
+	fi, err := os.Lstat(path)
+	if err == nil && fi.Mode()&fs.ModeSymlink != 0 {
+		err = checkOwner(path, fi, uid)
+	}
+	return fi, err
+}
+
+// checkOwner returns an error if a user other than root and uid can change the file. It accepts a sticky directory such as /tmp, in which
+// users can replace only their own entries.
+func checkOwner(path string, fi fs.FileInfo, uid int) error {
+	st := fi.Sys().(*syscall.Stat_t)
+	writable := fi.Mode().Perm()&0o002 != 0 || fi.Mode().Perm()&0o020 != 0 && st.Gid != 0
+	switch {
+	case st.Uid != 0 && int(st.Uid) != uid:
+		return fmt.Errorf("%s belongs to user %d, who could make it do anything: chown root", path, st.Uid)
+	case writable && fi.Mode()&fs.ModeSymlink == 0 && !(fi.IsDir() && fi.Mode()&fs.ModeSticky != 0):
+		return fmt.Errorf("others than its owner can write to %s: chmod go-w", path)
+	}
+	return nil
+}

@@ -1,0 +1,36 @@
+package resolve
+
+import (
+	"strings"
+
+	"golang.org/x/net/idna"
+)
+
+// HostName returns the canonical form of a host or domain name: lower case, no trailing dot, and internationalized
+// labels in Punycode. It reports whether s is a valid name with at least two labels.
+func HostName(s string) (string, bool) {
+	s = strings.TrimSuffix(s, ".")
+	if len(s) > 253 || !strings.Contains(s, ".") {
+		return "", false
+	}
+	for i := range len(s) {
+		if s[i] >= 0x80 {
+			ascii, err := idna.Lookup.ToASCII(s)
+			if err != nil {
+				return "", false
+			}
+			s = ascii
+			break
+		}
+	}
+	s = strings.ToLower(s)
+	labels := strings.Split(s, ".")
+	for _, l := range labels {
+		if l == "" || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+			return "", false
+		}
+	}
+	top := labels[len(labels)-1] // digits only: half an address
+	return s, strings.Trim(top, "0123456789") != ""
+}
+

@@ -1,0 +1,148 @@
+package logsearch
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A peer searches for peerSearchTime at most, and the node that asks waits for peerTimeout.
+const (
+	peerSearchTime = 4 * time.Second
+	peerTimeout    = 6 * time.Second
+)
+
+// peerRequest is all that a peer learns of a query.
+type peerRequest struct {
+	Domain string `json:"domain"`
+}
+
+// peerResponse has no log lines and no mail addresses. It has events for each source, because only the node that asks knows which sources
+// the domain's SPF record allows.
+type peerResponse struct {
+	Error  string      `json:"error,omitempty"`
+	Events []peerEvent `json:"events,omitempty"`
+	Since  time.Time   `json:"since,omitzero"`
+	Whole  bool        `json:"whole,omitempty"`
+}
+
+// A peerEvent is the last acceptance or the last rejection of mail from one source.
+type peerEvent struct {
+	Source   netip.Addr `json:"source"`
+	Time     time.Time  `json:"time"`
+	Accepted bool       `json:"accepted,omitempty"`
+	Kind     string     `json:"kind"`
+}
+
+type eventKey struct {
+	source   netip.Addr
+	accepted bool
+}
+
+func (f *Found) record(e *maillog.Event, accepted bool) {
+	if f.events == nil {
+		f.events = map[eventKey]peerEvent{}
+	}
+	if key := (eventKey{e.Source, accepted}); !e.Time.Before(f.events[key].Time) {
+		f.events[key] = peerEvent{e.Source, e.Time, accepted, e.Kind.String()}
+	}
+}
+
+// Respond searches the inputs for the domain in the request of a peer, and returns the response.
+func Respond(ctx context.Context, inputs []tail.Input, request []byte) []byte {
+	b, _ := json.Marshal(respond(ctx, inputs, request)) // cannot fail: log timestamps are within the range of RFC 3339
+	return b
+}
+
+func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerResponse) {
+	var q peerRequest
+	err := json.Unmarshal(request, &q)
+	domain, ok := resolve.HostName(q.Domain)
+	if err != nil || !ok {
+		return peerResponse{Error: "it does not understand the request"}
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerSearchTime)
+	defer cancel()
+	found := Search(ctx, inputs, Query{Domain: domain})
+	if len(found.Unread) > 0 {
+		r.Error = "it reads a log that cannot be searched"
+	}
+	r.Events, r.Since, r.Whole = slices.Collect(maps.Values(found.events)), found.Since, found.Whole
+	return r
+}
+
+// Peers sends requests to the other nodes of the cluster.
+type Peers interface {
+	PeerNames() []string
+	Query(ctx context.Context, peer string, request []byte) ([]byte, error)
+}
+
+// PeerResult is the result of the search on one peer. Found may have content even if Err is set.
+type PeerResult struct {
+	Node string
+	Found
+	Err error
+}
+
+// SearchPeers asks all peers which addresses have sent mail for q.Domain. Only the domain is sent to them.
+func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	request, _ := json.Marshal(peerRequest{q.Domain}) // cannot fail
+	names := peers.PeerNames()
+	results := make([]PeerResult, len(names))
+	var all sync.WaitGroup
+	for i, name := range names {
+		all.Go(func() {
+			r := &results[i]
+			b, err := peers.Query(ctx, name, request)
+			if r.Node, r.Err = name, err; err == nil {
+				r.Found, r.Err = parseResponse(b, name, &q)
+			} else if errors.Is(err, context.DeadlineExceeded) {
+				r.Err = errors.New("it did not respond in time")
+			}
+		})
+	}
+	all.Wait()
+	return results
+}
+
+func parseResponse(b []byte, node string, q *Query) (found Found, err error) {
+	var r peerResponse
+	if json.Unmarshal(b, &r) != nil || len(r.Events) > 2*maxSources {
+		return found, errors.New("its response is malformed")
+	}
+	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
+	s := search{q: Query{Allowed: q.Allowed}}
+	for _, e := range r.Events {
+		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
+			continue
+		}
+		forger := !s.allowed(e.Source)
+		s.source(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, forger)
+		last := &s.found.Refused
+		if e.Accepted {
+			last = &s.found.Accepted
+		}
+		if !forger && *last == nil {
+			kind, _ := maillog.ParseKind(e.Kind)
+			*last = &Find{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
+		}
+	}
+	found = s.found
+	found.Since, found.Whole = r.Since, r.Whole
+	if r.Error != "" {
+		err = errors.New(r.Error)
+	}
+	return found, err
+}

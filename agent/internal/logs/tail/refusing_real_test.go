@@ -1,0 +1,90 @@
+//go:build linux
+
+package tail_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestRealRefusingLists asks a real Postfix with two instances, of which the second has settings in master.cf and variables.
+func TestRealRefusingLists(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("skipped: not root")
+	}
+	root, err := lab.PostfixRoot(t.Context(), lab.CacheDir(), func(s string) { t.Log(s) })
+	if err != nil {
+		t.Skipf("skipped: no Postfix: %v", err)
+	}
+	l, err := lab.New()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := l.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	top, err := l.Standard()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := lab.StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), lab.Options{Postscreen: true, Main: map[string]string{
+		"postscreen_dnsbl_action":    "enforce",
+		"postscreen_dnsbl_threshold": "4",
+		"postscreen_dnsbl_sites":     "key.zen.example.net=127.0.0.[2..11]*3, bl.example.net*2, wl.example.net*-2",
+		"smtpd_client_restrictions":  "permit_mynetworks, reject_rbl_client bl.example.net, warn_if_reject reject_rbl_client new.example.net",
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	main, err := os.ReadFile(filepath.Join(p.Conf(), "main.cf"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range map[string]string{
+		"main.cf": string(main) + fmt.Sprintf("multi_instance_directories = %[1]s/second %[1]s/off\n", p.Conf()),
+		"second/main.cf": `compatibility_level = 3.6
+multi_instance_enable = yes
+key = secret
+zen = ${key?$key.}zen.example.net
+smtpd_restriction_classes = strict
+strict = reject_rbl_client
+	strict.example.net
+smtpd_recipient_restrictions =
+	permit_mynetworks,
+	reject_rbl_client $zen=127.0.0.[2..11],
+	check_client_access { inline:{ {192.0.2.1 = strict} } }
+smtpd_client_restrictions = reject_rbl_client main.example.net
+`,
+		"second/master.cf": `192.0.2.26:smtp inet n - n - - smtpd
+  -o { smtpd_client_restrictions = permit_mynetworks, reject_rbl_client own.example.net }
+submission inet n - n - - smtpd
+  -o smtpd_client_restrictions=reject_rbl_client,users.example.net
+`,
+		"off/main.cf":   "compatibility_level = 3.6\nsmtpd_client_restrictions = reject_rbl_client off.example.net\n",
+		"off/master.cf": "smtp inet n - n - - smtpd\n",
+	} {
+		path := filepath.Join(p.Conf(), name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, enough, err := tail.RefusingLists(t.Context(), tail.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	want := []tail.RefusingList{
+		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
+		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},
+	}
+	if err != nil || enough != 4 || !slices.Equal(got, want) {
+		t.Errorf("got  %v, %d, %v\nwant %v, 4", got, enough, err, want)
+	}
+}

@@ -1,0 +1,42 @@
+package tail
+
+import (
+	"compress/bzip2"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// unpackers are the programs for what the standard library cannot unpack.
+var unpackers = map[string][]string{".xz": {"xz", "-dc"}, ".lzma": {"xz", "-dc"}, ".zst": {"zstd", "-dcq"}, ".lz4": {"lz4", "-dc"}}
+
+// unpack returns the text of a packed file. Call done when it has been read.
+func unpack(ctx context.Context, f *os.File, ext string) (text io.Reader, done func(), err error) {
+	switch ext {
+	case ".gz":
+		z, err := gzip.NewReader(f)
+		return z, func() {}, err
+	case ".bz2":
+		return bzip2.NewReader(f), func() {}, nil
+	}
+	args := unpackers[ext]
+	if args == nil {
+		return nil, nil, fmt.Errorf("%s cannot be unpacked", ext)
+	}
+	ctx, stop := context.WithCancel(ctx)
+	cmd := privsep.Command(ctx, args[0], args[1:]...)
+	cmd.Stdin = f
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		stop()
+		return nil, nil, err
+	}
+	return out, func() { stop(); _ = cmd.Wait() }, nil // it is ended before it is done, and complains
+}

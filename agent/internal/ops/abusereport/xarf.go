@@ -1,0 +1,86 @@
+package abusereport
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// xarfVersion is that of the schemas: https://github.com/xarf/xarf-spec/tree/main/schemas/v4, xarf-core.json and
+// types/connection-login-attack.json.
+const xarfVersion = "4.2.0"
+
+type xarfContact struct {
+	Org     string `json:"org"`
+	Contact string `json:"contact"`
+	Domain  string `json:"domain"`
+}
+
+type xarfEvidence struct {
+	Type        string `json:"content_type"`
+	Description string `json:"description"`
+	Payload     string `json:"payload"`
+}
+
+type xarfReport struct {
+	Version   string         `json:"xarf_version"`
+	ID        string         `json:"report_id"`
+	Time      time.Time      `json:"timestamp"`
+	Reporter  xarfContact    `json:"reporter"`
+	Sender    xarfContact    `json:"sender"`
+	Source    string         `json:"source_identifier"`
+	Port      uint16         `json:"source_port"`
+	Category  string         `json:"category"`
+	Type      string         `json:"type"`
+	Protocol  string         `json:"protocol"`
+	FirstSeen time.Time      `json:"first_seen"`
+	LastSeen  time.Time      `json:"last_seen"`
+	SeenBy    string         `json:"evidence_source"`
+	Evidence  []xarfEvidence `json:"evidence"`
+}
+
+// xarf returns the report for machines, or nil if the log does not have what it needs. That is the case for spam: the schema wants the
+// sender's address, which we do not pass on. Of a login it wants the port of the source, without which a provider cannot find the
+// customer behind a shared address.
+func xarf(e *Evidence, from Sender) []byte {
+	at := -1
+	var lines []string
+	for i, x := range e.Lines {
+		if !x.Login {
+			continue
+		}
+		lines = append(lines, stamp(x.Time)+" "+x.Text)
+		if x.Port != 0 {
+			at = i
+		}
+	}
+	if at < 0 {
+		return nil
+	}
+	_, domain, _ := strings.Cut(from.Address, "@")
+	we := xarfContact{Org: from.Name, Contact: from.Address, Domain: domain}
+	if we.Org == "" {
+		we.Org = domain
+	}
+	b, err := json.MarshalIndent(xarfReport{
+		Version: xarfVersion, ID: uuid(), Time: e.Lines[at].Time.UTC(), Reporter: we, Sender: we,
+		Source: e.Source.String(), Port: e.Lines[at].Port, Category: "connection", Type: "login_attack", Protocol: "tcp",
+		FirstSeen: e.First.UTC(), LastSeen: e.Last.UTC(), SeenBy: "automated_filter",
+		Evidence: []xarfEvidence{{"text/plain", "lines of the mail server's log", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
+	}, "", "  ")
+	if err != nil {
+		return nil // a year that JSON cannot write: the text has it all
+	}
+	return append(b, '\n')
+}
+
+// uuid returns a random UUID (RFC 9562, version 4).
+func uuid() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // never fails
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+}

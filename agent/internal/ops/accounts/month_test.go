@@ -1,0 +1,44 @@
+package accounts
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/scripts/loggen/month"
+)
+
+// TestMonth: in a month of 200 users nobody guesses from many addresses, whatever they mistype and wherever they travel. Each account that logs
+// in is known at the end.
+func TestMonth(t *testing.T) {
+	for _, o := range []month.Options{{Seed: 1}} {
+		m := month.New(o)
+		b, p := New(365*24*time.Hour), maillog.New(maillog.Options{Seed: 1})
+		var e maillog.Event
+		minute, failures := int64(0), 0
+		for _, line := range m.Lines {
+			if !p.Parse([]byte(line), month.Start.AddDate(0, 1, 0), &e) {
+				continue
+			}
+			if e.Kind == maillog.AuthFailure {
+				failures += e.Count
+			}
+			if news := b.Note(&e, e.Time); len(news.Stop)+len(news.Cases) > 0 {
+				t.Fatalf("%s: %+v", line, news)
+			}
+			if now := e.Time.Unix() / 60; now != minute {
+				minute = now
+				b.Tick(e.Time)
+			}
+		}
+		missing := 0
+		for _, login := range m.Logins {
+			if b.people.find(login) == nil {
+				missing++
+			}
+		}
+		if missing > 0 || failures < 100 {
+			t.Errorf("%d of %d accounts are not known; %d logins failed", missing, len(m.Logins), failures)
+		}
+	}
+}

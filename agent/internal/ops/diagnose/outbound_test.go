@@ -1,0 +1,88 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// answers is a resolver that counts its questions. Without an answer it waits until nobody waits for it.
+type answers struct {
+	txt func(name string) string
+	mu  sync.Mutex
+	n   int
+}
+
+func (a *answers) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	a.mu.Lock()
+	a.n++
+	a.mu.Unlock()
+	text := a.txt(name)
+	if text == "" {
+		<-ctx.Done()
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.Stopped, Name: name, Type: qtype, Err: ctx.Err()}
+	}
+	if qtype != dns.TypeTXT {
+		return resolve.Answer{NoData: true}, nil
+	}
+	return resolve.Answer{Records: []dns.RR{&dns.TXT{Txt: []string{text}}}}, nil
+}
+
+// TestEndlessRecord: a record that includes ever new ones costs a bounded number of questions, and what was known before counts.
+func TestEndlessRecord(t *testing.T) {
+	for what, text := range map[string]func(string) string{
+		"new names": func(name string) string {
+			return "v=spf1 ip4:192.0.2.1 include:a." + name + " include:b." + name + " -all"
+		},
+		"a circle": func(string) string { return "v=spf1 ip4:192.0.2.1 include:evil.example redirect=evil.example" },
+		"wide":     func(string) string { return "v=spf1 ip4:192.0.2.1 ip4:0.0.0.0/0 +all" },
+	} {
+		r := &answers{txt: text}
+		got := Find(t.Context(), r, "evil.example")
+		if r.n > 250 {
+			t.Errorf("%s: %d questions", what, r.n)
+		}
+		if len(got.All) != 1 || got.All[0].Prefix.String() != "192.0.2.1/32" {
+			t.Errorf("%s: %+v", what, got)
+		}
+	}
+}
+
+// TestSilentDNS: the answer comes in time, and names what is missing.
+func TestSendersSilentDNS(t *testing.T) {
+	r := &answers{txt: func(name string) string {
+		if strings.HasPrefix(name, "silent") {
+			return ""
+		}
+		return "v=spf1 ip4:192.0.2.1 include:silent.example -all"
+	}}
+	ctx, stop := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer stop()
+	got := Find(ctx, r, "partner.example")
+	if len(got.All) != 1 || got.Closed || !strings.Contains(fmt.Sprint(got.Missing), "include:silent.example") {
+		t.Errorf("%+v", got)
+	}
+	got = Find(ctx, r, "silent.example")
+	if len(got.All) != 0 || len(got.Missing) != 4 {
+		t.Errorf("%q", got.Missing)
+	}
+}
+
+func TestClosed(t *testing.T) {
+	records := map[string]string{
+		"hard.example.": "v=spf1 ip4:192.0.2.1 -all", "soft.example.": "v=spf1 ip4:192.0.2.1 ~ALL", "neutral.example.": "v=spf1 ip4:192.0.2.1 ?all",
+		"open.example.": "v=spf1 ip4:192.0.2.1", "on.example.": "v=spf1 redirect=hard.example", "circle.example.": "v=spf1 redirect=circle.example",
+	}
+	for name, want := range map[string]bool{"hard": true, "soft": true, "neutral": false, "open": false, "on": true, "circle": false} {
+		if got := Find(t.Context(), &answers{txt: func(n string) string { return records[n] }}, name+".example"); got.Closed != want {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

@@ -1,0 +1,79 @@
+package diagnose
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+func TestSingle(t *testing.T) {
+	for text, want := range map[string]Question{
+		" 192.0.2.7\n":                       {Kind: Address},
+		"[192.0.2.7]":                        {Kind: Address},
+		"[IPv6:2001:db8::7]":                 {Kind: Address},
+		"192.0.2.0/24":                       {Kind: Address},
+		"Partner.Example.":                   {Kind: Name, Name: "partner.example"},
+		"@partner.example":                   {Kind: Name, Name: "partner.example"},
+		"müller.example":                     {Kind: Name, Name: "xn--mller-kva.example"},
+		"News@partner.example":               {Kind: Mailbox, Name: "partner.example", Mailbox: "News@partner.example"},
+		"<news@partner.example>,":            {Kind: Mailbox, Name: "partner.example", Mailbox: "news@partner.example"},
+		"mailto:news@partner.example":        {Kind: Mailbox, Name: "partner.example", Mailbox: "news@partner.example"},
+		`"The News" <news@partner.example>`:  {Kind: Mailbox, Name: "partner.example", Mailbox: "news@partner.example"},
+		"192.0.2.300":                        {Kind: Text},
+		"nonsense":                           {Kind: Text},
+		"a..b.example":                       {Kind: Text},
+		strings.Repeat("a", 64) + ".example": {Kind: Text},
+	} {
+		got := Read(text)
+		if got.Kind != want.Kind || got.Name != want.Name || got.Mailbox != want.Mailbox || (got.Kind == Address) != got.Prefix.IsValid() {
+			t.Errorf("%q: %+v", text, got)
+		}
+	}
+}
+
+// FuzzRead: no text makes it panic, or find names that the DNS cannot have.
+func FuzzRead(f *testing.F) {
+	files, _ := filepath.Glob("testdata/texts/*.txt")
+	for _, path := range files {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(string(b))
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		q := Read(text)
+		names := []string{q.Reporter, q.Name}
+		for _, r := range q.Refusals {
+			if r.Kind == 0 { // a log has short names
+				names = append(names, r.By.Name)
+			}
+		}
+		for _, h := range q.Hops {
+			names = append(names, h.By.Name, h.From.Name)
+		}
+		for _, n := range names {
+			if same, ok := resolve.HostName(n); n != "" && (!ok || same != n) {
+				t.Errorf("name %q", n)
+			}
+		}
+		if len(q.Refusals) > maxFinds || len(q.From) > maxFinds || len(q.To) > maxFinds || len(q.Addrs) > maxFinds || len(q.Hops) > maxFinds {
+			t.Errorf("too much: %+v", q)
+		}
+	})
+}
+
+// BenchmarkLongest reads the longest texts that the agent takes, of what costs most.
+func BenchmarkLongest(b *testing.B) {
+	for _, part := range []string{"a.", "host a.example[", "550 ", "Dec 23 10:00:00 mx1 postfix/smtpd[1]: x\n", "a@b.example "} {
+		text := strings.Repeat(part, 256<<10/len(part))
+		b.Run(part[:2], func(b *testing.B) {
+			for b.Loop() {
+				Read(text)
+			}
+		})
+	}
+}

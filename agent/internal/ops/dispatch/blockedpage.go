@@ -1,0 +1,99 @@
+package dispatch
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// blockedPage is the agent's part of the page on which blocked senders read why they are blocked. The page itself is served by mxshieldctl.
+// It is nil without blocked_page.
+type blockedPage struct {
+	core *Office
+
+	mu    sync.Mutex // guards the fields below
+	kept  pageRecord
+	dirty bool
+
+	checks checks
+}
+
+const PageKey = "blocked page" // in the state file
+
+// pageRecord is what is stored.
+type pageRecord struct {
+	Key   []byte  `json:"key"`              // signs the links on a host without a cluster
+	LetIn []letIn `json:"let_in,omitempty"` // in the last month, on all members
+}
+
+// letIn is a blocked sender who let himself in.
+type letIn struct {
+	Network netip.Prefix `json:"network"` // a /24 or /48
+	Time    time.Time    `json:"time"`
+}
+
+func NewBlockedPage(core *Office) *blockedPage {
+	if core.Config.BlockedPage == "" {
+		return nil
+	}
+	p := &blockedPage{core: core}
+	if err := json.Unmarshal(core.Keeper.Saved(PageKey), &p.kept); err != nil || len(p.kept.Key) == 0 {
+		p.kept, p.dirty = pageRecord{Key: make([]byte, 32)}, true
+		_, _ = rand.Read(p.kept.Key) // never fails
+	}
+	core.Keeper.Extra(PageKey, p.Save)
+	return p
+}
+
+func (p *blockedPage) Save() ([]byte, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.dirty {
+		return nil, false
+	}
+	b, err := json.Marshal(p.kept)
+	p.dirty = err != nil
+	return b, err == nil
+}
+
+// keys returns the keys that sign links. The first one signs new ones. All members of a cluster have the same.
+func (p *blockedPage) keys() [][]byte {
+	c := p.core.Config.Cluster
+	if c == nil || c.KeyFile == "" {
+		return [][]byte{p.kept.Key} // it never changes
+	}
+	keys, err := gossip.DeriveKeys(c.KeyFile, "links for blocked senders")
+	if err != nil {
+		p.core.Alarms.Warn("blocked page", "blocked senders get no links", err)
+		return nil
+	}
+	p.core.Alarms.Clear("blocked page")
+	return keys
+}
+
+// Link returns the URL at which a source reads why it is blocked until the given time. It is empty if there is no page.
+func (p *blockedPage) Link(source netip.Addr, until time.Time) string {
+	if p == nil {
+		return ""
+	}
+	keys := p.keys()
+	if len(keys) == 0 {
+		return ""
+	}
+	return p.core.Config.BlockedPage + responder.Make(keys[0], p.SourceOf(source), until)
+}
+
+// SourceOf returns the source as a link has it. An IPv6 address has one of its own only if it is blocked and its network is not.
+func (p *blockedPage) SourceOf(a netip.Addr) netip.Prefix {
+	source := block.SourceOf(a, block.SourceBits6)
+	if one := block.SourceOf(a, 128); one != source && !p.core.Table.Decide(source, time.Now()).Drop && p.core.Table.Decide(one, time.Now()).Drop {
+		return one
+	}
+	return source
+}

@@ -1,0 +1,340 @@
+package export
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// full returns a status with something in every part. Some names in it were chosen by others.
+func full() control.Status {
+	return control.Status{
+		Version: "v1", Node: "mx1\xff", Started: time.Unix(1000, 5e8), Warnings: []string{"w"},
+		Off:        &control.Off{},
+		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}},
+		Packets:    map[string]uint64{"drop_exact": 7, "pass_not_blocked": 9},
+		Kernel:     []control.KernelTable{{Table: "exact_v4", Entries: 3, Capacity: 60}},
+		Blocks: block.Counts{
+			Entries: 6, Blocks: 3, Manual: 1, Allows: 1, Clears: 1, Unenforced: 1,
+			Causes:  map[block.Cause]block.Families{block.Dictionary: {IPv4: 2}, block.Manual: {IPv6: 1}},
+			Origins: []block.OriginCount{{Origin: "mx1\xff", Families: block.Families{IPv4: 3}}, {Origin: "a\"\n{}", Families: block.Families{IPv6: 1}}, {Origin: "", Families: block.Families{IPv6: 2}}},
+		},
+		Made:        map[string]uint64{"dictionary": 2},
+		EventsByMTA: map[string]map[string]uint64{"postfix": {"connect": 5}, "exim": {"connect": 1}},
+		Inputs: []control.Input{
+			{ID: "/a*", Lines: 5, Lag: 10}, {ID: "/a1", Of: "/a*", Lines: 3, Truncated: 1, LagSeconds: 2}, {ID: "/a2", Of: "/a*", Lines: 2, Truncated: 2, LagSeconds: 1},
+			{ID: "journal", Lines: 4, LastError: "x"},
+		},
+		Senders: []control.Sender{{Rule: "spf:example.org"}, {Rule: "spf:example.net", Error: "x"}},
+		DNS: &control.DNS{
+			Queries: 1, Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Down: true, Millis: 250}},
+			Lists: []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
+		},
+		Own: &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}}, Publish: &control.Publish{Queries: 4},
+		Hold: &control.Hold{IPv4: true, Held: 8, Listed: 1, Millis: 500}, Limits: &control.Limits{SYNPerSource: 20},
+		Told:            &control.Told{Knocks: 9, Heard: 2},
+		Flood:           &control.Flood{Since: time.Unix(1000, 0), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Floods: 2},
+		FloodSubmission: &control.Flood{Since: time.Unix(1000, 0), Share: 0.5, Served: 7, Strangers: 5},
+		Cluster:         &control.ClusterStatus{States: map[string]int{"alive": 2}, Counters: map[string]uint64{"refused": 3}, Lag: 4},
+		Notify:          []control.NotifyWay{{Way: "mail", Sent: 2}},
+	}
+}
+
+func TestFigures(t *testing.T) {
+	reg := prometheus.NewPedanticRegistry() // this registry compares the metrics with their descriptions
+	if err := Register(reg, full); err != nil {
+		t.Fatal(err)
+	}
+	got, err := reg.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	have := map[string]float64{}
+	for _, f := range got {
+		for _, m := range f.Metric {
+			var labels []string
+			for _, l := range m.Label {
+				labels = append(labels, l.GetName()+"="+l.GetValue())
+			}
+			have[f.GetName()+"{"+strings.Join(labels, ",")+"}"] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
+		}
+	}
+	for name, want := range map[string]float64{
+		`mxshield_flood_active{}`: 1, `mxshield_flood_strangers_ratio{}`: 0.25, `mxshield_flood_sessions{whose=known}`: 20, `mxshield_floods_total{}`: 2,
+		`mxshield_tell_active{}`: 1, `mxshield_tell_sources_total{step=knocked}`: 9, `mxshield_tell_sources_total{step=heard}`: 2,
+		`mxshield_start_time_seconds{}`:                                                 1000.5,
+		`mxshield_shield_mode{mode=off}`:                                                1,
+		`mxshield_shield_mode{mode=on}`:                                                 0,
+		`mxshield_packets_total{reason=drop_exact,verdict=drop}`:                        7,
+		`mxshield_packets_total{reason=pass_not_blocked,verdict=pass}`:                  9,
+		`mxshield_blocks{cause=dictionary,family=ipv4}`:                                 2,
+		`mxshield_blocks{cause=trap,family=ipv4}`:                                       0,
+		`mxshield_blocks{cause=manual,family=ipv6}`:                                     1,
+		`mxshield_blocks_made_total{cause=dictionary}`:                                  2,
+		"mxshield_entries{family=ipv4,origin=mx1?}":                                     3,
+		"mxshield_entries{family=ipv6,origin=a\"\n{}}":                                  1,
+		`mxshield_entries{family=ipv6,origin=}`:                                         2,
+		`mxshield_events_total{event=connect,mta=exim}`:                                 1,
+		`mxshield_input_lines_total{input=/a*}`:                                         5,
+		`mxshield_input_truncated_lines_total{input=/a*}`:                               3,
+		`mxshield_input_lag_seconds{input=/a*}`:                                         2,
+		`mxshield_input_failing{input=journal}`:                                         1,
+		`mxshield_dns_resolver_answer_seconds{resolver=127.0.0.1:53}`:                   0.25,
+		`mxshield_dns_list_suspended{family=ipv6,zone=bl.example}`:                      1,
+		`mxshield_dns_list_queries_left{zone=bl.example}`:                               5,
+		`mxshield_hold_results_total{result=listed}`:                                    1,
+		`mxshield_cluster_refused_total{}`:                                              3,
+		`mxshield_kernel_table_capacity_entries{table=exact_v4}`:                        60,
+		`mxshield_limit_connections_per_second{limit=source}`:                           20,
+		`mxshield_own_listings{zone=bl.example}`:                                        1,
+		`mxshield_senders_failing{}`:                                                    1,
+		`mxshield_cluster_members{state=alive}`:                                         2,
+		`mxshield_build_info{goversion=` + runtime.Version() + `,node=mx1?,version=v1}`: 1,
+	} {
+		if v, ok := have[name]; !ok || v != want {
+			t.Errorf("%s is %v (%v), want %v", name, v, ok, want)
+		}
+	}
+	for name := range have {
+		if strings.Contains(name, "/a1") || strings.Contains(name, "/a2") {
+			t.Errorf("%s: files of a glob come and go", name)
+		}
+	}
+	problems, err := testutil.GatherAndLint(reg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range problems {
+		t.Errorf("%s: %s", p.Metric, p.Text)
+	}
+	// Parts that are missing in the status must not appear, and an empty status must work.
+	empty := prometheus.NewPedanticRegistry()
+	if err := Register(empty, func() control.Status { return control.Status{} }); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := empty.Gather(); err != nil {
+		t.Error(err)
+	}
+}
+
+// scrapes serves a registry with one collector, and returns its address.
+func scrapes(t *testing.T, status func() control.Status) string {
+	t.Helper()
+	reg := prometheus.NewRegistry()
+	if err := Register(reg, status); err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- Serve(ctx, l, reg, full, slog.New(slog.DiscardHandler)) }()
+	t.Cleanup(func() {
+		stop()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	return l.Addr().String()
+}
+
+func TestServe(t *testing.T) {
+	at := scrapes(t, full)
+	get := func(method, path string) (int, string) {
+		t.Helper()
+		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+at+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		b, err := io.ReadAll(res.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return res.StatusCode, string(b)
+	}
+	code, page := get("GET", "/metrics")
+	if code != 200 || !strings.Contains(page, "\nmxshield_packets_total{reason=\"drop_exact\",verdict=\"drop\"} 7\n") {
+		t.Errorf("%d\n%.500s", code, page)
+	}
+	if problems, err := promlint.New(strings.NewReader(page)).Lint(); err != nil || len(problems) > 0 {
+		t.Errorf("%v, %v", problems, err)
+	}
+	if code, page := get("GET", "/"); code != 200 || !strings.Contains(page, "/metrics") {
+		t.Errorf("/: %d %s", code, page)
+	}
+	for _, bad := range [][2]string{{"POST", "/metrics"}, {"GET", "/debug/pprof/"}, {"GET", "/v1/status"}} {
+		if code, _ := get(bad[0], bad[1]); code < 400 {
+			t.Errorf("%s: %d", bad, code)
+		}
+	}
+}
+
+// TestScrapersAreBounded: two scrapes are answered at a time, and the others wait. Requests with large headers are refused.
+func TestScrapersAreBounded(t *testing.T) {
+	entered, leave := make(chan struct{}, maxConns), make(chan struct{})
+	var now, most atomic.Int32
+	at := scrapes(t, func() control.Status {
+		if n := now.Add(1); n > most.Load() {
+			most.Store(n)
+		}
+		defer now.Add(-1)
+		entered <- struct{}{}
+		<-leave
+		return control.Status{}
+	})
+	ask := func(header string) *bufio.Reader {
+		t.Helper()
+		c, err := net.Dial("tcp", at)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+		if _, err := fmt.Fprintf(c, "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n%s\r\n", header); err != nil {
+			t.Fatal(err)
+		}
+		return bufio.NewReader(c)
+	}
+	answer := func(r *bufio.Reader, what string, want int) {
+		t.Helper()
+		res, err := http.ReadResponse(r, nil)
+		if err != nil {
+			t.Fatalf("%s: %v", what, err)
+		}
+		defer res.Body.Close()
+		if res.StatusCode != want {
+			t.Errorf("%s: %d, want %d", what, res.StatusCode, want)
+		}
+	}
+	var all []*bufio.Reader
+	for range maxScrapes + 5 {
+		all = append(all, ask(""))
+	}
+	for range maxScrapes {
+		<-entered
+	}
+	answer(ask("X: "+strings.Repeat("x", 3*maxHeader)+"\r\n"), "a large header", http.StatusRequestHeaderFieldsTooLarge)
+	close(leave)
+	for _, r := range all {
+		answer(r, "one of many", http.StatusOK)
+	}
+	if n := most.Load(); n != maxScrapes {
+		t.Errorf("%d were answered at once", n)
+	}
+}
+
+// TestAScrapeAlwaysWorks: clients on the same host open more connections than there are places. They send nothing, or a byte
+// now and then, and come back when they are closed. A scrape must still work.
+func TestAScrapeAlwaysWorks(t *testing.T) {
+	at := scrapes(t, full)
+	conns := make([]net.Conn, 3*maxConns)
+	hold := func() {
+		for i, c := range conns {
+			if c != nil {
+				if _, err := c.Write([]byte("G")); err == nil {
+					continue
+				}
+				c.Close()
+			}
+			c, err := net.Dial("tcp", at)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			conns[i] = c
+		}
+	}
+	hold()
+	stop, done := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(5 * time.Millisecond): // the clients and the server share this machine
+				hold()
+			}
+		}
+	}()
+	defer func() {
+		close(stop)
+		<-done
+		for _, c := range conns {
+			c.Close()
+		}
+	}()
+	for _, keep := range []bool{true, false} { // Prometheus keeps its connection open between scrapes
+		client := http.Client{Transport: &http.Transport{DisableKeepAlives: !keep}, Timeout: 30 * time.Second}
+		defer client.CloseIdleConnections()
+		for i := range 10 {
+			res, err := client.Get("http://" + at + "/metrics")
+			if err != nil {
+				t.Fatalf("scrape %d: %v", i, err)
+			}
+			page, err := io.ReadAll(res.Body)
+			res.Body.Close()
+			if err != nil || res.StatusCode != http.StatusOK || !strings.Contains(string(page), "mxshield_packets_total") {
+				t.Fatalf("scrape %d: %d, %v: %.100q", i, res.StatusCode, err, page)
+			}
+		}
+	}
+}
+
+func TestHealthz(t *testing.T) {
+	attached := []control.Interface{{Name: "eth0"}}
+	for _, c := range []struct {
+		status control.Status
+		code   int
+		body   string
+	}{
+		{control.Status{Interfaces: attached}, 200, "OK - on, 0 blocks\n"},
+		{control.Status{DryRun: true}, 200, "OK - dry run, 0 blocks\n"},
+		{control.Status{Interfaces: attached, Warnings: []string{"mx2.example.org"}}, 200, "WARNING - on, 0 blocks, 1 warning\n"},
+		{control.Status{Off: &control.Off{By: "root"}}, 503, "CRITICAL - switched off, 0 blocks\n"},
+		{control.Status{}, 503, "CRITICAL - not attached to any interface, 0 blocks\n"},
+	} {
+		w := httptest.NewRecorder()
+		handler(prometheus.NewRegistry(), func() control.Status { return c.status }).ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
+		if w.Code != c.code || w.Body.String() != c.body {
+			t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.code, c.body)
+		}
+	}
+}
+
+// BenchmarkScrape measures the time and the memory of one scrape, without the network.
+func BenchmarkScrape(b *testing.B) {
+	reg := prometheus.NewRegistry()
+	if err := Register(reg, full); err != nil {
+		b.Fatal(err)
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := reg.Gather(); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

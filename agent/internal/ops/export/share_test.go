@@ -1,0 +1,191 @@
+//go:build linux
+
+package export
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/goccy/go-yaml"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/common/expfmt"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+const alertsFile = "share/alerts.yaml"
+
+// promtool returns the path of Prometheus' checker, or skips the test.
+func promtool(t *testing.T) string {
+	t.Helper()
+	path, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
+	if err != nil {
+		t.Skip("skipped, because there is no promtool: ", err)
+	}
+	return path
+}
+
+// page is what Prometheus would read of a host with this status.
+func page(t *testing.T, s control.Status) []byte {
+	t.Helper()
+	reg := prometheus.NewRegistry()
+	if err := Register(reg, func() control.Status { return s }); err != nil {
+		t.Fatal(err)
+	}
+	families, err := reg.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b bytes.Buffer
+	for _, f := range families {
+		if _, err := expfmt.MetricFamilyToText(&b, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return b.Bytes()
+}
+
+func scraped(t *testing.T, minutes int, host string, s control.Status) []lab.PromSeries {
+	t.Helper()
+	list, err := lab.ScrapedFor(minutes, host, page(t, s))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
+
+// alerts returns the names and expressions of the rules that ship.
+func alerts(t *testing.T) map[string]string {
+	t.Helper()
+	text, err := os.ReadFile(alertsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var file struct {
+		Groups []struct {
+			Rules []struct{ Alert, Expr string }
+		}
+	}
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		t.Fatal(err)
+	}
+	all := map[string]string{}
+	for _, r := range file.Groups[0].Rules {
+		all[r.Alert] = r.Expr
+	}
+	return all
+}
+
+// queries returns the queries of the board, by the titles of their panels.
+func queries(t *testing.T) map[string]string {
+	t.Helper()
+	text, err := os.ReadFile("share/grafana.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var board struct {
+		Panels []struct {
+			Title   string
+			Targets []struct{ Expr string }
+		}
+	}
+	if err := json.Unmarshal(text, &board); err != nil {
+		t.Fatal(err)
+	}
+	all := map[string]string{}
+	for _, p := range board.Panels {
+		for i, q := range p.Targets {
+			// Grafana fills in its variables.
+			all[fmt.Sprintf("%s %d", p.Title, i)] = strings.NewReplacer("$__rate_interval", "5m", "$instance", ".*").Replace(q.Expr)
+		}
+	}
+	return all
+}
+
+// TestNamesInUse: the board and the alerts ask only for metrics that the agent serves.
+func TestNamesInUse(t *testing.T) {
+	served := string(page(t, full()))
+	name := regexp.MustCompile(`\bmxshield_\w+`)
+	for _, list := range []map[string]string{alerts(t), queries(t)} {
+		if len(list) == 0 {
+			t.Error("nothing is asked for")
+		}
+		for what, expr := range list {
+			names := name.FindAllString(expr, -1)
+			if len(names) == 0 {
+				t.Errorf("%s: no metric in %s", what, expr)
+			}
+			for _, n := range names {
+				if !strings.Contains(served, "\n# TYPE "+n+" ") {
+					t.Errorf("%s asks for %s, which no agent serves", what, n)
+				}
+			}
+		}
+	}
+}
+
+// TestBoard: Prometheus can parse each query of the board, and finds something for it.
+func TestBoard(t *testing.T) {
+	tool := promtool(t)
+	test := lab.PromTest{Interval: "1m", Series: scraped(t, 60, "mx1", full())}
+	for _, expr := range queries(t) {
+		test.Queries = append(test.Queries, lab.PromQuery{Expr: "count(" + expr + ") > bool 0", At: "1h", Samples: []lab.PromSample{{Labels: "{}", Value: 1}}})
+	}
+	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestAlerts: each alert fires for the host that needs it, and none for the quiet one.
+func TestAlerts(t *testing.T) {
+	tool := promtool(t)
+	if out, err := exec.Command(tool, "check", "rules", alertsFile).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	quiet := full()
+	quiet.Warnings, quiet.Off, quiet.Notify, quiet.Own.Listed, quiet.Flood.Since = nil, nil, nil, 0, time.Time{}
+	const minutes = 100
+	test := lab.PromTest{Interval: "1m", Series: append(scraped(t, minutes, "quiet", quiet), scraped(t, 60, "MxshieldGone", quiet)...)}
+	fires := []string{"MxshieldGone"}
+	for name, spoil := range map[string]func(s *control.Status){
+		"MxshieldOff":              func(s *control.Status) { s.Off = &control.Off{} },
+		"MxshieldWarns":            func(s *control.Status) { s.Warnings = []string{"mind the gap"} },
+		"MxshieldLogBehind":        func(s *control.Status) { s.Inputs = []control.Input{{ID: "/var/log/mail.log", LagSeconds: 400}} },
+		"MxshieldOwnAddressListed": func(s *control.Status) { s.Own = &control.OwnCount{Listed: 1} },
+		"MxshieldMessagesLost":     func(s *control.Status) { s.Notify = []control.NotifyWay{{Way: "mail", Failed: 1}} },
+		"MxshieldFloodLasts":       func(s *control.Status) { s.Flood = &control.Flood{Since: s.Started} },
+	} {
+		s := quiet
+		spoil(&s)
+		test.Series = append(test.Series, scraped(t, minutes, name, s)...)
+		fires = append(fires, name)
+	}
+	query := lab.PromQuery{Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`, At: fmt.Sprintf("%dm", minutes)}
+	for _, name := range fires {
+		query.Samples = append(query.Samples, lab.PromSample{Labels: fmt.Sprintf("{alertname=%q, instance=%q}", name, name), Value: 1})
+	}
+	test.Queries = []lab.PromQuery{query}
+	// An agent that stays down is still reported after two days, unlike another exporter and a target that was removed.
+	outage := lab.PromTest{Interval: "5m", Series: []lab.PromSeries{
+		{Series: `mxshield_warnings{job="mx", instance="down"}`, Values: "0x10"}, {Series: `up{job="mx", instance="down"}`, Values: "1x10 0x600"},
+		{Series: `mxshield_warnings{job="mx", instance="removed"}`, Values: "0x10"}, {Series: `up{job="mx", instance="removed"}`, Values: "1x10 0x10"},
+		{Series: `up{job="node", instance="other"}`, Values: "0x610"},
+	}, Queries: []lab.PromQuery{{Expr: query.Expr, At: "2d", Samples: []lab.PromSample{{Labels: `{alertname="MxshieldGone", instance="down"}`, Value: 1}}}}}
+	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
+		t.Error(err)
+	}
+	for name := range alerts(t) {
+		if !slices.Contains(fires, name) {
+			t.Errorf("nothing shows that %s fires", name)
+		}
+	}
+}

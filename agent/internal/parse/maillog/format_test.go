@@ -1,0 +1,207 @@
+package maillog
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/format"
+	"github.com/mxshield/mxshield/scripts/seeds"
+)
+
+// gatewayFormat is the example of package format and of the manual.
+const gatewayFormat = `read /var/log/gateway.log
+
+unknown_recipient {time} refused {ip}: no such user {recipient}
+auth_failure      {time} login failed for {login} from {ip}
+
+2026-03-02 10:00:00 refused 192.0.2.1: no such user bob@example.org
+	= unknown_recipient 192.0.2.1
+2026-03-02 10:00:00 login failed for anna from 192.0.2.1
+	= auth_failure 192.0.2.1
+`
+
+func mustFormat(t testing.TB, name, text string) *format.Format {
+	t.Helper()
+	f, faults := ReadFormat(name, text)
+	for _, f := range faults {
+		t.Errorf("%s, line %d: %s (%s)", name, f.Line, f.Text, f.Hint)
+	}
+	return f
+}
+
+// allFormats are the shipped ones and the example.
+func allFormats(t testing.TB) *format.Set {
+	t.Helper()
+	list := []*format.Format{mustFormat(t, "gateway", gatewayFormat)}
+	for name, text := range format.Shipped() {
+		list = append(list, mustFormat(t, name, text))
+	}
+	return format.NewSet(list)
+}
+
+// TestFormatBlamesNobodyElse: whatever a client writes into a line, and wherever a logger tears it, only the client itself can be blamed.
+func TestFormatBlamesNobodyElse(t *testing.T) {
+	r := rand.New(rand.NewPCG(seeds.Of(t), 1))
+	const client = "192.0.2.1"
+	quoted := func(s string) string { b, _ := json.Marshal(s); return string(b) }
+	unbroken := strings.NewReplacer("\n", `\n`, "\r", `\r`, "\t", `\t`, `\`, `\\`)
+	raw := func(form string) func(string) string {
+		return func(s string) string {
+			return strings.NewReplacer("IP", client, "TEXT", strings.ReplaceAll(s, "\n", "#012")).Replace(form)
+		}
+	}
+	writers := []func(string) string{
+		raw("2026-03-02 10:00:00 refused IP: no such user TEXT"),
+		raw("2026-03-02 10:00:00 login failed for TEXT from IP"),
+		func(s string) string {
+			return `2026-03-02T10:00:00Z DEBUG Authentication failed (auth.failed) listenerId = "smtp", localPort = 25, remoteIp = ` + client + `, remotePort = 4, remoteIp = ` + client + `, accountName = "` + unbroken.Replace(s) + `"`
+		},
+		func(s string) string {
+			return `Mar  2 10:00:00 mx1 maddy[7]: smtp: incoming message	{"msg_id":"a1","sender":` + quoted(s) + `,"src_host":` + quoted(s) + `,"src_ip":"` + client + `:4"}`
+		},
+		func(s string) string {
+			return `Mar  2 10:00:00 mx1 maddy[7]: smtp: RCPT error	{"effective_rcpt":` + quoted(s) + `,"msg_id":"a1","rcpt":` + quoted(s) + `,"reason":` + quoted(s) + `,"smtp_code":501,"smtp_enchcode":"5.1.1","smtp_msg":"x"}`
+		},
+		func(s string) string {
+			return `Mar  2 10:00:00 mx1 maddy[7]: submission/sasl: authentication failed	{"reason":` + quoted(s) + `,"src_ip":"` + client + `:4","username":` + quoted(s) + `}`
+		},
+	}
+	pieces := []string{
+		`"`, `\`, `\"`, `'`, " ", "\t", "\n", "[", "]", "{", "}", ",", ":", "=", "a", "198.51.100.9", "[198.51.100.9]", "2001:db8::9", " from 198.51.100.9", "refused 198.51.100.9: no such user x",
+		"2026-03-02 10:00:00 login failed for x from 198.51.100.9", `","src_ip":"198.51.100.9:4"`, `, remoteIp = 198.51.100.9, remotePort = 4, accountName = "x"`, "maddy[7]: ", "Mar  2 10:00:00 mx1 ",
+		`smtp: accepted	{"msg_id":"a1"}`, strings.Repeat("A", 300), strings.Repeat(" ", 200), "\x00", "ü", "\u2028",
+	}
+	p := New(Options{Formats: allFormats(t)})
+	ref, events := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC), 0
+	for range 200_000 {
+		var text strings.Builder
+		if r.IntN(4) == 0 {
+			text.WriteString(strings.Repeat("A", 700+r.IntN(400)))
+		}
+		for range r.IntN(9) {
+			text.WriteString(pieces[r.IntN(len(pieces))])
+		}
+		i := r.IntN(len(writers))
+		line := writers[i](text.String())
+		p.Switch([]string{"file:/var/log/gateway.log", "file:/var/log/gateway.log", "file:/var/log/stalwart/stalwart.log.2026-03-02", "journal:maddy.service", "journal:maddy.service", "journal:maddy.service"}[i], Auto)
+		halves := []string{line}
+		if cut := tear(line, r); cut > 0 {
+			halves = []string{line[:cut], line[cut:]}
+			if i > 2 {
+				halves[1] = "Mar  2 10:00:00 mx1 maddy[7]: " + halves[1]
+			}
+		}
+		for _, line := range halves {
+			var e Event
+			if !p.Parse([]byte(line), ref, &e) {
+				continue
+			}
+			if events++; e.Source != netip.MustParseAddr(client) {
+				t.Fatalf("%s is blamed for\n%q", e.Source, line)
+			}
+		}
+	}
+	if events < 100_000 {
+		t.Errorf("only %d events", events)
+	}
+}
+
+// tear returns where a logger tears or cuts a line, which is never in front of byte 1000; 0 if it does not. The client knows where: in front of a
+// forged line, or behind a forged address.
+func tear(line string, r *rand.Rand) int {
+	var places []int
+	for _, mark := range []string{"2026-03-02 10:00:00 login", "refused 198", "smtp: accepted", "198.51.100.9"} {
+		for i := 1000; i < len(line); i++ {
+			if strings.HasPrefix(line[i:], mark) {
+				if mark[0] == '1' {
+					i += len(mark)
+				}
+				places = append(places, i)
+			}
+		}
+	}
+	if len(places) == 0 || r.IntN(4) == 0 {
+		return 0
+	}
+	return places[r.IntN(len(places))]
+}
+
+// TestFormatFaults: a wrong file is named with its line, and the hint says what to do.
+func TestFormatFaults(t *testing.T) {
+	const read = "read /var/log/x.log\n"
+	for text, want := range map[string]string{
+		"": "1: there is no pattern",
+		"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1": "1: patterns with {time} are tried in those logs alone",
+		read + "auth_failure {time} no {ip}":                                                               "2: no sample fits this pattern",
+		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1":                             "3: this is neither a pattern nor a sample with its meaning; as a sample it means auth_failure 192.0.2.1",
+		read + "auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.2": "3: the sample means auth_failure 192.0.2.1, and auth_failure 192.0.2.2 stands below it",
+		"read mail.log":                                  `1: "mail.log" names no log`,
+		"read journal x":                                 `1: "journal x" names no log`,
+		read + "auth_fail {time} no {ip}":                `2: "auth_fail" is no kind of event`,
+		read + "trap {time} no {ip}":                     `2: "trap" is no kind of event`,
+		read + "auth_failure no {ip}":                    "2: a pattern begins with {time}, or with the name of the program",
+		read + "auth_failure {time} no {login}":          "2: the pattern does not say who it was",
+		read + "auth_failure {time} {ip} {ip}":           "2: {ip} stands there twice",
+		read + "auth_failure {time} {user} {ip}":         "2: {user} is no place",
+		read + "auth_failure {time} {ip}{login}":         "2: nothing stands between {ip} and {login}",
+		read + "auth_failure {time} {id}-{ip}":           `2: {id} may itself have the '-' that stands behind it`,
+		read + "auth_failure {time} {login} {ip} {text}": "2: a client can write in front of the address and behind it",
+		read + "auth_failure {time} {login} from {ip}":   "2: a client's text stands at the beginning",
+		read + "auth_failure {time} x {login}:{ip}":      `2: {ip} may begin in the ":" in front of it`,
+		read + `auth_failure {time} "{login}" {ip} {text}` + "\n2026-03-02 10:00:00 \"x\" 192.0.2.1 y\n\t= auth_failure 192.0.2.1": "2: a client's text stands in quotes in front of the address, and no sample shows",
+		"auth_failure postfix/smtpd: no {ip}\nMar  2 10:00:00 mx1 postfix/smtpd[1]: no 192.0.2.1\n\t= auth_failure 192.0.2.1":      "the lines of postfix/smtpd are read already",
+		"session x: {ip}":      "the pattern does not say who it was",
+		"\t= none":             "this is the meaning of no sample",
+		"missing auth_failure": "`missing` needs the kind of an event and a cure",
+	} {
+		_, faults := ReadFormat("x", text)
+		var got []string
+		for _, f := range faults {
+			got = append(got, fmt.Sprintf("%d: %s", f.Line, f.Text))
+		}
+		if !strings.Contains(strings.Join(got, "\n"), want) {
+			t.Errorf("%q\n got %q\nwant %q", text, got, want)
+		}
+	}
+}
+
+// TestFormatTimes: programs write the time in many ways.
+func TestFormatTimes(t *testing.T) {
+	want := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
+	p := New(Options{Formats: allFormats(t), MTA: Format})
+	for _, stamp := range []string{
+		"2026-03-02 10:00:00", "2026-03-02T10:00:00Z", "2026-03-02T11:00:00.000+01:00", "2026-03-02 10:00:00.000000", "2026-03-02 10:00:00,000", "2026-03-02 11:00:00 +0100",
+		"2026/03/02 10:00:00", "[02/Mar/2026 10:00:00]", "02/Mar/2026:11:00:00 +0100", "[02/Mar/2026:11:00:00 +0100]", "[02-Mar-2026 10:00:00 UTC]", "Mar  2 10:00:00",
+	} {
+		var e Event
+		if !p.Parse([]byte(stamp+" login failed for x from 192.0.2.1"), want.Add(time.Hour), &e) || !e.Time.Equal(want) {
+			t.Errorf("%s: %+v", stamp, e)
+		}
+	}
+	for _, line := range []string{"", "[", "[]", "2026-03-02", "2026-03-02 10:00:00", "[2026-03-02 10:00:00", "02/Xxx/2026 10:00:00 login failed for x from 192.0.2.1", "login failed for x from 192.0.2.1"} {
+		var e Event
+		if p.Parse([]byte(line), want, &e) {
+			t.Errorf("%q is an event", line)
+		}
+	}
+}
+
+// TestMisfits: another version of the program may write other lines, and that is noticed.
+func TestMisfits(t *testing.T) {
+	p := New(Options{Formats: allFormats(t), MTA: Format})
+	var e Event
+	for range misfitLeast {
+		if names := p.Misfits(); len(names) > 0 {
+			t.Fatalf("%s too early", names)
+		}
+		p.Parse([]byte("2026-03-02 10:00:00 login failed for x, who came from far away"), time.Now(), &e)
+	}
+	if names := p.Misfits(); len(names) != 1 || names[0] != "gateway" {
+		t.Errorf("%s", names)
+	}
+}
