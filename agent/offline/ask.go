@@ -21,7 +21,7 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 		return control.Answer{}, err
 	}
 	defer r.Close()
-	desk := diagnose.Desk{Shield: a, Resolver: r, Us: a.us(), Now: a.now}
+	desk := diagnose.Service{Shield: a, Resolver: r, Us: a.us(), Now: a.now}
 	if off, err := control.ReadMarker(a.dir); err == nil && off != nil {
 		desk.Passes = control.PassWords(true, false)
 	}

@@ -204,7 +204,7 @@ func (a *Agent) List(q block.Query) control.List {
 		}
 	}
 	for i, row := range rows {
-		if g := policy.Of(&row.Entry, row.Prefix.Addr()); g != nil {
+		if g := policy.GroundsOf(&row.Entry, row.Prefix.Addr()); g != nil {
 			row.Reason = g.Reason
 		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
 			row.Reason = a.reasons[row.Prefix]
@@ -251,7 +251,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 func (a *Agent) remember(w *control.Why) {
 	by := w.Decision.By
 	if by != nil {
-		w.Grounds = policy.Of(by, w.Prefix.Addr())
+		w.Grounds = policy.GroundsOf(by, w.Prefix.Addr())
 	}
 	if by != nil && by.Automatic() && by.Origin == a.node && by.List == 0 {
 		_ = a.state.Evidence(func(p netip.Prefix, v []byte) {

@@ -58,8 +58,8 @@ type Cluster struct {
 	o          Options
 	cfg        *config.Cluster
 	log        *slog.Logger
-	alarms     *health.Board
-	keeper     *store.Keeper
+	alarms     *health.Warnings
+	keeper     *store.Writer
 	evidence   *evidence
 	sockets    *fdstore.Sockets
 	replica    *replica.Node
@@ -111,9 +111,9 @@ type Options struct {
 	Node     string
 	Sockets  *fdstore.Sockets
 	Table    *block.Table
-	Keeper   *store.Keeper
+	State    *store.Writer
 	Known    *known.Sources
-	Alarms   *health.Board
+	Warnings *health.Warnings
 	Log      *slog.Logger
 	Accepted func(netip.Prefix) replica.Standing // how much mail of a source this host has accepted lately
 	Senders  func() int                          // how many sources have sent accepted mail
@@ -130,7 +130,7 @@ type Options struct {
 
 // New makes the replica, which starts to number the entries of this node. It does not open a port yet.
 func New(o Options) (*Cluster, error) {
-	c := &Cluster{o: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, alarms: o.Alarms, keeper: o.Keeper}
+	c := &Cluster{o: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, alarms: o.Warnings, keeper: o.State}
 	c.evidence = newEvidence(c)
 	if c.cfg == nil {
 		c.keeper.Forget(ReplicaKey) // it will be outdated when there is a cluster again
@@ -155,7 +155,7 @@ func New(o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.keeper.Early(ReplicaKey, c.state)
+	c.keeper.RegisterUnlocked(ReplicaKey, c.state)
 	return c, nil
 }
 

@@ -302,17 +302,17 @@ func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err
 	case "add":
 		words = fmt.Sprintf("key %s is understood here now; ", id)
 		if len(missing) > 0 {
-			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.keeper.Written()
+			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.keeper.Sync()
 		}
-		return words + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.keeper.Written()
+		return words + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.keeper.Sync()
 	case "use":
 		words = fmt.Sprintf("this host seals with key %s now; ", id)
 		if len(others) > 0 {
-			return words + "not known to do so yet: " + control.Few(others), c.keeper.Written()
+			return words + "not known to do so yet: " + control.Few(others), c.keeper.Sync()
 		}
-		return words + "all hosts do: the old key can be removed in half a minute, on every host", c.keeper.Written()
+		return words + "all hosts do: the old key can be removed in half a minute, on every host", c.keeper.Sync()
 	}
-	return fmt.Sprintf("key %s is gone from this host", id), c.keeper.Written()
+	return fmt.Sprintf("key %s is gone from this host", id), c.keeper.Sync()
 }
 
 // ChangeOrigin answers `origin suspend`, `resume` and `clear`.
@@ -338,14 +338,14 @@ func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, err
 			return fmt.Sprintf("host %s was suspended here already", r.Node), nil
 		}
 		c.keeper.ByHand(who, "origin suspend", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.keeper.WrittenAll()
+		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.keeper.SyncAll()
 	case "resume":
 		if !c.replica.Resume(r.Node) {
 			return fmt.Sprintf("host %s was not suspended here", r.Node), nil
 		}
 		c.o.Blocked()
 		c.keeper.ByHand(who, "origin resume", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.keeper.WrittenAll()
+		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.keeper.SyncAll()
 	}
 	e, err := c.o.Table.ClearOrigin(r.Node, time.Now())
 	if err != nil {
@@ -359,5 +359,5 @@ func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, err
 	if m.Suspended {
 		words = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
 	}
-	return words, c.keeper.Written(e)
+	return words, c.keeper.Sync(e)
 }

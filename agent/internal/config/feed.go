@@ -36,11 +36,11 @@ var presets = map[string][]Feed{
 	},
 }
 
-// Preset returns the feeds behind a name. There are none if the name is no preset.
-func Preset(name string) []Feed { return slices.Clone(presets[name]) }
+// FeedPreset returns the feeds behind a name. There are none if the name is no preset.
+func FeedPreset(name string) []Feed { return slices.Clone(presets[name]) }
 
-// Presets returns the names of the presets.
-func Presets() (names []string) {
+// FeedPresets returns the names of the presets.
+func FeedPresets() (names []string) {
 	for name := range presets {
 		names = append(names, name)
 	}
@@ -48,8 +48,8 @@ func Presets() (names []string) {
 	return names
 }
 
-// Publisher returns the name and the web site of who publishes a preset. Both are empty for other feeds.
-func Publisher(f Feed) (name, site string) {
+// FeedPublisher returns the name and the web site of who publishes a preset. Both are empty for other feeds.
+func FeedPublisher(f Feed) (name, site string) {
 	for _, p := range presets["spamhaus-drop"] {
 		if p.URL == f.URL {
 			return "Spamhaus", "https://www.spamhaus.org/"

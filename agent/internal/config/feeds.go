@@ -28,8 +28,8 @@ func (c *checker) feeds(list []any) {
 		var some []Feed
 		switch v := item.(type) {
 		case string:
-			if some = Preset(v); some == nil {
-				c.fault(at, feedHint, "is none of the feeds that are known by name: %s", strings.Join(Presets(), ", "))
+			if some = FeedPreset(v); some == nil {
+				c.fault(at, feedHint, "is none of the feeds that are known by name: %s", strings.Join(FeedPresets(), ", "))
 			}
 		case map[string]any:
 			if f, ok := c.feed(at, v); ok {

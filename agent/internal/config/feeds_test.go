@@ -17,7 +17,7 @@ func TestFeeds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := append(Preset("spamhaus-drop"),
+	want := append(FeedPreset("spamhaus-drop"),
 		Feed{Name: "bad", URL: "https://user:KEY@lists.example.org/bad.txt?key=KEY", Every: 12 * time.Hour},
 		Feed{Name: "own", File: "/etc/mxshield/bad.txt"},
 		Feed{Name: "crowdsec", LAPI: "http://127.0.0.1:8080", KeyFile: "/etc/mxshield/crowdsec.key"})

@@ -89,7 +89,7 @@ func TestForgetAccount(t *testing.T) {
 	d.takeLog(&log)
 	d.Keeper.ByHand("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
 	d.Accounts.Hurry()
-	if err := d.Keeper.WrittenAll(); err != nil {
+	if err := d.Keeper.SyncAll(); err != nil {
 		t.Fatal(err)
 	}
 	desk := api.New(d.Office, nil, nil)

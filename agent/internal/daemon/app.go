@@ -75,10 +75,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			replay.Command(stdout, terminal, onUsage),
 			// What the units run as root.
 			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
-				return Own(x.String("config"), x.IsSet("config"))
+				return ownFiles(x.String("config"), x.IsSet("config"))
 			}},
 			{Name: "hook", Hidden: true, Usage: "run a program that the config names, for the agent at standard input", Action: func(x *cli.Context) error {
-				return Hook(x.Context, os.Stdin, x.String("config"))
+				return serveHook(x.Context, os.Stdin, x.String("config"))
 			}},
 		}, shellCommands(stdout)...),
 	}
@@ -115,10 +115,10 @@ func check(x *cli.Context, stdout io.Writer) error {
 	case format != "table":
 		return cmdline.UsageError{Err: fmt.Errorf("-o %.20q: table or json", format)}
 	}
-	var report Report
+	var report checkReport
 	cfg, err := config.Read(x.String("config"), x.IsSet("config"))
 	if err == nil && !x.Bool("config-only") {
-		report, err = Run(x.Context, cfg, x.String("config"), text)
+		report, err = runCheck(x.Context, cfg, x.String("config"), text)
 	}
 	if x.String("output") == "json" {
 		if werr := report.WriteJSON(stdout, err); werr != nil {

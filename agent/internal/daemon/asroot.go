@@ -30,9 +30,9 @@ import (
 // goodConfig is a copy of the last config without a fault, for the day when somebody breaks it. The agent has one of its own, which it can write.
 const goodConfig = "/var/lib/mxshield-hook/mxshield.yaml"
 
-// Own gives the pins and the state to the agent's user. They belong to root after an upgrade from 0.2.0, or after the agent was run by hand.
+// ownFiles gives the pins and the state to the agent's user. They belong to root after an upgrade from 0.2.0, or after the agent was run by hand.
 // The user is the owner of the unit's state directory. The cluster key keeps its owner, which configuration management may set.
-func Own(path string, named bool) error {
+func ownFiles(path string, named bool) error {
 	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
 	fi, err := os.Stat(state)
 	if err != nil {
@@ -89,9 +89,9 @@ func openSyslogSockets(logs []config.Log, uid int) (err error) {
 	return err
 }
 
-// Hook serves one call of the agent.
-func Hook(ctx context.Context, conn io.ReadWriter, path string) error {
-	return privsep.Serve(ctx, conn, func() (may privsep.Permissions, err error) {
+// serveHook serves one call of the agent.
+func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
+	return privsep.ServeHook(ctx, conn, func() (may privsep.HookPermissions, err error) {
 		cfg, _, err := readConfig(path, false)
 		if err != nil {
 			return may, err

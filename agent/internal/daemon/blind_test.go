@@ -85,15 +85,15 @@ func TestLogStops(t *testing.T) {
 
 	now := time.Now()
 	log := slog.New(slog.DiscardHandler)
-	d := &agent{dispatch.Join(pipeline.New(&config.Config{MXPorts: []uint16{25}, State: filepath.Join(t.TempDir(), "state.db")}, "test", nil, nil, log, health.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(&config.Config{MXPorts: []uint16{25}, State: filepath.Join(t.TempDir(), "state.db")}, "test", nil, nil, log, health.NewWarnings(log)))}
 	minutes := func(n int, want bool) {
 		t.Helper()
 		for range n * int(time.Minute/inspectEvery) {
 			now = now.Add(inspectEvery)
 			d.Sight.Tell(now)
 		}
-		if got := strings.Contains(d.Alarms.Warnings()["blind silent"], "`logs`"); got != want {
-			t.Errorf("warned: %v, want %v: %q", got, want, d.Alarms.Warnings())
+		if got := strings.Contains(d.Alarms.All()["blind silent"], "`logs`"); got != want {
+			t.Errorf("warned: %v, want %v: %q", got, want, d.Alarms.All())
 		}
 	}
 	come("EHLO x\r\n")
@@ -130,15 +130,15 @@ func TestStandstill(t *testing.T) {
 			s.minute()
 			for i, text := range []string{"it is attached anew", "With `attach: auto` tcx or clsact is tried now"} {
 				blindfold(t, s.pin)
-				if s.minute(); s.d.Alarms.Warnings()["blind still"] != "" {
-					t.Errorf("after a minute: %q", s.d.Alarms.Warnings())
+				if s.minute(); s.d.Alarms.All()["blind still"] != "" {
+					t.Errorf("after a minute: %q", s.d.Alarms.All())
 				}
-				if s.minute(); !strings.Contains(s.d.Alarms.Warnings()["blind still"], text) {
-					t.Errorf("warnings: %q, want %q", s.d.Alarms.Warnings(), text)
+				if s.minute(); !strings.Contains(s.d.Alarms.All()["blind still"], text) {
+					t.Errorf("warnings: %q, want %q", s.d.Alarms.All(), text)
 				}
 				before := s.seen()
-				if s.minute(); s.d.Alarms.Warnings()["blind still"] != "" || s.seen() < before+packets {
-					t.Errorf("%s: it still sees nothing: %q", text, s.d.Alarms.Warnings())
+				if s.minute(); s.d.Alarms.All()["blind still"] != "" || s.seen() < before+packets {
+					t.Errorf("%s: it still sees nothing: %q", text, s.d.Alarms.All())
 				}
 				on := s.on("eth0")
 				if (on.Mode == bpf.Native) != c.native[i] {
@@ -202,7 +202,7 @@ func newStandstill(t *testing.T, kind string, attach bpf.Mode) *standstill {
 	if err := shield.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	s.d = &agent{dispatch.Join(pipeline.New(&config.Config{Attach: string(attach), State: filepath.Join(t.TempDir(), "state.db")}, "test", shield, nil, log, health.New(log)))}
+	s.d = &agent{dispatch.Join(pipeline.New(&config.Config{Attach: string(attach), State: filepath.Join(t.TempDir(), "state.db")}, "test", shield, nil, log, health.NewWarnings(log)))}
 	return s
 }
 

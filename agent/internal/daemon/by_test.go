@@ -23,7 +23,7 @@ import (
 )
 
 // withNetworks gives the desk a database, with networks as "PREFIX AS COUNTRY".
-func withNetworks(t testing.TB, d *api.Desk, networks ...string) {
+func withNetworks(t testing.TB, d *api.Server, networks ...string) {
 	t.Helper()
 	tree, err := mmdbwriter.New(mmdbwriter.Options{IncludeReservedNetworks: true})
 	if err != nil {

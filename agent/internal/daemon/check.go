@@ -31,9 +31,9 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Run prints what the agent would do with this config and why, and the warnings of the running agent. It returns the same as a Report, and
+// runCheck prints what the agent would do with this config and why, and the warnings of the running agent. It returns the same as a Report, and
 // the errors that it has found. It changes nothing.
-func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
+func runCheck(ctx context.Context, cfg *config.Config, path string, out io.Writer) (checkReport, error) {
 	c := checkup{cfg: cfg, path: path}
 	c.print = func(name, format string, a ...any) {
 		line := fmt.Sprintf(format, a...)
@@ -82,7 +82,7 @@ type checkup struct {
 	faults []error // nil ones count for nothing
 
 	running    *control.Status // of the running agent; nil: none answers
-	report     Report
+	report     checkReport
 	cannotLoad bool // this process could not load the BPF program
 }
 
@@ -183,7 +183,7 @@ func (c *checkup) others() {
 		c.print("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.Known, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
 	}
 	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
-		_, err := privsep.Read(a.KeyFile)
+		_, err := privsep.ReadKeyFile(a.KeyFile)
 		c.faults = append(c.faults, err)
 		c.print("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
 	}

@@ -63,7 +63,7 @@ func TestWrongClockForgetsNobody(t *testing.T) {
 // TestPast: at the first start, only what is older than the agent by ten minutes leads to no block, whenever the line is read.
 func TestPast(t *testing.T) {
 	now := time.Now()
-	d := &pipeline.Intake{FirstStart: true, Started: now.Add(-time.Hour)}
+	d := &pipeline.Pipeline{FirstStart: true, Started: now.Add(-time.Hour)}
 	for age, want := range map[time.Duration]bool{0: false, 69 * time.Minute: false, 71 * time.Minute: true} {
 		if got := d.IsPast(now.Add(-age).UTC().Round(0), now); got != want {
 			t.Errorf("%s: %v", age, got)

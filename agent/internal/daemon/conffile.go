@@ -116,7 +116,7 @@ func (f *confFile) worked() error {
 }
 
 // works is called when the agent is running. It saves the copy, or warns that the agent is running with the copy.
-func (f *confFile) works(alarms *health.Board, log *slog.Logger) {
+func (f *confFile) works(alarms *health.Warnings, log *slog.Logger) {
 	if f.refused != "" {
 		alarms.Warn("reload", f.refused, nil)
 	}
@@ -149,7 +149,7 @@ func (f *confFile) reloaded(cfg *config.Config) {
 }
 
 // compare warns in status if the config on disk is not the one that the agent uses, and says what to do.
-func (f *confFile) compare(alarms *health.Board) {
+func (f *confFile) compare(alarms *health.Warnings) {
 	if !f.changed() {
 		return
 	}

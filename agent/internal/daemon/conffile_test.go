@@ -85,7 +85,7 @@ func TestBrokenConfigWithoutCopy(t *testing.T) {
 		t.Errorf("%+v, it says %q", cfg, f.problem)
 	}
 	log := slog.New(slog.DiscardHandler)
-	logs := inputs.New(cfg, nil, log, health.New(log))
+	logs := inputs.New(cfg, nil, log, health.NewWarnings(log))
 	if logs.Open(t.Context(), nil, 0); len(logs.All) > 0 {
 		t.Error("it reads logs")
 	}
@@ -97,7 +97,7 @@ func TestConfigOnDiskDiffers(t *testing.T) {
 	file, write := inUnit(t)
 	write("allow: [198.18.0.0/24]\n")
 	log := slog.New(slog.DiscardHandler)
-	alarms, conf := health.New(log), file()
+	alarms, conf := health.NewWarnings(log), file()
 	if _, err := conf.start(); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func TestConfigOnDiskDiffers(t *testing.T) {
 	} {
 		write(step.text)
 		conf.compare(alarms)
-		if w := alarms.Warnings()["config on disk"]; step.says == "" && w != "" || !strings.Contains(w, step.says) {
+		if w := alarms.All()["config on disk"]; step.says == "" && w != "" || !strings.Contains(w, step.says) {
 			t.Errorf("%q: status says %q", step.text, w)
 		}
 	}

@@ -41,8 +41,8 @@ func openCrashed(t *testing.T, dir string) *crashed {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(d.Alarms.Warnings()) > 0 {
-		t.Fatal(d.Alarms.Warnings())
+	if len(d.Alarms.All()) > 0 {
+		t.Fatal(d.Alarms.All())
 	}
 	d.Judges = d.NewJudge()
 	c := &crashed{t: t, agent: d, at: map[string]int{}}

@@ -16,7 +16,7 @@ import (
 type desk struct {
 	*dispatch.Office
 	shield    *shield
-	operator  *api.Desk
+	operator  *api.Server
 	own       *reputation.Monitor
 	publisher *export.Publisher
 	scrapes   *export.Scrapes

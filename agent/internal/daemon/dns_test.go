@@ -83,7 +83,7 @@ func bareDaemon(t testing.TB, r dnslist.Resolver, sites ...string) *agent {
 	cfg.Senders = nil                                  // no server answers here, so no verdict may wait for names
 	cfg.State = filepath.Join(t.TempDir(), "state.db") // not that of the host
 	log := slog.New(slog.DiscardHandler)
-	d := &agent{dispatch.Join(pipeline.New(cfg, "test", nil, nil, log, health.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(cfg, "test", nil, nil, log, health.NewWarnings(log)))}
 	d.Keeper.Seed = 1
 
 	d.NewScorer()
@@ -100,7 +100,7 @@ func bareDaemon(t testing.TB, r dnslist.Resolver, sites ...string) *agent {
 		}
 		cfg.DNS.Lists = append(cfg.DNS.Lists, l)
 	}
-	d.Lists = pipeline.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
 	d.Judges = d.NewJudge()
 	d.NewParser()
 	if r != nil {

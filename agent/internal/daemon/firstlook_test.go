@@ -49,7 +49,7 @@ func TestFirstLook(t *testing.T) {
 	}
 	t.Cleanup(shield.Close)
 
-	d := &agent{dispatch.Join(pipeline.New(cfg, "test", shield, nil, log, health.New(log)))}
+	d := &agent{dispatch.Join(pipeline.New(cfg, "test", shield, nil, log, health.NewWarnings(log)))}
 	if _, err := d.OpenState(); err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestFirstLook(t *testing.T) {
 	}
 	d.Resolver = r
 	d.OpenNeverBlock()
-	d.Lists = pipeline.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
 	d.Judges = d.NewJudge()
 	first := d.NewFirstLook()
 	if err := d.Power.Attach(); err != nil {

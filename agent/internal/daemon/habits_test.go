@@ -74,7 +74,7 @@ func TestHackedAccount(t *testing.T) {
 		t.Errorf("%q, %v", b, err)
 	}
 
-	if err := d.Keeper.WrittenAll(); err != nil {
+	if err := d.Keeper.SyncAll(); err != nil {
 		t.Fatal(err)
 	}
 	was := d.Accounts.Cases(control.CaseHacked, time.Time{})

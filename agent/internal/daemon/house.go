@@ -26,16 +26,16 @@ const (
 // house does the periodic work, one job after the other.
 type house struct {
 	core      *dispatch.Office
-	conf      *confFile            // nil in tests
-	firstLook *preaccept.FirstLook // nil without dns.before_accept
+	conf      *confFile          // nil in tests
+	firstLook *preaccept.Checker // nil without dns.before_accept
 	mxs       *allowlist.OwnMXs
 	log       *slog.Logger
-	alarms    *health.Board
+	alarms    *health.Warnings
 	alive     <-chan struct{}     // whoever sends wants to know whether this goes on
 	restart   chan *config.Config // receives the config with which the agent must start again
 }
 
-func newHouse(core *dispatch.Office, conf *confFile, first *preaccept.FirstLook, mxs *allowlist.OwnMXs) *house {
+func newHouse(core *dispatch.Office, conf *confFile, first *preaccept.Checker, mxs *allowlist.OwnMXs) *house {
 	return &house{core: core, conf: conf, firstLook: first, mxs: mxs, log: core.Log, alarms: core.Alarms, restart: make(chan *config.Config, 1)}
 }
 

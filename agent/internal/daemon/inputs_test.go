@@ -53,7 +53,7 @@ func (s standing) ID() string                                           { return
 // TestLagOfInputs: while there are more lines to read, the age of the newest event is how far behind an input is, in seconds.
 func TestLagOfInputs(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default(), nil, log, health.New(log))
+	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for _, c := range []struct {
 		s       tail.Status
@@ -81,7 +81,7 @@ func TestLagOfInputs(t *testing.T) {
 // TestLostLines: status says for a day that lines may be missing.
 func TestLostLines(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
-	r := inputs.New(config.Default(), nil, log, health.New(log))
+	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for ago, want := range map[time.Duration]int{time.Hour: 1, 25 * time.Hour: 0} {
 		r.All = []tail.Input{standing(tail.Status{Input: "file:/mail.log", State: tail.Following, Lost: now.Add(-ago)})}

@@ -141,7 +141,7 @@ func TestStateLostWhileRunning(t *testing.T) {
 	if n := next.Table.Count(time.Now()).Blocks; n != 401 || next.Keeper.Seed != d.Keeper.Seed {
 		t.Errorf("%d blocks are in the new file, seed %d for %d", n, next.Keeper.Seed, d.Keeper.Seed)
 	}
-	if d.Alarms.Warnings()["state"] == "" {
+	if d.Alarms.All()["state"] == "" {
 		t.Error("nothing tells of it")
 	}
 }
@@ -157,7 +157,7 @@ func TestLinePanics(t *testing.T) {
 	if n := d.Table.Count(time.Now()).Blocks; n != 1 {
 		t.Errorf("%d blocks", n)
 	}
-	if n := d.Mishaps.Read()["log line"]; n != 3 {
+	if n := d.Mishaps.Counts()["log line"]; n != 3 {
 		t.Errorf("%d lines were skipped", n)
 	}
 }

@@ -49,7 +49,7 @@ func TestLookup(t *testing.T) {
 	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "mta1.yahoo.test.")
-	d.Lists = pipeline.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
 	d.Judges = d.NewJudge()
 	d.runNames(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

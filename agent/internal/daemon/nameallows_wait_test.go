@@ -37,7 +37,7 @@ func namedDaemon(t testing.TB, r *resolve.Resolver, rules ...string) *agent {
 		d.Config.Senders = append(d.Config.Senders, s)
 	}
 	d.OpenNeverBlock()
-	d.Lists = pipeline.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
 	d.Judges = d.NewJudge()
 	s, _, err := store.Open(filepath.Join(t.TempDir(), "state.db"), time.Now())
 	if err != nil {

@@ -56,7 +56,7 @@ func TestMessages(t *testing.T) {
 	d.Config.Notify.Webhook = srv.URL
 	now := time.Now().Add(-time.Hour)
 	lists := &answers{says: dnslist.Listed}
-	own, err := reputation.New(reputation.Options{Own: []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}, Lists: lists, Log: slog.New(slog.DiscardHandler)})
+	own, err := reputation.NewChecker(reputation.Options{Own: []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}, Lists: lists, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestMessages(t *testing.T) {
 	defer func() { stop() }()
 
 	lists.says = dnslist.Clean
-	own, err = reputation.New(reputation.Options{Own: []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}, Lists: lists, Log: slog.New(slog.DiscardHandler)})
+	own, err = reputation.NewChecker(reputation.Options{Own: []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}, Lists: lists, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func TestMessages(t *testing.T) {
 }
 
 // openTalking opens a host whose messages arrive in an inbox.
-func openTalking(t *testing.T) (*agent, *api.Desk, *inbox) {
+func openTalking(t *testing.T) (*agent, *api.Server, *inbox) {
 	t.Helper()
 	in := &inbox{}
 	srv := httptest.NewServer(in)

@@ -99,13 +99,13 @@ func TestOwnWish(t *testing.T) {
 }
 
 // paged is an agent without a cluster that has a page for blocked senders.
-func paged(t *testing.T) *api.Desk {
+func paged(t *testing.T) *api.Server {
 	d, _ := pagedAt(t)
 	return d
 }
 
 // pagedAt returns it with its DNS server.
-func pagedAt(t *testing.T) (*api.Desk, *resolvetest.Names) {
+func pagedAt(t *testing.T) (*api.Server, *resolvetest.Names) {
 	n, r, _ := resolvetest.Serve(t)
 	d := namedDaemon(t, r)
 	d.Config.BlockedPage = "https://mx.example.org/blocked/"
@@ -117,7 +117,7 @@ func pagedAt(t *testing.T) (*api.Desk, *resolvetest.Names) {
 func TestLinks(t *testing.T) {
 	d, other := paged(t), paged(t)
 	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
-	link := func(of *api.Desk, until time.Time) string { return path.Base(of.Core.Page.Link(source, until)) }
+	link := func(of *api.Server, until time.Time) string { return path.Base(of.Core.Page.Link(source, until)) }
 	for name, x := range map[string]struct {
 		word string
 		ok   bool
@@ -127,7 +127,7 @@ func TestLinks(t *testing.T) {
 		"without end":          {link(d, time.Time{}), true},
 		"old":                  {link(d, now.Add(-dispatch.PageAfter-time.Minute)), false},
 		"of another site":      {link(other, now.Add(time.Hour)), false},
-		"of a known key":       {responder.Make(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
+		"of a known key":       {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
 		"none":                 {"", false},
 	} {
 		o, err := d.OwnBlock(x.word)

@@ -24,7 +24,7 @@ import (
 )
 
 // oursAt gives an agent the domain of the texts in desk/answer/testdata.
-func oursAt(t *testing.T, d *api.Desk, n *resolvetest.Names) {
+func oursAt(t *testing.T, d *api.Server, n *resolvetest.Names) {
 	t.Helper()
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
 	n.Set("mx1.ours.example.", "A", "203.0.113.5")
@@ -111,7 +111,7 @@ func TestPolicy(t *testing.T) {
 		}
 		d := paged(t)
 		*d.Core.Config = *c
-		d.Core.Lists = pipeline.NewDNSLists(d.Core.Intake, r)
+		d.Core.Lists = pipeline.NewDNSLists(d.Core.Pipeline, r)
 		p, err := d.Policy()
 		if err != nil {
 			t.Fatal(err)
@@ -174,7 +174,7 @@ func TestCheckSender(t *testing.T) {
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
 	d.Core.Config.DNS.Lists = []dnslist.List{l}
-	d.Core.Lists = pipeline.NewDNSLists(d.Core.Intake, d.Core.Resolver)
+	d.Core.Lists = pipeline.NewDNSLists(d.Core.Pipeline, d.Core.Resolver)
 	(&agent{d.Core}).runNames(t)
 	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
 	d.Core.Table.SetRefusing([]uint16{psbl}, time.Now()) // else its blocks do not count

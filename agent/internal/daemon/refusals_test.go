@@ -20,12 +20,12 @@ import (
 // lists in the config it does not.
 func TestRefusedAfterRestart(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	d.Keeper.Keep(pipeline.RefusalsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
+	d.Keeper.Put(pipeline.RefusalsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
 	if err := d.Keeper.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	d = d.onDisk(t)
-	d.Refusals = pipeline.NewRefusals(d.Intake, nil)
+	d.Refusals = pipeline.NewRefusals(d.Pipeline, nil)
 	d.RefusedByList(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2})
 	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
 	by := d.Table.Decide(p, now)
@@ -36,12 +36,12 @@ func TestRefusedAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := d.onDisk(t)
-	if next.Refusals = pipeline.NewRefusals(next.Intake, nil); !next.Table.Decide(p, now).Drop {
+	if next.Refusals = pipeline.NewRefusals(next.Pipeline, nil); !next.Table.Decide(p, now).Drop {
 		t.Error("a restart lets it in")
 	}
 	next = d.onDisk(t)
 	next.Config.DNS.FindLists = false
-	if next.Refusals = pipeline.NewRefusals(next.Intake, nil); next.Table.Decide(p, now).Drop {
+	if next.Refusals = pipeline.NewRefusals(next.Pipeline, nil); next.Table.Decide(p, now).Drop {
 		t.Error("it is still blocked, although the config names its own lists")
 	}
 }
@@ -49,13 +49,13 @@ func TestRefusedAfterRestart(t *testing.T) {
 // TestRefusedWords: why and list name the list. The evidence for another block of the same source stays.
 func TestRefusedWords(t *testing.T) {
 	d := openTrapped(t, t.TempDir())
-	d.Keeper.KeepEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
+	d.Keeper.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
 	defer func() {
 		if e := d.StoredEvidence(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {
 			t.Errorf("the evidence is now %+v", e)
 		}
 	}()
-	d.Refusals = pipeline.NewRefusals(d.Intake, nil)
+	d.Refusals = pipeline.NewRefusals(d.Pipeline, nil)
 	d.Table.SetRefusing([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
 	d.RefusedByList(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
 	w, err := api.New(d.Office, nil, nil).Why(netip.MustParsePrefix("198.51.100.7/32"))

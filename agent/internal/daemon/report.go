@@ -10,27 +10,27 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Report is the output of `check -o json`.
-type Report struct {
+// checkReport is the output of `check -o json`.
+type checkReport struct {
 	OK       bool              `json:"ok"`        // there are no errors
 	CanStart bool              `json:"can_start"` // OK, and this user could load the BPF program; false with --config-only
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
 	Ports    *control.Ports    `json:"ports,omitempty"`
-	Sections []Section         `json:"sections"` // the lines of the text output
+	Sections []checkSection    `json:"sections"` // the lines of the text output
 }
 
-// A Section is one name of the text output with its lines.
-type Section struct {
+// A checkSection is one name of the text output with its lines.
+type checkSection struct {
 	Name  string   `json:"name"`
 	Lines []string `json:"lines"`
 }
 
 // add appends a line. An empty name continues the last section.
-func (r *Report) add(name, line string) {
+func (r *checkReport) add(name, line string) {
 	if name != "" || len(r.Sections) == 0 {
-		r.Sections = append(r.Sections, Section{Name: name})
+		r.Sections = append(r.Sections, checkSection{Name: name})
 	}
 	last := &r.Sections[len(r.Sections)-1]
 	last.Lines = append(last.Lines, line)
@@ -40,12 +40,12 @@ func (r *Report) add(name, line string) {
 }
 
 // WriteJSON writes the report, with the errors that are joined in err.
-func (r Report) WriteJSON(w io.Writer, err error) error {
+func (r checkReport) WriteJSON(w io.Writer, err error) error {
 	r.OK, r.Errors = err == nil, []control.Error{}
 	for _, e := range control.SplitErrors(err) {
 		r.Errors = append(r.Errors, control.Error{Text: e.Error(), Hint: hint.Of(e)})
 	}
-	r.Warnings, r.Sections = append([]string{}, r.Warnings...), append([]Section{}, r.Sections...)
+	r.Warnings, r.Sections = append([]string{}, r.Warnings...), append([]checkSection{}, r.Sections...)
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err == nil {
 		_, err = fmt.Fprintf(w, "%s\n", b)

@@ -267,7 +267,7 @@ func TestAbuseIPDB(t *testing.T) {
 		t.Errorf("%v", o.asked)
 	}
 	d.OpenNeverBlock()
-	d.Lists = pipeline.NewDNSLists(d.Intake, d.Resolver)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, d.Resolver)
 	l, err := desk.Lookup(t.Context(), netip.MustParseAddr("198.18.0.1"))
 	if err != nil || l.AbuseIPDB == nil || l.AbuseIPDB.Confidence != 87 || l.AbuseIPDB.Reporters != 12 {
 		t.Errorf("%v %+v", err, l)

@@ -44,7 +44,7 @@ func TestReputation(t *testing.T) {
 	d.Config.DNS.Lists = []dnslist.List{l}
 	d.Config.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
 	d.Config.DNS.OwnHook = script(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+told+`.new; mv `+told+`.new `+told)
-	d.Lists = pipeline.NewDNSLists(d.Intake, r)
+	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
 	d.Judges = d.NewJudge()
 	d.OpenMessenger(nil, nil)
 	own, err := reputation.NewMonitor(d.Config, d.Lists.Engine, d.Resolver, d.MXs, d.Keeper, time.Now, d.Messenger.CallOwnHook, d.Log)
@@ -86,7 +86,7 @@ func TestReputation(t *testing.T) {
 	if h, err := d.Keeper.Store.History(netip.MustParsePrefix("198.18.0.25/32"), 10); err != nil || len(h) != 1 || h[0].Action != "listed" || h[0].Detail != "psbl.surriel.com: PSBL" {
 		t.Errorf("%v %+v", err, h)
 	}
-	if w, err := reputation.New(reputation.Options{Own: d.Config.DNS.Own, Saved: d.saved(t)[reputation.ReputationKey], Log: d.Log}); err != nil || len(w.Events(netip.Addr{}, 10)) != 1 {
+	if w, err := reputation.NewChecker(reputation.Options{Own: d.Config.DNS.Own, Saved: d.saved(t)[reputation.ReputationKey], Log: d.Log}); err != nil || len(w.Events(netip.Addr{}, 10)) != 1 {
 		t.Errorf("the history is not kept: %v", err)
 	}
 }
@@ -107,7 +107,7 @@ func TestAboutOwn(t *testing.T) {
 	d := namedDaemon(t, r)
 	d.Config.DNS.Lists = []dnslist.List{l}
 	d.Config.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
-	own, err := reputation.NewMonitor(d.Config, pipeline.NewDNSLists(d.Intake, r).Engine, d.Resolver, d.MXs, d.Keeper, time.Now, nil, d.Log)
+	own, err := reputation.NewMonitor(d.Config, pipeline.NewDNSLists(d.Pipeline, r).Engine, d.Resolver, d.MXs, d.Keeper, time.Now, nil, d.Log)
 	if err != nil {
 		t.Fatal(err)
 	}

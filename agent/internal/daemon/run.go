@@ -59,7 +59,7 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 		return err
 	}
 	defer s.close()
-	office := dispatch.Join(s.Intake) // it gets its part of the state file
+	office := dispatch.Join(s.Pipeline) // it gets its part of the state file
 	if err := s.open(l.sockets); err != nil {
 		return err
 	}

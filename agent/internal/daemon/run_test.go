@@ -23,7 +23,7 @@ func TestKernelRefusesFloods(t *testing.T) {
 		"it refuses a part": {with: refuses, warns: true},
 		"nothing works":     {with: fails, without: errors.New("another"), want: fails},
 	} {
-		a := health.New(slog.New(slog.DiscardHandler))
+		a := health.NewWarnings(slog.New(slog.DiscardHandler))
 		_, err := datapath.OpenKernel(func(o bpf.Options) (*bpf.Shield, error) {
 			if o.Flood {
 				return nil, c.with
@@ -31,7 +31,7 @@ func TestKernelRefusesFloods(t *testing.T) {
 			return nil, c.without
 		}, bpf.Options{Flood: true}, a)
 		warnings := map[string]string{}
-		maps.Copy(warnings, a.Warnings())
+		maps.Copy(warnings, a.All())
 		if !errors.Is(err, c.want) || len(warnings) > 0 != c.warns {
 			t.Errorf("%s: %v, warnings %v", name, err, warnings)
 		}

@@ -39,7 +39,7 @@ func TestStatusAndWhyReportEffectiveSettings(t *testing.T) {
 
 func TestCheckJSON(t *testing.T) {
 	dir := t.TempDir()
-	check := func(config string) (report Report, code int) {
+	check := func(config string) (report checkReport, code int) {
 		t.Helper()
 		path := filepath.Join(dir, "conf.yaml")
 		base := fmt.Sprintf("interfaces: [lo]\nlogs: none\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\n", dir)

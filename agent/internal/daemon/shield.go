@@ -24,10 +24,10 @@ import (
 
 // shield is the wing that reads the log, blocks, and shares blocks. It works without the other one.
 type shield struct {
-	*pipeline.Intake
+	*pipeline.Pipeline
 	listener net.Listener // of the control socket
-	first    *preaccept.FirstLook
-	floods   flood.Doors
+	first    *preaccept.Checker
+	floods   flood.PortGroups
 	marks    map[string][]byte // how far each log was read
 	past     *pipeline.Past
 	learned  chan struct{} // closed when the old logs have been read
@@ -48,7 +48,7 @@ func newShield(cfg *config.Config, log *slog.Logger) (*shield, error) {
 		return nil, err
 	}
 	off, err := control.ReadMarker(filepath.Dir(cfg.State))
-	board := health.New(log)
+	board := health.NewWarnings(log)
 	var kernel *bpf.Shield
 	if err == nil {
 		kernel, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, board)
@@ -57,7 +57,7 @@ func newShield(cfg *config.Config, log *slog.Logger) (*shield, error) {
 		s.listener.Close()
 		return nil, err
 	}
-	s.Intake = pipeline.New(cfg, node, kernel, off, log, board)
+	s.Pipeline = pipeline.New(cfg, node, kernel, off, log, board)
 	return s, nil
 }
 
@@ -81,16 +81,16 @@ func (s *shield) open(sockets *fdstore.Sockets) (err error) {
 		return err
 	}
 	if s.Resolver, err = resolve.New(resolve.Options{
-		Servers: s.Config.DNS.Resolvers, Mishap: func(v any, stack []byte) { s.Mishaps.Note("DNS answer", v, stack) },
+		Servers: s.Config.DNS.Resolvers, Mishap: func(v any, stack []byte) { s.Mishaps.Record("DNS answer", v, stack) },
 	}); err != nil {
 		return err
 	}
 	s.OpenNeverBlock()
-	s.Lists, s.Refusals = pipeline.NewDNSLists(s.Intake, s.Resolver), pipeline.NewRefusals(s.Intake, s.Resolver)
+	s.Lists, s.Refusals = pipeline.NewDNSLists(s.Pipeline, s.Resolver), pipeline.NewRefusals(s.Pipeline, s.Resolver)
 	s.Judges = s.NewJudge()
 	s.first = s.NewFirstLook()
 	s.floods = flood.New(flood.Options{
-		Config: s.Config, Shield: s.Shield, Table: s.Table, Known: s.Known, Alarms: s.Alarms, Log: s.Log,
+		Config: s.Config, Shield: s.Shield, Table: s.Table, Known: s.Known, Warnings: s.Alarms, Log: s.Log,
 		Off: func() bool { return s.Power.Off() != nil }, Talks: s.Desk.Talks, Score: s.WithScores, News: s.News,
 	})
 	s.Parole = s.NewParole(s.floods.On)
@@ -102,7 +102,7 @@ func (s *shield) restore(ctx context.Context, sockets *fdstore.Sockets) {
 	s.Waiting.Resume()
 	s.Ports.ResumeMailboxes()
 	s.Inputs = inputs.New(s.Config, sockets, s.Log, s.Alarms)
-	s.past = pipeline.NewPast(s.Intake, s.marks)
+	s.past = pipeline.NewPast(s.Pipeline, s.marks)
 	s.Inputs.Open(ctx, s.marks, s.past.Journal())
 	s.NewParser()
 	s.Never.Refresh(ctx, true)

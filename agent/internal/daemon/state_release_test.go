@@ -37,7 +37,7 @@ func openFixture(t *testing.T, path string) *agent {
 		t.Fatal(err)
 	}
 	d := openTrapped(t, dir)
-	if w := d.Alarms.Warnings()["state"]; w != "" {
+	if w := d.Alarms.All()["state"]; w != "" {
 		t.Errorf("%s", w)
 	}
 	return d

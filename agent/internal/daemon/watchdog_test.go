@@ -21,7 +21,7 @@ func TestWatchdog(t *testing.T) {
 		var beats atomic.Int32
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
-		d := &pipeline.Intake{Alive: watchdog.lines}
+		d := &pipeline.Pipeline{Alive: watchdog.lines}
 		go watchdog.run(ctx)
 		go d.ReadLines(ctx, make(chan tail.Batch))
 		work := func() (hang func()) { // the housekeeper

@@ -13,9 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Board keeps the warnings that status shows, and limits how often the log repeats itself. Its methods may be called while any
+// Warnings keeps the warnings that status shows, and limits how often the log repeats itself. Its methods may be called while any
 // other lock is held.
-type Board struct {
+type Warnings struct {
 	log *slog.Logger
 
 	mu       sync.Mutex // guards the fields below; no other lock is taken while it is held
@@ -26,12 +26,12 @@ type Board struct {
 	blocks   int
 }
 
-func New(log *slog.Logger) *Board {
-	return &Board{log: log, warnings: map[string]string{}, told: map[string]time.Time{}}
+func NewWarnings(log *slog.Logger) *Warnings {
+	return &Warnings{log: log, warnings: map[string]string{}, told: map[string]time.Time{}}
 }
 
 // Warn logs a problem that lasts and shows it in status.
-func (a *Board) Warn(key, text string, err error) {
+func (a *Warnings) Warn(key, text string, err error) {
 	if a.Set(key, text, err) {
 		args := []any{}
 		if err != nil {
@@ -45,7 +45,7 @@ func (a *Board) Warn(key, text string, err error) {
 }
 
 // Set shows a warning in status and does not log it. An empty text removes the warning. It reports whether the text is new.
-func (a *Board) Set(key, text string, err error) bool {
+func (a *Warnings) Set(key, text string, err error) bool {
 	if err != nil {
 		text += ": " + hint.Text(err)
 	}
@@ -63,7 +63,7 @@ func (a *Board) Set(key, text string, err error) bool {
 }
 
 // Check calls Warn if err is not nil, and otherwise removes the warning.
-func (a *Board) Check(key, text string, err error) {
+func (a *Warnings) Check(key, text string, err error) {
 	if err != nil {
 		a.Warn(key, text, err)
 	} else {
@@ -72,10 +72,10 @@ func (a *Board) Check(key, text string, err error) {
 }
 
 // Clear removes a warning.
-func (a *Board) Clear(key string) { a.Set(key, "", nil) }
+func (a *Warnings) Clear(key string) { a.Set(key, "", nil) }
 
 // WarnAll replaces all warnings whose key begins with kind.
-func (a *Board) WarnAll(kind string, all map[string]string) {
+func (a *Warnings) WarnAll(kind string, all map[string]string) {
 	var gone []string
 	a.mu.Lock()
 	for key := range a.warnings {
@@ -92,8 +92,8 @@ func (a *Board) WarnAll(kind string, all map[string]string) {
 	}
 }
 
-// Warnings returns the warnings by their keys.
-func (a *Board) Warnings() map[string]string {
+// All returns the warnings by their keys.
+func (a *Warnings) All() map[string]string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return maps.Clone(a.warnings)
@@ -104,7 +104,7 @@ const maxTold = 10_000
 
 // Due reports whether a log message may be written again. what identifies the message. If the message is about one source, what
 // begins with "source ".
-func (a *Board) Due(what string, every time.Duration, now time.Time) bool {
+func (a *Warnings) Due(what string, every time.Duration, now time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if now.Sub(a.told[what]) < every {
@@ -128,7 +128,7 @@ func (a *Board) Due(what string, every time.Duration, now time.Time) bool {
 const maxBlockLines = 20
 
 // LogBlock logs a block that was made, unless there are too many.
-func (a *Board) LogBlock(e block.Entry, words, rules string, now time.Time) {
+func (a *Warnings) LogBlock(e block.Entry, words, rules string, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s := now.Unix(); s != a.second {

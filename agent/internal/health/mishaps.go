@@ -12,9 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Mishaps counts internal errors that the agent survived. An error over one line, request, answer or message must not stop the
+// Panics counts internal errors that the agent survived. An error over one line, request, answer or message must not stop the
 // rest.
-type Mishaps struct {
+type Panics struct {
 	log *slog.Logger
 
 	mu    sync.Mutex        // guards count; no other lock is taken while it is held
@@ -22,29 +22,29 @@ type Mishaps struct {
 	told  time.Time
 }
 
-func NewMishaps(log *slog.Logger) *Mishaps { return &Mishaps{log: log, count: map[string]uint64{}} }
+func NewPanics(log *slog.Logger) *Panics { return &Panics{log: log, count: map[string]uint64{}} }
 
 // tellMishap is how often the log gets such an error with its stack.
 const tellMishap = time.Minute
 
-// Survive recovers from a panic. Defer it around the work on one item from outside. It logs the text of the item at debug level
+// Recover recovers from a panic. Defer it around the work on one item from outside. It logs the text of the item at debug level
 // only, because a stranger may have written it.
-func (m *Mishaps) Survive(what string, text []byte) {
+func (m *Panics) Recover(what string, text []byte) {
 	if r := recover(); r != nil {
-		m.Note(what, r, debug.Stack())
+		m.Record(what, r, debug.Stack())
 		m.log.Debug("what the agent stumbled over", "in", what, "text", fmt.Sprintf("%.1000q", text))
 	}
 }
 
-// Note counts a panic that somebody else has recovered from.
-func (m *Mishaps) Note(what string, value any, stack []byte) {
+// Record counts a panic that somebody else has recovered from.
+func (m *Panics) Record(what string, value any, stack []byte) {
 	if m.Add(what, time.Now()) {
 		m.log.Error("a fault of the agent: a "+what+" was skipped", "error", value, "stack", string(stack), "hint", "please report it")
 	}
 }
 
 // Add counts an error and reports whether it should be logged.
-func (m *Mishaps) Add(what string, now time.Time) (tell bool) {
+func (m *Panics) Add(what string, now time.Time) (tell bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.count[what]++
@@ -54,8 +54,8 @@ func (m *Mishaps) Add(what string, now time.Time) (tell bool) {
 	return tell
 }
 
-// Read returns the counts, nil if there are none.
-func (m *Mishaps) Read() map[string]uint64 {
+// Counts returns the counts, nil if there are none.
+func (m *Panics) Counts() map[string]uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.count) == 0 {
@@ -65,8 +65,8 @@ func (m *Mishaps) Read() map[string]uint64 {
 }
 
 // Status adds the errors to the status.
-func (m *Mishaps) Status(to *control.Status, warnings map[string]string) {
-	to.Skipped = m.Read()
+func (m *Panics) Status(to *control.Status, warnings map[string]string) {
+	to.Skipped = m.Counts()
 	text := ""
 	for _, what := range slices.Sorted(maps.Keys(to.Skipped)) {
 		text += fmt.Sprintf(", %s (%d)", what, to.Skipped[what])

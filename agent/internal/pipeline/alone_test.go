@@ -20,7 +20,7 @@ import (
 )
 
 // startAlone starts a host without a desk, as a dry run. It knows the peer, if there is one, and reads mail.log in its folder.
-func startAlone(t *testing.T, name, bind, peer string) (d *Intake, logFile string) {
+func startAlone(t *testing.T, name, bind, peer string) (d *Pipeline, logFile string) {
 	t.Helper()
 	dir := t.TempDir()
 	logFile = filepath.Join(dir, "mail.log")
@@ -40,7 +40,7 @@ func startAlone(t *testing.T, name, bind, peer string) (d *Intake, logFile strin
 		cfg.Cluster.Peers = []string{peer}
 	}
 	log := slog.New(slog.DiscardHandler)
-	d = New(cfg, name, nil, nil, log, health.New(log))
+	d = New(cfg, name, nil, nil, log, health.NewWarnings(log))
 	marks, err := d.OpenState()
 	must(err)
 	must(d.OpenCluster(nil))
@@ -90,7 +90,7 @@ func TestWithoutDesk(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for name, host := range map[string]*Intake{"mx1": first, "mx2": second} {
+	for name, host := range map[string]*Pipeline{"mx1": first, "mx2": second} {
 		eventually(name+" blocks the attacker", func() bool {
 			return host.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop
 		})

@@ -29,16 +29,16 @@ const manyWaiting = 5000
 
 // dnsLists asks DNS lists about sources, and looks up their reverse names.
 type dnsLists struct {
-	core   *Intake
+	core   *Pipeline
 	log    *slog.Logger
-	alarms *health.Board
+	alarms *health.Warnings
 	some   atomic.Bool        // whether lists are configured; without them only names are looked up
 	Engine *dnslist.Engine    // nil if neither lists nor names are needed
 	seen   *dnslist.Collector // guarded by the core's lock
 }
 
 // NewDNSLists creates the engine only if the config has lists or an allow by domain.
-func NewDNSLists(core *Intake, r dnslist.Resolver) *dnsLists {
+func NewDNSLists(core *Pipeline, r dnslist.Resolver) *dnsLists {
 	l := &dnsLists{core: core, log: core.Log, alarms: core.Alarms}
 	cfg, saved := core.Config, core.Keeper.Saved(budgetsKey)
 	if len(cfg.DNS.Lists) == 0 && !core.Names.ByName() {
@@ -49,7 +49,7 @@ func NewDNSLists(core *Intake, r dnslist.Resolver) *dnsLists {
 		Lists: l.withKeys(cfg.DNS.Lists), Saved: saved, Resolver: r, Found: l.found, Known: core.KnownSender, Skip: core.neverBlocked, Private: cfg.Block.Private, Log: l.log,
 	})
 	l.seen = l.Engine.NewCollector()
-	core.Keeper.Extra(budgetsKey, l.Engine.Save)
+	core.Keeper.Register(budgetsKey, l.Engine.Save)
 	return l
 }
 
@@ -130,7 +130,7 @@ func (l *dnsLists) confirmedLocked(a netip.Addr, n int, now time.Time) {
 
 // found handles the answers of the lists about a source.
 func (l *dnsLists) found(f dnslist.Finding) {
-	defer l.core.Mishaps.Survive("DNS answer", nil) // recovers after the lock below has been released
+	defer l.core.Mishaps.Recover("DNS answer", nil) // recovers after the lock below has been released
 	now := time.Now()
 	l.core.Waiting.learn(&f)
 	if !l.Listed() {
@@ -246,9 +246,9 @@ func (l *dnsLists) Why(a netip.Addr) string {
 }
 
 // NewFirstLook creates the part that asks the lists before a source is accepted; nil without dns.before_accept.
-func (d *Intake) NewFirstLook() *preaccept.FirstLook {
+func (d *Pipeline) NewFirstLook() *preaccept.Checker {
 	return preaccept.New(preaccept.Options{
-		Config: d.Config, Shield: d.Shield, Lists: d.Lists.Engine, Resolver: d.Resolver, Names: d.Names, Table: d.Table, Keeper: d.Keeper, Alarms: d.Alarms, Log: d.Log,
+		Config: d.Config, Shield: d.Shield, Lists: d.Lists.Engine, Resolver: d.Resolver, Names: d.Names, Table: d.Table, State: d.Keeper, Warnings: d.Alarms, Log: d.Log,
 		Off: func() bool { return d.Power.Off() != nil }, Blocked: d.Ports.Blocked, Score: d.WithScores,
 		Spared:      func(a netip.Addr) bool { return d.neverBlocked(a) || d.KnownSender(a) },
 		HoldsOwn:    func(p netip.Prefix) (own bool) { d.Locked(func() { own = d.holdsOwnLocked(p) }); return own },

@@ -33,8 +33,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Intake has the parts that the way needs. If a part uses a field that Mu guards, its comment says so.
-type Intake struct {
+// Pipeline has the parts that the way needs. If a part uses a field that Mu guards, its comment says so.
+type Pipeline struct {
 	Config   *config.Config // only the housekeeper changes it, and only fields that no other goroutine reads
 	Log      *slog.Logger
 	Node     string
@@ -43,23 +43,23 @@ type Intake struct {
 	Resolver *resolve.Resolver
 	Table    *block.Table
 
-	Alarms   *health.Board
-	Mishaps  *health.Mishaps
-	Keeper   *store.Keeper
-	Power    *datapath.Power
+	Alarms   *health.Warnings
+	Mishaps  *health.Panics
+	Keeper   *store.Writer
+	Power    *datapath.Attachment
 	Ports    *datapath.Ports
-	Sight    *datapath.Sight
+	Sight    *datapath.SelfCheck
 	Never    *allowlist.Rules
 	Inputs   *inputs.Logs
 	Cluster  *cluster.Cluster
 	Names    *allowlist.Names
 	MXs      *allowlist.OwnMXs
 	Waiting  *waiting
-	Book     *allowlist.Book
+	Book     *allowlist.Registry
 	Lists    *dnsLists
-	Refusals *mtareject.Book   // nil with dns.lists
-	Known    *known.Sources    // who is known to this host; it has a lock of its own
-	Parole   *probation.Parole // nil in a dry run
+	Refusals *mtareject.Tracker // nil with dns.lists
+	Known    *known.Sources     // who is known to this host; it has a lock of its own
+	Parole   *probation.Tracker // nil in a dry run
 
 	Desk       Desk
 	ReadOld    ReadOld         // reads logs from before the first start
@@ -72,7 +72,7 @@ type Intake struct {
 	Mu        sync.Mutex // guards the fields below
 	Scorer    *score.Scorer
 	Unnamed   inputs.LoginNames
-	Judges    *policy.Judge
+	Judges    *policy.Policy
 	began     []byte // see beganKey, as it was saved last
 	Samples   *score.Samples
 	Parser    *maillog.Parser
@@ -85,38 +85,38 @@ type Intake struct {
 }
 
 // New creates the parts that need neither the state file nor the DNS. off is the marker that an earlier agent left, or nil.
-func New(cfg *config.Config, node string, shield *bpf.Shield, off *control.Marker, log *slog.Logger, board *health.Board) *Intake {
-	d := &Intake{
-		Config: cfg, Log: log, Node: node, Started: time.Now(), Shield: shield, Alarms: board, Mishaps: health.NewMishaps(log),
+func New(cfg *config.Config, node string, shield *bpf.Shield, off *control.Marker, log *slog.Logger, board *health.Warnings) *Pipeline {
+	d := &Pipeline{
+		Config: cfg, Log: log, Node: node, Started: time.Now(), Shield: shield, Alarms: board, Mishaps: health.NewPanics(log),
 		Samples: new(score.Samples), Desk: NoDesk{}, News: wake.New(),
 	}
 	d.Table = newTable(node, shield)
-	d.Keeper = store.New(store.Options{
-		Log: log, Alarms: board, Table: d.Table, Reading: &d.Taking, Lock: &d.Mu,
+	d.Keeper = store.New(store.WriterOptions{
+		Log: log, Warnings: board, Table: d.Table, Reading: &d.Taking, Lock: &d.Mu,
 		Changes: d.changesLocked, Unsaved: d.unsaved, Publish: func() { d.Cluster.PublishSoon() },
 	})
 	d.Power, d.Ports, d.Sight = datapath.New(datapath.Options{
-		Config: cfg, Shield: shield, Off: off, Table: d.Table, Keeper: d.Keeper, Alarms: board, Log: log,
+		Config: cfg, Shield: shield, Off: off, Table: d.Table, State: d.Keeper, Warnings: board, Log: log,
 		Talks: func(a netip.Addr) bool { return d.Desk.Talks(a) }, Events: d.eventCount, Resync: func() error { return d.Resync(false) },
 	})
-	d.Book = allowlist.NewBook(node, d.Table, d.Keeper, board)
+	d.Book = allowlist.NewRegistry(node, d.Table, d.Keeper, board)
 	return d
 }
 
 // OpenNeverBlock creates the parts that know who is never blocked, and the verdicts that wait for a name.
-func (d *Intake) OpenNeverBlock() {
+func (d *Pipeline) OpenNeverBlock() {
 	changed := wake.New()
 	d.Names = allowlist.NewNames(d.Config.Senders, d.Book, d.Resolver, d.Keeper, changed.Ring, d.Log)
 	d.MXs = allowlist.NewOwnMXs(d.Config.OwnDomains, d.Resolver, d.Keeper, changed.Ring, d.Log)
 	d.Never = allowlist.New(allowlist.Options{
-		Config: d.Config, Table: d.Table, Keeper: d.Keeper, Alarms: d.Alarms, Names: d.Names, Kick: changed, Changed: d.setOwn,
+		Config: d.Config, Table: d.Table, State: d.Keeper, Warnings: d.Alarms, Names: d.Names, Kick: changed, Changed: d.setOwn,
 		Others: []func() []block.Never{d.Cluster.PeerRules, d.MXs.Rules, d.Names.Rules, d.sparedRules, d.Desk.Exceptions},
 	})
 	d.Waiting = newWaiting(d)
 }
 
 // Resync brings the kernel in line with the table.
-func (d *Intake) Resync(orphans bool) error {
+func (d *Pipeline) Resync(orphans bool) error {
 	if d.Shield == nil {
 		return nil
 	}
@@ -133,21 +133,21 @@ func (d *Intake) Resync(orphans bool) error {
 
 // Steady returns the time for everything that forgets by age, see block.Table.Steady. Whatever asks the packages known, accounts, habits,
 // history and reputation must use it, because they forget when they are asked too. Blocks begin and end by the wall clock.
-func (d *Intake) Steady(now time.Time) time.Time { return d.Table.Steady(now) }
+func (d *Pipeline) Steady(now time.Time) time.Time { return d.Table.Steady(now) }
 
 // Locked calls f with the lock held. If f panics, the lock is released, so that the rest of the agent continues.
-func (d *Intake) Locked(f func()) {
+func (d *Pipeline) Locked(f func()) {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	f()
 }
 
-func (d *Intake) PrefixOf(a netip.Addr) netip.Prefix {
+func (d *Pipeline) PrefixOf(a netip.Addr) netip.Prefix {
 	return block.SourceOf(a, d.Config.Block.IPv6Prefix)
 }
 
 // KnownSender reports whether mail of a source was accepted before.
-func (d *Intake) KnownSender(a netip.Addr) bool {
+func (d *Pipeline) KnownSender(a netip.Addr) bool {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	acc, ok := d.Scorer.Lookup(a, time.Now())
@@ -155,7 +155,7 @@ func (d *Intake) KnownSender(a netip.Addr) bool {
 }
 
 // neverBlocked reports whether a source can never be blocked, so that it would be useless to ask the DNS lists about it.
-func (d *Intake) neverBlocked(a netip.Addr) bool {
+func (d *Pipeline) neverBlocked(a netip.Addr) bool {
 	switch d.Table.Decide(d.PrefixOf(a), time.Now()).Rule {
 	case block.RuleNever, block.RuleConfig, block.RuleManualAllow:
 		return true
@@ -164,7 +164,7 @@ func (d *Intake) neverBlocked(a netip.Addr) bool {
 }
 
 // setOwn sets the own addresses and gateways, and the addresses of our other MXs.
-func (d *Intake) setOwn(own, mxs []netip.Addr) {
+func (d *Pipeline) setOwn(own, mxs []netip.Addr) {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	d.Own = own
@@ -172,4 +172,4 @@ func (d *Intake) setOwn(own, mxs []netip.Addr) {
 }
 
 // WithScores calls f with the scores, which nobody changes meanwhile.
-func (d *Intake) WithScores(f func(*score.Scorer)) { d.Locked(func() { f(d.Scorer) }) }
+func (d *Pipeline) WithScores(f func(*score.Scorer)) { d.Locked(func() { f(d.Scorer) }) }

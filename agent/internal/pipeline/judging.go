@@ -16,9 +16,9 @@ import (
 // This file passes verdicts to the judge, and records the results.
 
 // NewJudge creates the gates of the live agent. They are called with d.mu held.
-func (d *Intake) NewJudge() *policy.Judge {
+func (d *Pipeline) NewJudge() *policy.Policy {
 	known := func(a netip.Addr, now time.Time) bool { return d.Known.Of(a, d.Steady(now)).Known() }
-	return &policy.Judge{Table: d.Table, Score: d.Scorer, Hits: d.hits, Known: known, Gates: policy.Gates(
+	return &policy.Policy{Table: d.Table, Score: d.Scorer, Hits: d.hits, Known: known, Gates: policy.Gates(
 		d.Lists.askLists,
 		policy.SpareNeighbours(d.holdsOwnLocked, d.PrefixOf),
 		policy.SpareOthers(d.Scorer),
@@ -30,13 +30,13 @@ func (d *Intake) NewJudge() *policy.Judge {
 }
 
 // JudgeLocked passes a verdict through the gates.
-func (d *Intake) JudgeLocked(v *score.Verdict, source netip.Addr, now time.Time) {
+func (d *Pipeline) JudgeLocked(v *score.Verdict, source netip.Addr, now time.Time) {
 	c := policy.Case{Verdict: v, Source: source, Now: now}
 	d.judgedLocked(&c, d.Judges.Enter(&c))
 }
 
 // judgedLocked logs and stores the result of a case.
-func (d *Intake) judgedLocked(c *policy.Case, o policy.Outcome) {
+func (d *Pipeline) judgedLocked(c *policy.Case, o policy.Outcome) {
 	v, now := c.Verdict, c.Now
 	switch {
 	case o.Wait:
@@ -54,7 +54,7 @@ func (d *Intake) judgedLocked(c *policy.Case, o policy.Outcome) {
 }
 
 // sparedLocked logs once an hour that a gate spared a source.
-func (d *Intake) sparedLocked(c *policy.Case, o *policy.Outcome) {
+func (d *Pipeline) sparedLocked(c *policy.Case, o *policy.Outcome) {
 	v := c.Verdict
 	if o.Gate == policy.Names {
 		d.Book.Used(o.Spared, v.Prefix, c.Now)
@@ -71,26 +71,26 @@ func (d *Intake) sparedLocked(c *policy.Case, o *policy.Outcome) {
 	if o.Gate == policy.Names {
 		by = "allowed by " + o.Spared
 	}
-	d.Keeper.Note(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, words, by)})
+	d.Keeper.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, words, by)})
 }
 
 // blockedLocked records a new block: in the state file, in the log, for the other nodes, and for the open sessions that it
 // ends.
-func (d *Intake) blockedLocked(v *score.Verdict, res *block.Result, now time.Time) {
+func (d *Pipeline) blockedLocked(v *score.Verdict, res *block.Result, now time.Time) {
 	if res.Unenforced != "" && d.Alarms.Due("unenforced", time.Minute, now) {
 		d.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
 	words := v.Evidence.Words()
 	ev := policy.Evidence(v.Prefix, &v.Evidence, d.Samples.Get(d.PrefixOf(v.Source.Addr())))
 	if b, err := json.Marshal(ev); err == nil && v.List == 0 { // a list alone says it all, and another block may stand on the evidence there
-		d.Keeper.KeepEvidence(v.Prefix, b)
+		d.Keeper.PutEvidence(v.Prefix, b)
 	}
-	d.Keeper.Note(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, words)})
+	d.Keeper.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, words)})
 	if !res.Already {
 		d.Made[v.Cause]++
 	}
 	d.Alarms.LogBlock(res.Entry, words, ev.Reason, now)
-	d.Keeper.Soon()
+	d.Keeper.ScheduleCommit()
 	d.Ports.Blocked(v.Prefix)
 	d.Parole.Consider(&res.Entry, now)
 	d.Cluster.PublishSoon()
@@ -98,10 +98,10 @@ func (d *Intake) blockedLocked(v *score.Verdict, res *block.Result, now time.Tim
 }
 
 // holdsOwnLocked reports whether a prefix contains an own address or a gateway.
-func (d *Intake) holdsOwnLocked(p netip.Prefix) bool { return slices.ContainsFunc(d.Own, p.Contains) }
+func (d *Pipeline) holdsOwnLocked(p netip.Prefix) bool { return slices.ContainsFunc(d.Own, p.Contains) }
 
 // hits counts the events that add points.
-func (d *Intake) hits(c *score.Counts) (n uint32) {
+func (d *Pipeline) hits(c *score.Counts) (n uint32) {
 	for k, x := range c {
 		if d.Config.Weights[k] > 0 {
 			n += x
@@ -111,7 +111,7 @@ func (d *Intake) hits(c *score.Counts) (n uint32) {
 }
 
 // ResetLocked forgets what speaks against all sources in some prefixes, as an unblock needs it.
-func (d *Intake) ResetLocked(list []netip.Prefix) {
+func (d *Pipeline) ResetLocked(list []netip.Prefix) {
 	d.Scorer.ResetMany(list)
 	whole := make([]netip.Prefix, len(list))
 	for i, p := range list {

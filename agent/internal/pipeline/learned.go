@@ -16,7 +16,7 @@ import (
 
 // sparedRules returns never-block rules for sources that many people or much mail of this node depend on, so that blocks of other
 // nodes cannot stop them.
-func (d *Intake) sparedRules() (list []block.Never) {
+func (d *Pipeline) sparedRules() (list []block.Never) {
 	if d.Config.Cluster == nil {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (d *Intake) sparedRules() (list []block.Never) {
 const muchMail = 20
 
 // mailFrom returns how much mail of a source this node has accepted lately. A source with offences here gets NoMail.
-func (d *Intake) mailFrom(p netip.Prefix) replica.Standing {
+func (d *Pipeline) mailFrom(p netip.Prefix) replica.Standing {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	a, ok := d.Scorer.Lookup(p.Addr(), time.Now())
@@ -50,14 +50,14 @@ func (d *Intake) mailFrom(p netip.Prefix) replica.Standing {
 }
 
 // senderCount returns how many sources have sent accepted mail.
-func (d *Intake) senderCount() int {
+func (d *Pipeline) senderCount() int {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	return d.Scorer.Senders()
 }
 
 // learned handles entries of other nodes after they are in the table: log, audit trail, scores and open sessions.
-func (d *Intake) learned(list []block.Entry) {
+func (d *Pipeline) learned(list []block.Entry) {
 	now := time.Now()
 	suspended := d.Table.Suspended()
 	d.Mu.Lock()
@@ -103,7 +103,7 @@ func (d *Intake) learned(list []block.Entry) {
 			continue
 		}
 		if d.learnedN++; d.learnedN <= cluster.MaxLearned {
-			d.Keeper.Note(learnedAudit(e, now))
+			d.Keeper.Audit(learnedAudit(e, now))
 		}
 		if d.learnedN <= cluster.MaxLearnedLines {
 			d.Log.Info("by another node", "node", e.Origin, "action", actionOf(e), "prefix", e.Prefix, "target", e.Target)
@@ -116,7 +116,7 @@ var everything4, everything6 = netip.MustParsePrefix("0.0.0.0/0"), netip.MustPar
 // maxCleared is how many prefixes can wait for resetCleared.
 const maxCleared = 10_000
 
-func (d *Intake) clearedLocked(p netip.Prefix) {
+func (d *Pipeline) clearedLocked(p netip.Prefix) {
 	if q := d.PrefixOf(p.Addr()); p.Bits() >= q.Bits() {
 		d.ResetLocked([]netip.Prefix{p})
 	} else if len(d.cleared) < maxCleared {
@@ -127,7 +127,7 @@ func (d *Intake) clearedLocked(p netip.Prefix) {
 }
 
 // ResetCleared resets the scores in all prefixes that other nodes unblocked. It walks over the scores once for all of them.
-func (d *Intake) ResetCleared() {
+func (d *Pipeline) ResetCleared() {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	if len(d.cleared) > 0 {
@@ -163,7 +163,7 @@ func learnedAudit(e *block.Entry, now time.Time) store.Audit {
 }
 
 // elsewhereLocked judges a source with what the other members have told about it.
-func (d *Intake) elsewhereLocked(p netip.Prefix, now time.Time) {
+func (d *Pipeline) elsewhereLocked(p netip.Prefix, now time.Time) {
 	bad, good := d.Cluster.Elsewhere(p)
 	if v, ok := d.Scorer.Elsewhere(p.Addr(), bad, good, now); ok {
 		d.JudgeLocked(&v, p.Addr(), now)
@@ -174,9 +174,9 @@ func (d *Intake) elsewhereLocked(p netip.Prefix, now time.Time) {
 }
 
 // OpenCluster creates the part that speaks with the other members.
-func (d *Intake) OpenCluster(sockets *fdstore.Sockets) (err error) {
+func (d *Pipeline) OpenCluster(sockets *fdstore.Sockets) (err error) {
 	d.Cluster, err = cluster.New(cluster.Options{
-		Config: d.Config, Node: d.Node, Sockets: sockets, Table: d.Table, Keeper: d.Keeper, Known: d.Known, Alarms: d.Alarms, Log: d.Log,
+		Config: d.Config, Node: d.Node, Sockets: sockets, Table: d.Table, State: d.Keeper, Known: d.Known, Warnings: d.Alarms, Log: d.Log,
 		Accepted: d.mailFrom, Senders: d.senderCount, Score: d.WithScores, Learned: d.learned, Blocked: d.Ports.BlockedAny,
 		Judge:    func(p netip.Prefix) { d.Locked(func() { d.elsewhereLocked(p, time.Now()) }) },
 		Reset:    func() { d.Locked(func() { d.ResetLocked([]netip.Prefix{everything4, everything6}); d.cleared = nil }) },

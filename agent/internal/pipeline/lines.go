@@ -14,10 +14,10 @@ import (
 
 // NewParser creates the parser of all inputs, with the state that was stored together with the positions in the logs. There is
 // one parser for all, because one login or refusal may be in several logs and must count once.
-func (d *Intake) NewParser() { d.MakeParser(d.Traps(), d.Keeper.Saved("parser")) }
+func (d *Pipeline) NewParser() { d.MakeParser(d.Traps(), d.Keeper.Saved("parser")) }
 
 // MakeParser creates a parser that continues with the state of another one.
-func (d *Intake) MakeParser(traps *maillog.Traps, known []byte) {
+func (d *Pipeline) MakeParser(traps *maillog.Traps, known []byte) {
 	d.Parser = maillog.New(maillog.Options{Seed: d.Keeper.Seed, Several: d.Inputs.Several(), Formats: d.Config.Formats, Traps: traps, Recipients: true, Outgoing: true, Domains: d.Config.OwnDomains, Reporter: d.Config.Report.From})
 	if known != nil {
 		if err := d.Parser.Restore(known); err != nil {
@@ -27,7 +27,7 @@ func (d *Intake) MakeParser(traps *maillog.Traps, known []byte) {
 }
 
 // eventCount returns how many events were read.
-func (d *Intake) eventCount() (n uint64) {
+func (d *Pipeline) eventCount() (n uint64) {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	for _, kinds := range d.Events {
@@ -39,7 +39,7 @@ func (d *Intake) eventCount() (n uint64) {
 }
 
 // ReadLines processes lines until ctx ends.
-func (d *Intake) ReadLines(ctx context.Context, lines <-chan tail.Batch) {
+func (d *Pipeline) ReadLines(ctx context.Context, lines <-chan tail.Batch) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -57,7 +57,7 @@ func (d *Intake) ReadLines(ctx context.Context, lines <-chan tail.Batch) {
 const linesAtOnce = 64
 
 // Take processes a batch of lines. The position in the log is saved in the same transaction as the results of the lines.
-func (d *Intake) Take(b *tail.Batch) {
+func (d *Pipeline) Take(b *tail.Batch) {
 	d.Taking.Lock()
 	defer d.Taking.Unlock()
 	now := time.Now()
@@ -77,7 +77,7 @@ func (d *Intake) Take(b *tail.Batch) {
 }
 
 // takeSome processes some lines and returns the time of their last event, or the zero time if there was none.
-func (d *Intake) takeSome(b *tail.Batch, lines [][]byte, now time.Time) (at time.Time) {
+func (d *Pipeline) takeSome(b *tail.Batch, lines [][]byte, now time.Time) (at time.Time) {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	d.Parser.Switch(b.Input, d.Inputs.MTA(b))
@@ -97,8 +97,8 @@ func (d *Intake) takeSome(b *tail.Batch, lines [][]byte, now time.Time) (at time
 
 // takeLineLocked processes a line and reports whether it was an event. If the line causes a panic, it is skipped. Otherwise a
 // restarted agent would read it again and crash again.
-func (d *Intake) takeLineLocked(line []byte, read time.Time, e *maillog.Event, now time.Time) (told bool) {
-	defer d.Mishaps.Survive("log line", line)
+func (d *Pipeline) takeLineLocked(line []byte, read time.Time, e *maillog.Event, now time.Time) (told bool) {
+	defer d.Mishaps.Recover("log line", line)
 	parsed := d.Parser.Parse(line, read, e)
 	d.Desk.Line(d.Parser, e, parsed, false, now)
 	if !parsed {
@@ -130,7 +130,7 @@ func (d *Intake) takeLineLocked(line []byte, read time.Time, e *maillog.Event, n
 }
 
 // Traps returns the traps of the config without our own domains, and warns of those.
-func (d *Intake) Traps() *maillog.Traps {
+func (d *Pipeline) Traps() *maillog.Traps {
 	traps, ours, err := allowlist.SoundTraps(d.Config)
 	if err != nil {
 		d.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
@@ -142,7 +142,7 @@ func (d *Intake) Traps() *maillog.Traps {
 }
 
 // ChangeTraps gives the traps of a new config to the parser, which keeps what it knows of sessions and messages.
-func (d *Intake) ChangeTraps() {
+func (d *Pipeline) ChangeTraps() {
 	traps := d.Traps() // this asks Postfix, which takes time
 	d.Taking.Lock()
 	defer d.Taking.Unlock()

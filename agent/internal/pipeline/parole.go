@@ -16,7 +16,7 @@ import (
 const ByGoodMail = "a known sender, whose mail was accepted on parole"
 
 // NewParole creates the part in which known senders prove that their block is a mistake. flooded reports whether strangers wait.
-func (d *Intake) NewParole(flooded func() bool) *probation.Parole {
+func (d *Pipeline) NewParole(flooded func() bool) *probation.Tracker {
 	if d.Shield == nil {
 		return nil // a dry run
 	}
@@ -48,7 +48,7 @@ func (d *Intake) NewParole(flooded func() bool) *probation.Parole {
 }
 
 // refuses reports whether this host tells good recipients from others. A backup MX that accepts everything must not end the blocks of other hosts.
-func (d *Intake) refuses() (yes bool) {
+func (d *Pipeline) refuses() (yes bool) {
 	d.Locked(func() {
 		for _, kinds := range d.Events {
 			yes = yes || kinds[maillog.UnknownRecipient] > 0
@@ -58,7 +58,7 @@ func (d *Intake) refuses() (yes bool) {
 }
 
 // provenLocked ends the block of a known sender, here and on the other hosts. Half of his points stay, and no hold keeps him from being blocked again.
-func (d *Intake) provenLocked(source netip.Prefix, now time.Time) {
+func (d *Pipeline) provenLocked(source netip.Prefix, now time.Time) {
 	x := d.Table.Decide(source, now)
 	if x.By == nil {
 		return
@@ -69,7 +69,7 @@ func (d *Intake) provenLocked(source netip.Prefix, now time.Time) {
 		return
 	}
 	d.Scorer.Halve(source, now)
-	d.Keeper.Note(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ByGoodMail})
+	d.Keeper.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ByGoodMail})
 	d.Keeper.WriteFirst(r.Entry)
 	d.Cluster.PublishSoon()
 	d.Log.Info("unblocked", "prefix", source, "because", ByGoodMail)

@@ -24,7 +24,7 @@ type ReadOld func(ctx context.Context, files []string, cfg *config.Config, parse
 // have written here for years. So it reads these logs before the first new line, and learns whose mail was accepted. They lead
 // to no blocks. But the offences in them count if the attacker comes again.
 type Past struct {
-	core  *Intake
+	core  *Pipeline
 	first bool // this is the first start
 }
 
@@ -32,7 +32,7 @@ type Past struct {
 const pastKey = "past"
 
 // NewPast finds out whether this is the first start.
-func NewPast(core *Intake, marks map[string][]byte) *Past {
+func NewPast(core *Pipeline, marks map[string][]byte) *Past {
 	p := &Past{core: core}
 	if core.Keeper.Saved(pastKey) == nil && len(marks) == 0 && core.Scorer.Len() == 0 {
 		p.first, core.FirstStart = true, true
@@ -42,7 +42,7 @@ func NewPast(core *Intake, marks map[string][]byte) *Past {
 
 // IsPast reports whether something happened so long before the first start of the agent that it must lead to no block. It compares ages,
 // because the clock may have been wrong at the start: now.Sub(d.started) is monotonic.
-func (d *Intake) IsPast(at, now time.Time) bool {
+func (d *Pipeline) IsPast(at, now time.Time) bool {
 	return d.FirstStart && !at.IsZero() && now.Sub(at) > now.Sub(d.Started)+ongoing
 }
 
@@ -59,7 +59,7 @@ func (p *Past) Read(ctx context.Context) {
 	if !p.first {
 		return
 	}
-	p.core.Keeper.Keep(pastKey, []byte{1}) // stored first, because a second reading would count everything twice
+	p.core.Keeper.Put(pastKey, []byte{1}) // stored first, because a second reading would count everything twice
 	files := tail.Rotated(p.core.Inputs.Following(), p.core.Started.Add(-inputs.PastSpan), pastBytes)
 	if len(files) == 0 {
 		return

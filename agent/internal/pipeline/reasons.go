@@ -13,13 +13,13 @@ import (
 // This file converts the evidence for a block to its form in the API.
 
 // Reasons adds to automatic blocks the rules that led to them.
-func (d *Intake) Reasons(rows []control.Listed) {
+func (d *Pipeline) Reasons(rows []control.Listed) {
 	for i := range rows {
 		e := &rows[i]
 		if e.Reason != "" {
 			continue
 		}
-		if g := policy.Of(&e.Entry, e.Prefix.Addr(), d.Lists.Engine, d.Refusals); g != nil {
+		if g := policy.GroundsOf(&e.Entry, e.Prefix.Addr(), d.Lists.Engine, d.Refusals); g != nil {
 			e.Reason = g.Reason
 		} else if ev := d.EvidenceFor(&e.Entry); ev != nil { // 0.2.0 made the block
 			e.Reason = ev.Reason
@@ -28,14 +28,14 @@ func (d *Intake) Reasons(rows []control.Listed) {
 }
 
 // EvidenceFor returns the evidence for a block that the score of this node made, or nil.
-func (d *Intake) EvidenceFor(e *block.Entry) *control.Evidence {
+func (d *Pipeline) EvidenceFor(e *block.Entry) *control.Evidence {
 	if !e.Automatic() || e.Origin != d.Node || e.Local || e.List != 0 {
 		return nil
 	}
 	return d.StoredEvidence(e.Prefix)
 }
 
-func (d *Intake) StoredEvidence(p netip.Prefix) *control.Evidence {
+func (d *Pipeline) StoredEvidence(p netip.Prefix) *control.Evidence {
 	b := d.Keeper.Evidence(p)
 	if b == nil {
 		return nil
@@ -48,7 +48,7 @@ func (d *Intake) StoredEvidence(p netip.Prefix) *control.Evidence {
 }
 
 // EvidenceAbout returns what led to the block of a source, or what is known of it now.
-func (d *Intake) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidence) {
+func (d *Pipeline) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidence) {
 	source, now := d.PrefixOf(a), time.Now()
 	if blocked {
 		e = d.StoredEvidence(source)

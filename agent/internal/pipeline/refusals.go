@@ -20,7 +20,7 @@ import (
 const RefusalsKey = "refusals"
 
 // NewRefusals returns nil if the config names its own lists, or wants none.
-func NewRefusals(core *Intake, r dnslist.Resolver) *mtareject.Book {
+func NewRefusals(core *Pipeline, r dnslist.Resolver) *mtareject.Tracker {
 	cfg := core.Config
 	if !cfg.DNS.FindLists || cfg.Weights[maillog.DNSBLReject] == 0 {
 		core.Table.SetRefusing(nil, time.Now())
@@ -41,12 +41,12 @@ func NewRefusals(core *Intake, r dnslist.Resolver) *mtareject.Book {
 			core.Table.SetRefusing(numbers, time.Now())
 		},
 	})
-	core.Keeper.Extra(RefusalsKey, b.Save)
+	core.Keeper.Register(RefusalsKey, b.Save)
 	return b
 }
 
 // knownMailer reports whether a source is known for good mail or for people who log in.
-func (d *Intake) knownMailer(a netip.Addr) bool {
+func (d *Pipeline) knownMailer(a netip.Addr) bool {
 	now := time.Now()
 	if d.Known.Of(a, d.Steady(now)).Known() {
 		return true
@@ -58,8 +58,8 @@ func (d *Intake) knownMailer(a netip.Addr) bool {
 }
 
 // RefusedByList passes a source to the judge that the mail server refuses by a DNS list, if the list confirms it.
-func (d *Intake) RefusedByList(r mtareject.Refusal) {
-	defer d.Mishaps.Survive("DNS answer", nil)
+func (d *Pipeline) RefusedByList(r mtareject.Refusal) {
+	defer d.Mishaps.Recover("DNS answer", nil)
 	now := time.Now()
 	p := d.PrefixOf(r.Source)
 	v := score.Verdict{Prefix: p, Source: p, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(mtareject.Lasts), List: dnslist.ListNumber(r.List)}
@@ -72,7 +72,7 @@ func (d *Intake) RefusedByList(r mtareject.Refusal) {
 }
 
 // RefusalStatus adds the lists by which the mail server refuses.
-func (d *Intake) RefusalStatus(s *control.Status, warnings map[string]string) {
+func (d *Pipeline) RefusalStatus(s *control.Status, warnings map[string]string) {
 	if d.Refusals == nil {
 		return
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // OpenState opens the state file, and fills the table and the scores from it. It returns the positions in the logs.
-func (d *Intake) OpenState() (marks map[string][]byte, err error) {
+func (d *Pipeline) OpenState() (marks map[string][]byte, err error) {
 	renamed, err := d.Keeper.Open(d.Config.State, d.Node)
 	if err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ type scoreRecord struct {
 }
 
 // loadScores fills the scorer, and returns how many records it took.
-func (d *Intake) loadScores(records []scoreRecord, reject func(error)) (n int) {
+func (d *Pipeline) loadScores(records []scoreRecord, reject func(error)) (n int) {
 	for _, r := range records {
 		load := d.Scorer.Load
 		if r.old {
@@ -110,7 +110,7 @@ func newTable(node string, shield *bpf.Shield) *block.Table {
 }
 
 // NewScorer creates the scorer, which asks the table what is blocked.
-func (d *Intake) NewScorer() {
+func (d *Pipeline) NewScorer() {
 	c := d.Config.Scoring(liveWeights(d.Config.Weights), d.Keeper.Seed)
 	if d.Config.Cluster != nil {
 		c.Wait = func(source netip.Prefix, now time.Time) bool { return d.Cluster.Wait(source, now) }
@@ -120,7 +120,7 @@ func (d *Intake) NewScorer() {
 }
 
 // changesLocked adds to a batch what has changed since the last batch.
-func (d *Intake) changesLocked(b *store.Batch) {
+func (d *Pipeline) changesLocked(b *store.Batch) {
 	b.Entries = append(b.Entries, d.Table.Drain()...)
 	b.Balances, b.Scores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
@@ -142,7 +142,7 @@ func (d *Intake) changesLocked(b *store.Batch) {
 }
 
 // unsaved returns how many changed scores are in no batch yet.
-func (d *Intake) unsaved() int {
+func (d *Pipeline) unsaved() int {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	return d.Scorer.Unsaved()

@@ -41,7 +41,7 @@ type Held struct {
 // waiting are the verdicts that wait for names, and blocked sources whose names must be looked up again. The core's lock guards the fields below toAsk,
 // because a verdict must leave held in the same batch of the state file that has its block.
 type waiting struct {
-	core     *Intake
+	core     *Pipeline
 	names    *allowlist.Names
 	resolver *resolve.Resolver // nil in tests: no verdict waits
 	log      *slog.Logger
@@ -52,12 +52,12 @@ type waiting struct {
 	Unsure map[netip.Addr]unsure // blocked sources whose names must be looked up again
 }
 
-func newWaiting(core *Intake) *waiting {
+func newWaiting(core *Pipeline) *waiting {
 	n := &waiting{
 		core: core, names: core.Names, resolver: core.Resolver, log: core.Log,
 		toAsk: make(chan Held, MaxHeld), Held: map[netip.Prefix]Held{}, Unsure: map[netip.Addr]unsure{},
 	}
-	core.Keeper.Extra(HeldKey, n.saveLocked)
+	core.Keeper.Register(HeldKey, n.saveLocked)
 	return n
 }
 

@@ -26,12 +26,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
-// Keeper writes what the agent knows to the state file and reads it back. From time to time it puts entries, scores and
+// Writer writes what the agent knows to the state file and reads it back. From time to time it puts entries, scores and
 // positions in the logs together into a batch, which is written in one transaction. The batches wait in a queue (keeper_write.go).
-type Keeper struct {
-	o      Options
+type Writer struct {
+	o      WriterOptions
 	log    *slog.Logger
-	alarms *health.Board
+	alarms *health.Warnings
 	Store  *Store
 	Seed   uint64            // seed of the scores; set at the start
 	Kept   map[string][]byte // what an earlier agent stored, until the part that it belongs to has taken it
@@ -59,39 +59,41 @@ type Keeper struct {
 
 const resetKey = "reset"
 
-// Options of New.
-type Options struct {
-	Log     *slog.Logger
-	Alarms  *health.Board
-	Table   *block.Table
-	Reading sync.Locker  // held while a batch of log lines is processed: what they led to belongs into one transaction
-	Lock    sync.Locker  // held while Changes and the functions of Extra are called
-	Changes func(*Batch) // adds what has changed since the last call
-	Unsaved func() int   // how many changed sources Changes would add
-	Publish func()       // is told that there are new entries, before they are on disk
+// WriterOptions of New.
+type WriterOptions struct {
+	Log      *slog.Logger
+	Warnings *health.Warnings
+	Table    *block.Table
+	Reading  sync.Locker  // held while a batch of log lines is processed: what they led to belongs into one transaction
+	Lock     sync.Locker  // held while Changes and the functions of Extra are called
+	Changes  func(*Batch) // adds what has changed since the last call
+	Unsaved  func() int   // how many changed sources Changes would add
+	Publish  func()       // is told that there are new entries, before they are on disk
 }
 
 // New returns a keeper without a file: see Open.
-func New(o Options) *Keeper {
-	return &Keeper{
-		o: o, log: o.Log, alarms: o.Alarms, Kept: map[string][]byte{},
+func New(o WriterOptions) *Writer {
+	return &Writer{
+		o: o, log: o.Log, alarms: o.Warnings, Kept: map[string][]byte{},
 		extras: map[string]func() ([]byte, bool){}, early: map[string]func() ([]byte, bool){},
 		kick: wake.New(), room: wake.New(),
 	}
 }
 
-// Extra has a part of the agent keep something in the state file under a name. save is called for each batch, under Options.Lock, and tells whether
+// Register has a part of the agent keep something in the state file under a name. save is called for each batch, under Options.Lock, and tells whether
 // there is something new.
-func (k *Keeper) Extra(name string, save func() (v []byte, news bool)) { k.extras[name] = save }
+func (k *Writer) Register(name string, save func() (v []byte, news bool)) { k.extras[name] = save }
 
-// Early is like Extra, for parts whose own lock is taken before Options.Lock.
-func (k *Keeper) Early(name string, save func() (v []byte, news bool)) { k.early[name] = save }
+// RegisterUnlocked is like Extra, for parts whose own lock is taken before Options.Lock.
+func (k *Writer) RegisterUnlocked(name string, save func() (v []byte, news bool)) {
+	k.early[name] = save
+}
 
-// Anew is for parts that write to the state file by themselves: f writes all again, because the file is new and empty.
-func (k *Keeper) Anew(f func() error) { k.anew = append(k.anew, f) }
+// OnRecreate is for parts that write to the state file by themselves: f writes all again, because the file is new and empty.
+func (k *Writer) OnRecreate(f func() error) { k.anew = append(k.anew, f) }
 
 // Open opens the state file. It reports whether this host had another name when the entries were made.
-func (k *Keeper) Open(path, node string) (renamed bool, err error) {
+func (k *Writer) Open(path, node string) (renamed bool, err error) {
 	s, aside, err := Open(path, time.Now())
 	if ReadOnly(err) {
 		k.log.Error("the state file cannot be written: the agent starts all the same, and what it learns is lost at its end", "error", err)
@@ -118,7 +120,7 @@ func (k *Keeper) Open(path, node string) (renamed bool, err error) {
 
 // Load reads the state file and returns the positions in the logs. It keeps what the functions in to do not take, until another
 // part asks for it.
-func (k *Keeper) Load(to State) (marks map[string][]byte, err error) {
+func (k *Writer) Load(to State) (marks map[string][]byte, err error) {
 	marks = map[string][]byte{}
 	to.Mark = func(id string, m []byte) { marks[id] = slices.Clone(m) }
 	to.Extra = func(name string, v []byte) {
@@ -140,7 +142,7 @@ func (k *Keeper) Load(to State) (marks map[string][]byte, err error) {
 			return nil, err
 		}
 		k.Seed = binary.BigEndian.Uint64(b[:])
-		k.Keep("seed", b[:])
+		k.Put("seed", b[:])
 	}
 	if last := timeOf(k.Saved(clockKey)); !last.IsZero() {
 		k.o.Table.ClockWas(last, time.Now())
@@ -152,23 +154,23 @@ func (k *Keeper) Load(to State) (marks map[string][]byte, err error) {
 }
 
 // Saved returns what an earlier agent stored under a name. It returns it only once.
-func (k *Keeper) Saved(name string) []byte {
+func (k *Writer) Saved(name string) []byte {
 	b := k.Kept[name]
 	delete(k.Kept, name)
 	return b
 }
 
 // Forget deletes what the state file has under a name.
-func (k *Keeper) Forget(name string) {
+func (k *Writer) Forget(name string) {
 	if k.Saved(name) != nil {
-		k.Keep(name, nil)
+		k.Put(name, nil)
 	}
 }
 
 // The methods below add to what will be written. They may be called with or without the core's lock.
 
-// Keep stores v in the state file under a name.
-func (k *Keeper) Keep(name string, v []byte) {
+// Put stores v in the state file under a name.
+func (k *Writer) Put(name string, v []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.batch.Put(name, v)
@@ -176,14 +178,14 @@ func (k *Keeper) Keep(name string, v []byte) {
 
 // Mark stores how far a log has been read. The core's lock must be held, so that the position gets into the same batch as the
 // results of the lines.
-func (k *Keeper) Mark(input string, at []byte) {
+func (k *Writer) Mark(input string, at []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.batch.Marks = with(k.batch.Marks, input, at)
 }
 
-// KeepEvidence stores the evidence for a block.
-func (k *Keeper) KeepEvidence(p netip.Prefix, evidence []byte) {
+// PutEvidence stores the evidence for a block.
+func (k *Writer) PutEvidence(p netip.Prefix, evidence []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.batch.Evidence = with(k.batch.Evidence, p, evidence)
@@ -197,27 +199,27 @@ func with[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
 	return m
 }
 
-// Note adds a record to the audit trail.
-func (k *Keeper) Note(a Audit) {
+// Audit adds a record to the audit trail.
+func (k *Writer) Audit(a Audit) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.batch.Audit = append(k.batch.Audit, a)
 }
 
 // NoteHand adds to the audit trail what a person did.
-func (k *Keeper) NoteHand(at time.Time, who, action string, p netip.Prefix, detail string) {
+func (k *Writer) NoteHand(at time.Time, who, action string, p netip.Prefix, detail string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.hand.Audit = append(k.hand.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
 }
 
 // ByHand adds to the audit trail what a person did, and logs it.
-func (k *Keeper) ByHand(who, action string, p netip.Prefix, detail string) {
+func (k *Writer) ByHand(who, action string, p netip.Prefix, detail string) {
 	k.NoteHand(time.Now(), who, action, p, detail)
 	k.LogHand(who, action, p, detail)
 }
 
-func (k *Keeper) LogHand(who, action string, p netip.Prefix, detail string) {
+func (k *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
 	args := []any{"action", action, "who", who}
 	if p.IsValid() {
 		args = append(args, "prefix", p)
@@ -229,15 +231,15 @@ func (k *Keeper) LogHand(who, action string, p netip.Prefix, detail string) {
 }
 
 // Reset notes that the scores under a prefix have been reset. The core's lock must be held from the reset on.
-func (k *Keeper) Reset(p netip.Prefix) {
+func (k *Writer) Reset(p netip.Prefix) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.resets = append(k.resets, p)
 }
 
-// Written waits until a change by a person is on disk, and meanwhile sends it to the other nodes. If it returns an error, the
+// Sync waits until a change by a person is on disk, and meanwhile sends it to the other nodes. If it returns an error, the
 // change is in force, but may be lost at a restart. entries are those that the table made for the change.
-func (k *Keeper) Written(entries ...block.Entry) error {
+func (k *Writer) Sync(entries ...block.Entry) error {
 	k.o.Publish()
 	k.mu.Lock()
 	k.hand.Entries = append(k.hand.Entries, entries...)
@@ -265,9 +267,9 @@ func (k *Keeper) Written(entries ...block.Entry) error {
 	return k.NotWritten(err)
 }
 
-// WrittenAll waits until the change and everything before it is on disk.
-func (k *Keeper) WrittenAll() error {
-	if err := k.Written(); err != nil {
+// SyncAll waits until the change and everything before it is on disk.
+func (k *Writer) SyncAll() error {
+	if err := k.Sync(); err != nil {
 		return err
 	}
 	if err := k.Commit(); err != nil {
@@ -276,7 +278,7 @@ func (k *Keeper) WrittenAll() error {
 	return nil
 }
 
-func (k *Keeper) NotWritten(err error) error {
+func (k *Writer) NotWritten(err error) error {
 	return &control.Error{
 		Status: http.StatusInternalServerError, Text: "it is done, but could not be written to the state file: " + err.Error(),
 		Hint: "it holds until the agent restarts; " + k.cure(err),
@@ -284,7 +286,7 @@ func (k *Keeper) NotWritten(err error) error {
 }
 
 // cure says what to do about a state file that cannot be written.
-func (k *Keeper) cure(err error) string {
+func (k *Writer) cure(err error) string {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return "make room for " + k.Store.Path() + " and it will be written"
 	}
@@ -303,7 +305,7 @@ func exists(path string) bool {
 // The methods below return what was written or will be.
 
 // unwrittenLocked returns the batches that are not on disk yet, the newest first.
-func (k *Keeper) unwrittenLocked() []*Batch {
+func (k *Writer) unwrittenLocked() []*Batch {
 	list := append(slices.Clone(k.queue), &k.batch)
 	list = append(list, k.writing...)
 	list = append(list, &k.hand)
@@ -312,7 +314,7 @@ func (k *Keeper) unwrittenLocked() []*Batch {
 }
 
 // Evidence returns the evidence for a block, or nil.
-func (k *Keeper) Evidence(p netip.Prefix) []byte {
+func (k *Writer) Evidence(p netip.Prefix) []byte {
 	k.mu.Lock()
 	for _, u := range k.unwrittenLocked() {
 		if b := u.Evidence[p]; b != nil {
@@ -329,7 +331,7 @@ func (k *Keeper) Evidence(p netip.Prefix) []byte {
 }
 
 // History returns the audit records about p, the newest first, including those that are not on disk yet.
-func (k *Keeper) History(p netip.Prefix, limit int) ([]Audit, error) {
+func (k *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	var list []Audit
 	k.mu.Lock()
 	for _, b := range k.unwrittenLocked() {
@@ -373,7 +375,7 @@ func inOrder(list []Audit) {
 }
 
 // Status adds the state file to the status.
-func (k *Keeper) Status(to *control.Status, warnings map[string]string) {
+func (k *Writer) Status(to *control.Status, warnings map[string]string) {
 	to.State = control.State{Path: k.Store.Path(), Bytes: k.Store.Size()}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -403,14 +405,14 @@ func ParseNets(b []byte) (nets []netip.Prefix) {
 }
 
 // Resets returns the prefixes that people had unblocked when an earlier agent ended, before the reset scores under them were stored.
-func (k *Keeper) Resets() []netip.Prefix {
+func (k *Writer) Resets() []netip.Prefix {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.resets
 }
 
 // SavedWith returns what an earlier agent stored under names that begin with prefix. The keys of the result are without prefix.
-func (k *Keeper) SavedWith(prefix string) map[string][]byte {
+func (k *Writer) SavedWith(prefix string) map[string][]byte {
 	found := map[string][]byte{}
 	for name := range k.Kept {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {

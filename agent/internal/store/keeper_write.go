@@ -44,20 +44,20 @@ const (
 	maxUnsaved = 100_000
 )
 
-// Soon asks for a commit. Several requests can lead to one commit.
-func (k *Keeper) Soon() { k.kick.Ring() }
+// ScheduleCommit asks for a commit. Several requests can lead to one commit.
+func (k *Writer) ScheduleCommit() { k.kick.Ring() }
 
 // WriteFirst asks for a commit that writes e in a small transaction of its own, as for a manual change. On a full disk that may fit into
 // the file's free pages while the queued batches do not. It does not wait.
-func (k *Keeper) WriteFirst(e block.Entry) {
+func (k *Writer) WriteFirst(e block.Entry) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.first = append(k.first, e)
-	k.Soon()
+	k.ScheduleCommit()
 }
 
 // commitFirst writes the entries of WriteFirst. After an error, the next call tries again.
-func (k *Keeper) commitFirst() {
+func (k *Writer) commitFirst() {
 	k.mu.Lock()
 	list := k.first
 	k.mu.Unlock()
@@ -70,7 +70,7 @@ func (k *Keeper) commitFirst() {
 }
 
 // Run writes the state file until ctx ends.
-func (k *Keeper) Run(ctx context.Context) {
+func (k *Writer) Run(ctx context.Context) {
 	lazy := time.NewTicker(commitLazy)
 	defer lazy.Stop()
 	for last := (time.Time{}); ; last = time.Now() {
@@ -95,13 +95,13 @@ func (k *Keeper) Run(ctx context.Context) {
 
 // WaitForDisk starts a new batch if the last lines led to many changes. It waits while too many changes are not on disk. If
 // writing fails, it does not wait, and the agent continues without the disk.
-func (k *Keeper) WaitForDisk(ctx context.Context) {
+func (k *Writer) WaitForDisk(ctx context.Context) {
 	if k.o.Unsaved() < cutSize {
 		return
 	}
 	k.Cut()
 	for {
-		k.Soon()
+		k.ScheduleCommit()
 		k.mu.Lock()
 		full := len(k.queue) >= maxQueue && k.failed == nil
 		k.mu.Unlock()
@@ -117,7 +117,7 @@ func (k *Keeper) WaitForDisk(ctx context.Context) {
 }
 
 // Cut collects everything that has changed since the last cut into a batch, and puts it into the queue.
-func (k *Keeper) Cut() {
+func (k *Writer) Cut() {
 	k.o.Reading.Lock()
 	defer k.o.Reading.Unlock()
 	early := map[string][]byte{}
@@ -158,7 +158,7 @@ func (k *Keeper) Cut() {
 }
 
 // Commit writes everything that has changed so far. After an error, the next commit writes it too.
-func (k *Keeper) Commit() error {
+func (k *Writer) Commit() error {
 	k.commitMu.Lock()
 	defer k.commitMu.Unlock()
 	k.commitFirst()
@@ -195,7 +195,7 @@ func (k *Keeper) Commit() error {
 
 // nextLocked joins as many batches from the head of the queue as can be written in commitTime, and returns their number. They
 // stay in the queue, because readers look there for what is not on disk.
-func (k *Keeper) nextLocked() (*Batch, int) {
+func (k *Writer) nextLocked() (*Batch, int) {
 	n, records := 0, 0
 	for n < len(k.queue) {
 		records += size(k.queue[n])
@@ -239,7 +239,7 @@ func over[K comparable](older, newer map[K][]byte) map[K][]byte {
 }
 
 // write writes a batch. If the file was damaged in the meantime, it is opened again first and gets all entries again.
-func (k *Keeper) write(b *Batch) error {
+func (k *Writer) write(b *Batch) error {
 	err := k.Store.Commit(b)
 	if !errors.Is(err, ErrDamaged) {
 		return err
@@ -262,7 +262,7 @@ func (k *Keeper) write(b *Batch) error {
 }
 
 // rewriteAll writes what is usually written only at the start, and all entries of the table.
-func (k *Keeper) rewriteAll() error {
+func (k *Writer) rewriteAll() error {
 	seed := Batch{Extra: map[string][]byte{"seed": binary.BigEndian.AppendUint64(nil, k.Seed)}}
 	if err := k.Store.Commit(&seed); err != nil {
 		return err
@@ -283,7 +283,7 @@ func (k *Keeper) rewriteAll() error {
 	}
 }
 
-func (k *Keeper) Compact() {
+func (k *Writer) Compact() {
 	n, err := k.Store.Compact(k.o.Table.Count(time.Now()).Entries, k.o.Table.Holds,
 		func(p netip.Prefix) bool {
 			return k.o.Table.Decide(p, k.o.Table.Steady(time.Now())).Drop
@@ -298,12 +298,12 @@ func (k *Keeper) Compact() {
 }
 
 // Renew copies the state file once a week. Lines are read on meanwhile, and blocks reach the kernel, but changes by people wait.
-func (k *Keeper) Renew(now time.Time) {
+func (k *Writer) Renew(now time.Time) {
 	if now.Before(k.renewAt) {
 		return
 	}
 	k.renewAt = now.Add(renewAgain)
-	k.Keep(renewedKey, secondsOf(now))
+	k.Put(renewedKey, secondsOf(now))
 	err := k.Commit() // stored first: if the disk is so slow that the watchdog ends the agent, the next one must not do the same
 	if err == nil {
 		err = k.Store.Renew(now.Add(-auditKeep))

@@ -16,7 +16,7 @@ import (
 
 // writer is a keeper, and the changes that the rest of the agent would have for it.
 type writer struct {
-	*Keeper
+	*Writer
 	changed int // sources
 	path    string
 }
@@ -26,8 +26,8 @@ func openKeeper(t *testing.T) *writer {
 	log := slog.New(slog.DiscardHandler)
 	w := &writer{path: filepath.Join(t.TempDir(), "state.db")}
 	source := 0
-	w.Keeper = New(Options{
-		Log: log, Alarms: health.New(log), Table: block.New(block.Options{Origin: "test"}), Reading: new(sync.Mutex), Lock: new(sync.Mutex),
+	w.Writer = New(WriterOptions{
+		Log: log, Warnings: health.NewWarnings(log), Table: block.New(block.Options{Origin: "test"}), Reading: new(sync.Mutex), Lock: new(sync.Mutex),
 		Unsaved: func() int { return w.changed }, Publish: func() {},
 		Changes: func(b *Batch) {
 			for ; w.changed > 0; w.changed-- {
@@ -100,7 +100,7 @@ func TestDeadDisk(t *testing.T) {
 		w.WaitForDisk(t.Context())
 	}
 	w.ByHand("root", "block", netip.MustParsePrefix("198.18.0.1/32"), "")
-	if err := w.Written(); err == nil {
+	if err := w.Sync(); err == nil {
 		t.Error("a person is told that it is on disk")
 	}
 	w.Store = good

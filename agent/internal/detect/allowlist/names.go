@@ -22,7 +22,7 @@ const sendersKey = "senders"
 // Names are the allows by name.
 type Names struct {
 	*dnsallow.Set
-	book *Book
+	book *Registry
 
 	following sync.Mutex        // guards the fields below; held while the senders get a new list
 	config    []dnsallow.Sender // the allows of the config, and the shipped ones
@@ -30,10 +30,10 @@ type Names struct {
 }
 
 // NewNames begins with the addresses in the state file. changed is called when there are others.
-func NewNames(config []dnsallow.Sender, book *Book, r dnsallow.Resolver, k *store.Keeper, changed func(), log *slog.Logger) *Names {
+func NewNames(config []dnsallow.Sender, book *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
 	n := &Names{book: book, config: config, list: slices.Concat(config, book.Made(time.Now()))}
 	n.Set = dnsallow.New(dnsallow.Options{Senders: n.list, Resolver: r, Saved: k.Saved(sendersKey), Log: log, Changed: changed})
-	k.Extra(sendersKey, n.Save)
+	k.Register(sendersKey, n.Save)
 	return n
 }
 

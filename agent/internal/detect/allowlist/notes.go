@@ -15,14 +15,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Book records who made each allow and how often it was needed. It also has the allows by name that people made with
+// Registry records who made each allow and how often it was needed. It also has the allows by name that people made with
 // `allow add`. Each allow has its own record in the state file, so that one change writes one record. Release 0.1.0 ignores
 // these records.
-type Book struct {
+type Registry struct {
 	node   string
 	table  *block.Table
-	keeper *store.Keeper
-	alarms *health.Board
+	keeper *store.Writer
+	alarms *health.Warnings
 
 	mu      sync.Mutex // guards the fields below
 	notes   map[string]*Note
@@ -58,14 +58,14 @@ const (
 	endedNames = 7 * 24 * time.Hour
 )
 
-func NewBook(node string, t *block.Table, k *store.Keeper, a *health.Board) *Book {
-	b := &Book{node: node, table: t, keeper: k, alarms: a, notes: map[string]*Note{}, changed: map[string]struct{}{}}
-	k.Anew(b.rewriteAll)
+func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
+	b := &Registry{node: node, table: t, keeper: k, alarms: a, notes: map[string]*Note{}, changed: map[string]struct{}{}}
+	k.OnRecreate(b.rewriteAll)
 	return b
 }
 
 // Load reads the notes that an earlier agent wrote.
-func (b *Book) Load() {
+func (b *Registry) Load() {
 	for name, v := range b.keeper.SavedWith(allowNotes) {
 		n := new(Note)
 		if json.Unmarshal(v, n) == nil {
@@ -75,7 +75,7 @@ func (b *Book) Load() {
 }
 
 // NoteOf returns the note on an allow. It is empty if there is none.
-func (b *Book) NoteOf(name string) Note {
+func (b *Registry) NoteOf(name string) Note {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if n := b.notes[name]; n != nil {
@@ -85,7 +85,7 @@ func (b *Book) NoteOf(name string) Note {
 }
 
 // Edit changes the note on an allow.
-func (b *Book) Edit(name string, change func(*Note)) {
+func (b *Registry) Edit(name string, change func(*Note)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	n := b.notes[name]
@@ -98,7 +98,7 @@ func (b *Book) Edit(name string, change func(*Note)) {
 }
 
 // Forget removes the note on an allow that no longer exists. It reports whether that was an allow by name.
-func (b *Book) Forget(name string) (order bool) {
+func (b *Registry) Forget(name string) (order bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	n := b.notes[name]
@@ -111,7 +111,7 @@ func (b *Book) Forget(name string) (order bool) {
 }
 
 // Keep passes the changed notes to the state file: at once if all is true, otherwise at most once a minute.
-func (b *Book) Keep(now time.Time, all bool) {
+func (b *Registry) Keep(now time.Time, all bool) {
 	b.mu.Lock()
 	if len(b.changed) == 0 || !all && now.Sub(b.kept).Abs() < allowUseEvery {
 		b.mu.Unlock()
@@ -128,12 +128,12 @@ func (b *Book) Keep(now time.Time, all bool) {
 	clear(b.changed)
 	b.mu.Unlock()
 	for name, v := range records {
-		b.keeper.Keep(allowNotes+name, v)
+		b.keeper.Put(allowNotes+name, v)
 	}
 }
 
 // rewriteAll marks all notes as changed, because the state file is new and empty.
-func (b *Book) rewriteAll() error {
+func (b *Registry) rewriteAll() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name := range b.notes {
@@ -143,7 +143,7 @@ func (b *Book) rewriteAll() error {
 }
 
 // Made returns the allows by name that people made and that are in force.
-func (b *Book) Made(now time.Time) (list []dnsallow.Sender) {
+func (b *Registry) Made(now time.Time) (list []dnsallow.Sender) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(b.notes)) {
@@ -156,7 +156,7 @@ func (b *Book) Made(now time.Time) (list []dnsallow.Sender) {
 
 // Count records that an allow prevented a block of a source, or that it lets a blocked source pass. It counts each source once
 // an hour.
-func (b *Book) Count(p netip.Prefix, now time.Time) {
+func (b *Registry) Count(p netip.Prefix, now time.Time) {
 	switch d := b.table.Decide(p, now); {
 	case d.Rule == block.RuleManualAllow:
 		b.Used(d.By.Prefix.String(), p, now)
@@ -167,14 +167,14 @@ func (b *Book) Count(p netip.Prefix, now time.Time) {
 	}
 }
 
-func (b *Book) Used(name string, p netip.Prefix, now time.Time) {
+func (b *Registry) Used(name string, p netip.Prefix, now time.Time) {
 	if b.alarms.Due("source allowed "+p.String(), time.Hour, now) {
 		b.Edit(name, func(n *Note) { n.Used, n.Last = n.Used+1, now.UTC() })
 	}
 }
 
 // Tidy removes the notes on allows that no longer exist. names are those that exist.
-func (b *Book) Tidy(names *Names, now time.Time) {
+func (b *Registry) Tidy(names *Names, now time.Time) {
 	allows, _ := b.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 	there := map[string]bool{}
 	for i := range allows {
@@ -197,7 +197,7 @@ func (b *Book) Tidy(names *Names, now time.Time) {
 }
 
 // Describe adds to the rows of a list who made each allow and how often it was needed.
-func (b *Book) Describe(rows []control.Listed) {
+func (b *Registry) Describe(rows []control.Listed) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i := range rows {
@@ -212,7 +212,7 @@ func (b *Book) Describe(rows []control.Listed) {
 }
 
 // Uses returns how often each allow of the config was needed. Allows that were never needed are left out.
-func (b *Book) Uses(rules []block.Never) map[string]uint64 {
+func (b *Registry) Uses(rules []block.Never) map[string]uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	uses := map[string]uint64{}
@@ -226,7 +226,7 @@ func (b *Book) Uses(rules []block.Never) map[string]uint64 {
 }
 
 // Len returns how many allows have a note.
-func (b *Book) Len() int {
+func (b *Registry) Len() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.notes)

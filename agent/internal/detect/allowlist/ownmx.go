@@ -42,7 +42,7 @@ const (
 // OwnMXs keeps the addresses of our other MXs up to date.
 type OwnMXs struct {
 	resolver Asker
-	keeper   *store.Keeper
+	keeper   *store.Writer
 	changed  func() // called when there are new rules
 	log      *slog.Logger
 
@@ -56,7 +56,7 @@ type OwnMXs struct {
 }
 
 // NewOwnMXs begins with the addresses in the state file.
-func NewOwnMXs(named []string, r Asker, k *store.Keeper, changed func(), log *slog.Logger) *OwnMXs {
+func NewOwnMXs(named []string, r Asker, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
 	o := &OwnMXs{named: named, resolver: r, keeper: k, changed: changed, log: log, now: wake.New(), known: map[string][]netip.Addr{}}
 	if b := k.Saved(ownMXKey); len(b) > 0 {
 		if err := json.Unmarshal(b, &o.known); err != nil {
@@ -169,7 +169,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (whole bool) {
 	o.known = now
 	o.mu.Unlock()
 	if err == nil {
-		o.keeper.Keep(ownMXKey, b)
+		o.keeper.Put(ownMXKey, b)
 	}
 	o.log.Info("MXs of our own domains are never blocked automatically", "domains", len(domains), "with_mx", len(now))
 	o.changed()

@@ -44,12 +44,12 @@ const (
 
 // Options of New.
 type Options struct {
-	Config *config.Config
-	Table  *block.Table
-	Keeper *store.Keeper
-	Alarms *health.Board
-	Names  *Names
-	Kick   wake.Bell // rings when another part has new rules
+	Config   *config.Config
+	Table    *block.Table
+	State    *store.Writer
+	Warnings *health.Warnings
+	Names    *Names
+	Kick     wake.Bell // rings when another part has new rules
 	// Others return the rules of other parts. If two rules have the same prefix, the first one counts.
 	Others []func() []block.Never
 	// Changed is told the own addresses and gateways, and the addresses of our other MXs.
@@ -58,7 +58,7 @@ type Options struct {
 
 // New begins with what the state file has.
 func New(o Options) *Rules {
-	return &Rules{o: o, allow: o.Config.Allow, nets: store.ParseNets(o.Keeper.Saved(netsKey)), Kick: o.Kick}
+	return &Rules{o: o, allow: o.Config.Allow, nets: store.ParseNets(o.State.Saved(netsKey)), Kick: o.Kick}
 }
 
 // Soon asks for a refresh.
@@ -67,7 +67,7 @@ func (n *Rules) Soon() { n.Kick.Ring() }
 // Refresh collects the rules and gives them to the table if they have changed. If postfix is true, it also runs a command of
 // Postfix to read mynetworks.
 func (n *Rules) Refresh(ctx context.Context, postfix bool) {
-	alarms := n.o.Alarms
+	alarms := n.o.Warnings
 	if postfix {
 		n.askPostfix(ctx)
 	}
@@ -117,7 +117,7 @@ func (n *Rules) setNets(nets []netip.Prefix) {
 }
 
 func (n *Rules) askPostfix(ctx context.Context) {
-	alarms := n.o.Alarms
+	alarms := n.o.Warnings
 	nets, notes, err := tail.MyNetworks(ctx, tail.DiscoverOptions{})
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
@@ -126,7 +126,7 @@ func (n *Rules) askPostfix(ctx context.Context) {
 		alarms.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
 	default:
 		if !slices.Equal(nets, n.nets) {
-			n.o.Keeper.Keep(netsKey, store.FormatNets(nets))
+			n.o.State.Put(netsKey, store.FormatNets(nets))
 		}
 		n.setNets(nets)
 		for _, x := range notes {

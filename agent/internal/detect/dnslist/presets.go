@@ -215,7 +215,7 @@ func (l *List) LoadKey() error {
 		}
 		return nil
 	}
-	key, err := privsep.Read(l.KeyFile)
+	key, err := privsep.ReadKeyFile(l.KeyFile)
 	if err != nil {
 		return err
 	}

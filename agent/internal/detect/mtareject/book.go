@@ -59,9 +59,9 @@ type Options struct {
 	Now       func() time.Time
 }
 
-// Book is safe for concurrent use. Its functions never wait. Only New and the goroutines of Run call the functions of the
+// Tracker is safe for concurrent use. Its functions never wait. Only New and the goroutines of Run call the functions of the
 // Options.
-type Book struct {
+type Tracker struct {
 	o      Options
 	engine *dnslist.Engine
 	asks   chan question
@@ -100,11 +100,11 @@ const (
 )
 
 // New makes the book, and says which lists may block by what it knew before. It asks nobody before Run.
-func New(o Options) *Book {
+func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	b := &Book{o: o, asks: make(chan question, maxAsks), news: make(chan struct{}, 1), lists: map[string]*list{}, sources: newSources()}
+	b := &Tracker{o: o, asks: make(chan question, maxAsks), news: make(chan struct{}, 1), lists: map[string]*list{}, sources: newSources()}
 	budgets := b.restore(o.Saved)
 	if b.halved == 0 {
 		b.halved = o.Now().Unix() // there is nothing old yet
@@ -117,7 +117,7 @@ func New(o Options) *Book {
 }
 
 // Run asks the lists until ctx ends.
-func (b *Book) Run(ctx context.Context) {
+func (b *Tracker) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer func() {
 		all.Wait()
@@ -157,19 +157,19 @@ func (b *Book) Run(ctx context.Context) {
 }
 
 // Report asks all lists in use about an address, because a person wants to know.
-func (b *Book) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
+func (b *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 	return b.engine.Report(ctx, a)
 }
 
 // setLists tells the engine which lists to ask.
-func (b *Book) setLists() {
+func (b *Tracker) setLists() {
 	b.setting.Lock() // else an older set could replace a newer one
 	defer b.setting.Unlock()
 	b.engine.SetLists(b.engineLists())
 }
 
 // ByNumber returns the zone of a list in use and the page where people ask for removal, see [dnslist.Engine.ByNumber].
-func (b *Book) ByNumber(n uint16) (name, page string) {
+func (b *Tracker) ByNumber(n uint16) (name, page string) {
 	if b == nil {
 		return "", ""
 	}
@@ -177,7 +177,7 @@ func (b *Book) ByNumber(n uint16) (name, page string) {
 }
 
 // readSettings takes over the lists that the mail server names in its settings.
-func (b *Book) readSettings(ctx context.Context) {
+func (b *Tracker) readSettings(ctx context.Context) {
 	s, err := b.o.Settings(ctx)
 	if err != nil {
 		return // what was known stays, and the log names the lists too
@@ -210,7 +210,7 @@ type list struct {
 }
 
 // listLocked returns the list of a name in the settings or the log, or nil if it cannot confirm anything.
-func (b *Book) listLocked(name string) *list {
+func (b *Tracker) listLocked(name string) *list {
 	l := b.lists[dnslist.Zone(name)]
 	if l != nil && !l.NoKey() {
 		return l
@@ -247,7 +247,7 @@ func poke(c chan struct{}) {
 const mostPassed = 0.01
 
 // heaviestLocked returns the site of postscreen with the highest weight. A log line has only the sum of all if postscreen drops the client.
-func (b *Book) heaviestLocked() *list {
+func (b *Tracker) heaviestLocked() *list {
 	best := site{}
 	for _, s := range b.sites {
 		if s.weight > best.weight {
@@ -262,7 +262,7 @@ func (b *Book) heaviestLocked() *list {
 func (l *list) leaks() bool { return l.passed >= 0.5 && l.passed > mostPassed*l.refused }
 
 // inUseLocked returns the lists by which the mail server refuses these days, sorted by name.
-func (b *Book) inUseLocked() (all []*list) {
+func (b *Tracker) inUseLocked() (all []*list) {
 	now := b.o.Now().Unix()
 	for _, zone := range slices.Sorted(maps.Keys(b.lists)) {
 		if l := b.lists[zone]; l.set || now-l.last < int64(lastsUsed/time.Second) {
@@ -273,7 +273,7 @@ func (b *Book) inUseLocked() (all []*list) {
 }
 
 // engineLists returns the lists that the engine is to test and ask.
-func (b *Book) engineLists() (all []dnslist.List) {
+func (b *Tracker) engineLists() (all []dnslist.List) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, l := range b.inUseLocked() {
@@ -285,7 +285,7 @@ func (b *Book) engineLists() (all []dnslist.List) {
 }
 
 // enforce says which lists may block, if that has changed.
-func (b *Book) enforce() {
+func (b *Tracker) enforce() {
 	b.enforcing.Lock()
 	defer b.enforcing.Unlock()
 	zones := b.engine.Status().Zones
@@ -305,7 +305,7 @@ func (b *Book) enforce() {
 }
 
 // blockingLocked returns the lists that may block.
-func (b *Book) blockingLocked() (zones []string) {
+func (b *Tracker) blockingLocked() (zones []string) {
 	for _, l := range b.inUseLocked() {
 		if !l.wasOK || l.leaks() {
 			continue
@@ -319,7 +319,7 @@ func (b *Book) blockingLocked() (zones []string) {
 }
 
 // halveLocked lets old counts fade.
-func (b *Book) halveLocked() {
+func (b *Tracker) halveLocked() {
 	now := b.o.Now().Unix()
 	if now-b.halved < int64(7*24*time.Hour/time.Second) {
 		return

@@ -75,7 +75,7 @@ func parseQuery(labels []string) (netip.Addr, string) {
 type host struct {
 	t     *testing.T
 	dns   *lists
-	book  *Book
+	book  *Tracker
 	set   Settings
 	slow  time.Duration // how long it takes to read them
 	known map[netip.Addr]bool

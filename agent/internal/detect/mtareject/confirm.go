@@ -27,7 +27,7 @@ type question struct {
 
 // Due returns a source about which a list would be asked now, as if the list had confirmed the refusal. It is for old logs: no list can be
 // asked about the past, and Run does not run.
-func (b *Book) Due() (r Refusal, ok bool) {
+func (b *Tracker) Due() (r Refusal, ok bool) {
 	select {
 	case q := <-b.asks:
 		b.mu.Lock()
@@ -77,7 +77,7 @@ func (s *site) matches(codes []netip.Addr) bool {
 }
 
 // answer asks about a source, and passes it on if the lists refuse it as the mail server does.
-func (b *Book) answer(ctx context.Context, q *question) {
+func (b *Tracker) answer(ctx context.Context, q *question) {
 	known := b.o.Known(q.a)
 	if !b.engine.Has(q.list.Zone) {
 		b.setLists() // the log has just named the list, and Run may be busy with the settings
@@ -113,7 +113,7 @@ func (b *Book) answer(ctx context.Context, q *question) {
 
 // ask asks the list that refused a source. If that is one of postscreen's, it asks its other lists too until their weights are enough. sure is
 // false if an answer is missing.
-func (b *Book) ask(ctx context.Context, q *question, known bool) (says dnslist.Opinion, refused, sure bool) {
+func (b *Tracker) ask(ctx context.Context, q *question, known bool) (says dnslist.Opinion, refused, sure bool) {
 	says = b.engine.AskOne(ctx, q.list.Zone, q.a, known)
 	if says.Unknown != "" {
 		return says, false, false

@@ -7,7 +7,7 @@ import (
 )
 
 // Note takes in an event of the log. ends says that events tell when a session ends.
-func (b *Book) Note(e *maillog.Event, ends bool, at, now time.Time) {
+func (b *Tracker) Note(e *maillog.Event, ends bool, at, now time.Time) {
 	if b == nil || e.Submission || e.MTA == maillog.Dovecot || e.MTA == maillog.Courier {
 		return // whoever reads his mail does not log in at port 25; and neither names a list
 	}

@@ -27,7 +27,7 @@ type savedList struct {
 }
 
 // Save returns what must be kept over a restart, and false if that is not due.
-func (b *Book) Save() ([]byte, bool) {
+func (b *Tracker) Save() ([]byte, bool) {
 	if budgets, ok := b.engine.Save(); ok {
 		b.mu.Lock()
 		b.budgets = budgets
@@ -53,7 +53,7 @@ func (b *Book) Save() ([]byte, bool) {
 }
 
 // restore takes over what Save returned, as far as it can be read, and returns the budgets.
-func (b *Book) restore(from []byte) []byte {
+func (b *Tracker) restore(from []byte) []byte {
 	var s saved
 	if json.Unmarshal(from, &s) != nil {
 		return nil

@@ -82,7 +82,7 @@ const (
 
 // Refused takes in that the mail server has refused a client for good. name is the zone that the server named, and empty if postscreen
 // refused by several. ends says that the server's log tells when a session ends.
-func (b *Book) Refused(a netip.Addr, name string, ends bool, at, now time.Time) {
+func (b *Tracker) Refused(a netip.Addr, name string, ends bool, at, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	l := b.heaviestLocked()
@@ -123,7 +123,7 @@ func (b *Book) Refused(a netip.Addr, name string, ends bool, at, now time.Time) 
 }
 
 // Ended takes in that a session has ended.
-func (b *Book) Ended(a netip.Addr) {
+func (b *Tracker) Ended(a netip.Addr) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if s := b.sources.get(a); s != nil {
@@ -132,7 +132,7 @@ func (b *Book) Ended(a netip.Addr) {
 }
 
 // Passed takes in that mail of a client was accepted at port 25, or that somebody logged in there.
-func (b *Book) Passed(a netip.Addr, login bool, at time.Time) {
+func (b *Tracker) Passed(a netip.Addr, login bool, at time.Time) {
 	if !login {
 		b.engine.Accepted()
 	}
@@ -149,4 +149,6 @@ func (b *Book) Passed(a netip.Addr, login bool, at time.Time) {
 // usersCome is how long after a login at port 25 people are expected there.
 const usersCome = 30 * 24 * time.Hour
 
-func (b *Book) usersComeLocked() bool { return b.o.Now().Unix()-b.login < int64(usersCome/time.Second) }
+func (b *Tracker) usersComeLocked() bool {
+	return b.o.Now().Unix()-b.login < int64(usersCome/time.Second)
+}

@@ -16,7 +16,7 @@ type failures struct {
 }
 
 // Failed takes in that the mail server refused a client because of an error of a list.
-func (b *Book) Failed(name string, at time.Time) {
+func (b *Tracker) Failed(name string, at time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if l := b.listLocked(name); l != nil {
@@ -40,7 +40,7 @@ const (
 )
 
 // Why says by which list the mail server has refused a source lately, or "".
-func (b *Book) Why(a netip.Addr) string {
+func (b *Tracker) Why(a netip.Addr) string {
 	b.mu.Lock()
 	s := b.sources.get(a.Unmap())
 	if s == nil || s.sessions == 0 {
@@ -59,7 +59,7 @@ func (b *Book) Why(a netip.Addr) string {
 }
 
 // Status returns the lists in use.
-func (b *Book) Status() (all []Status) {
+func (b *Tracker) Status() (all []Status) {
 	zones := map[string]dnslist.ZoneStatus{}
 	for _, z := range b.engine.Status().Zones {
 		zones[z.Zone] = z

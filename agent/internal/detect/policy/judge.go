@@ -61,8 +61,8 @@ func Gates(lists, neighbours, others, asked, names Ask) []Gate {
 	return slices.DeleteFunc(all, func(g Gate) bool { return g.Ask == nil })
 }
 
-// A Judge passes verdicts through the gates and enters the blocks in the table.
-type Judge struct {
+// A Policy passes verdicts through the gates and enters the blocks in the table.
+type Policy struct {
 	Table *block.Table
 	Score *score.Scorer
 	Gates []Gate // in this order; the rules of the table come after them
@@ -81,7 +81,7 @@ type Outcome struct {
 }
 
 // Enter passes a case through all gates, and blocks the source if none spares it.
-func (j *Judge) Enter(c *Case) Outcome {
+func (j *Policy) Enter(c *Case) Outcome {
 	j.narrow(c)
 	return j.pass(c, j.Gates)
 }
@@ -91,7 +91,7 @@ const maxSingleBlocks = 3
 
 // narrow limits a verdict on an IPv6 source to the offending address, if other hosts may share the source. That is
 // assumed if it has a known sender, or if the only evidence is a DNSBL listing of that one address.
-func (j *Judge) narrow(c *Case) {
+func (j *Policy) narrow(c *Case) {
 	v := c.Verdict
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
 		return
@@ -106,12 +106,12 @@ func (j *Judge) narrow(c *Case) {
 }
 
 // Resume continues with a case that waited at a gate.
-func (j *Judge) Resume(c *Case, gate string) Outcome {
+func (j *Policy) Resume(c *Case, gate string) Outcome {
 	i := slices.IndexFunc(j.Gates, func(g Gate) bool { return g.Name == gate })
 	return j.pass(c, j.Gates[i+1:])
 }
 
-func (j *Judge) pass(c *Case, gates []Gate) Outcome {
+func (j *Policy) pass(c *Case, gates []Gate) Outcome {
 	for _, g := range gates {
 		if a := g.Ask(c); a.Wait {
 			return Outcome{Wait: true}
@@ -123,7 +123,7 @@ func (j *Judge) pass(c *Case, gates []Gate) Outcome {
 }
 
 // enter puts the block into the table, unless one of the table's rules refuses it.
-func (j *Judge) enter(c *Case) Outcome {
+func (j *Policy) enter(c *Case) Outcome {
 	v := c.Verdict
 	e := block.Entry{Prefix: v.Prefix, Kind: block.Block, Cause: v.Cause, Scope: v.Scope, Since: v.Since, Until: v.Until, List: v.List}
 	grounds := v.Evidence.Grounds()

@@ -15,7 +15,7 @@ var now = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
 // A court is a score whose verdicts go to a judge. Two of its gates belong to the test.
 type court struct {
-	*Judge
+	*Policy
 	t    *testing.T
 	wait bool   // cases wait at the first gate of the test
 	name string // the second gate of the test spares the source because of this rule
@@ -28,7 +28,7 @@ func newCourt(t *testing.T) *court {
 	cfg.Blocked = table.Blocks
 	score := score.New(cfg)
 	home := netip.MustParseAddr("2001:db8:1::1")
-	x.Judge = &Judge{Table: table, Score: score, Gates: Gates(
+	x.Policy = &Policy{Table: table, Score: score, Gates: Gates(
 		nil,
 		SpareNeighbours(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
 		SpareOthers(score),

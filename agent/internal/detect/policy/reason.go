@@ -16,9 +16,9 @@ type ListNamer interface {
 	ByNumber(uint16) (name, page string)
 }
 
-// Of returns why an automatic block was made, or nil if the entry does not tell. The links in it are about address a. others know the names
+// GroundsOf returns why an automatic block was made, or nil if the entry does not tell. The links in it are about address a. others know the names
 // of further DNS lists.
-func Of(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
+func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	list := func(n uint16) control.BlockList {
 		name, page, _ := dnslist.ListByNumber(n)
 		for _, o := range others {

@@ -26,8 +26,8 @@ const (
 	soonAgain   = 10 * time.Minute // after which a standstill is another one
 )
 
-// Watch is not safe for concurrent use. The zero value is ready.
-type Watch struct {
+// BypassDetector is not safe for concurrent use. The zero value is ready.
+type BypassDetector struct {
 	passed  []passed
 	inputs  map[string]input
 	silence silence
@@ -45,7 +45,7 @@ type input struct{ lines, events uint64 }
 // Session takes a session of a blocked source that began at the time at, by the clock of the log. The kernel has dropped its
 // packets since the time since, and way returns how they seem to come in. Session reports whether the block should have
 // stopped the session.
-func (w *Watch) Session(source netip.Addr, at, since time.Time, way func() string) bool {
+func (w *BypassDetector) Session(source netip.Addr, at, since time.Time, way func() string) bool {
 	if at.Sub(since) < grace {
 		return false
 	}
@@ -60,12 +60,12 @@ func (w *Watch) Session(source netip.Addr, at, since time.Time, way func() strin
 	return true
 }
 
-func (w *Watch) forget(now time.Time) {
+func (w *BypassDetector) forget(now time.Time) {
 	w.passed = slices.DeleteFunc(w.passed, func(p passed) bool { return now.Sub(p.at) > passedFor })
 }
 
 // Line counts lines of an input, and how many of them were events.
-func (w *Watch) Line(id string, lines, events int) {
+func (w *BypassDetector) Line(id string, lines, events int) {
 	if w.inputs == nil {
 		w.inputs = map[string]input{}
 	}
@@ -80,7 +80,7 @@ func (w *Watch) Line(id string, lines, events int) {
 
 // Warnings returns the warnings that apply now. A warning keeps its key as long as the problem lasts, and its text changes
 // only when there is something new to log.
-func (w *Watch) Warnings(now time.Time) map[string]string {
+func (w *BypassDetector) Warnings(now time.Time) map[string]string {
 	all := map[string]string{}
 	if text := w.standstill.words(); text != "" {
 		all["still"] = text
@@ -101,7 +101,7 @@ func (w *Watch) Warnings(now time.Time) map[string]string {
 }
 
 // passedWords names the way that most of them came.
-func (w *Watch) passedWords() string {
+func (w *BypassDetector) passedWords() string {
 	ways := map[string]int{}
 	for _, p := range w.passed {
 		ways[p.way]++

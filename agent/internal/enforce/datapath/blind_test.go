@@ -10,7 +10,7 @@ import (
 
 var t0 = time.Date(2026, 12, 18, 12, 0, 0, 0, time.UTC)
 
-func says(t *testing.T, w *Watch, now time.Time, key, text string) {
+func says(t *testing.T, w *BypassDetector, now time.Time, key, text string) {
 	t.Helper()
 	all := w.Warnings(now)
 	if text == "" && all[key] != "" || !strings.Contains(all[key], text) {
@@ -20,7 +20,7 @@ func says(t *testing.T, w *Watch, now time.Time, key, text string) {
 
 // TestPassedBy: one source that comes through may be an old session or a clock; three are a hole.
 func TestPassedBy(t *testing.T) {
-	var w Watch
+	var w BypassDetector
 	way := func() string { return "eth1 is not shielded" }
 	session := func(host byte, after time.Duration) bool {
 		return w.Session(netip.AddrFrom4([4]byte{198, 18, 0, host}), t0.Add(after), t0, way)
@@ -41,7 +41,7 @@ func TestPassedBy(t *testing.T) {
 
 // TestUnread: a log whose lines are understood may be as quiet or as odd as it likes.
 func TestUnread(t *testing.T) {
-	var w Watch
+	var w BypassDetector
 	w.Line("file:/var/log/mail.log", 10_000, 1)
 	w.Line("file:/var/log/mail.log", 10_000, 0)
 	w.Line("file:/var/log/syslog", unreadLines-1, 0)
@@ -55,7 +55,7 @@ func TestUnread(t *testing.T) {
 
 // silentHost is a mail host as the agent looks at it, every ten seconds.
 type silentHost struct {
-	Watch
+	BypassDetector
 	now    time.Time
 	events uint64
 	here   []Client
@@ -89,7 +89,7 @@ func TestSilentLog(t *testing.T) {
 				h.comes(byte(i))
 				h.pass(10 * time.Second)
 			}
-			says(t, &h.Watch, h.now, "silent", "")
+			says(t, &h.BypassDetector, h.now, "silent", "")
 			h.pass(time.Minute)
 		}, warning},
 		{"an attack at night is still told of in the morning", func(h *silentHost) {
@@ -139,7 +139,7 @@ func TestSilentLog(t *testing.T) {
 		h := &silentHost{now: t0}
 		h.pass(time.Minute)
 		c.do(h)
-		if says(t, &h.Watch, h.now, "silent", c.want); t.Failed() {
+		if says(t, &h.BypassDetector, h.now, "silent", c.want); t.Failed() {
 			t.Fatal(c.name)
 		}
 	}
@@ -155,7 +155,7 @@ func TestSilentLog(t *testing.T) {
 
 // TestStandsStill: a driver forgot the program, and the kernel does not know.
 func TestStandsStill(t *testing.T) {
-	var w Watch
+	var w BypassDetector
 	now, counted, eth0, eth1 := t0, uint64(1000), uint64(1000), uint64(1000)
 	minute := func(seen, more0, more1 uint64) Cure {
 		now, counted, eth0, eth1 = now.Add(time.Minute), counted+seen, eth0+more0, eth1+more1
@@ -212,7 +212,7 @@ func TestStandsStill(t *testing.T) {
 // TestStandsStillBesideAnother: what arrives on a quiet interface does not hide that a busy one with native XDP is not looked at.
 func TestStandsStillBesideAnother(t *testing.T) {
 	for _, native := range [][]string{{"eth0", "wg0"}, nil} {
-		var w Watch
+		var w BypassDetector
 		now, c := t0, Counts{Native: native}
 		minute := func(more0, more1, seen uint64) (Cure, []string) {
 			now, c.Counted = now.Add(time.Minute), c.Counted+seen

@@ -10,7 +10,7 @@ import (
 )
 
 // OpenShield loads the programs into the kernel. In a dry run it returns nil.
-func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, alarms *health.Board) (*bpf.Shield, error) {
+func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, alarms *health.Warnings) (*bpf.Shield, error) {
 	if cfg.DryRun {
 		// Detach what an earlier agent attached, because it would continue to drop packets. But do not detach the programs of
 		// an agent that runs.
@@ -35,7 +35,7 @@ func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, alarms *he
 }
 
 // OpenKernel opens the shield without the part for floods if the kernel refuses the program with it.
-func OpenKernel(open func(bpf.Options) (*bpf.Shield, error), o bpf.Options, alarms *health.Board) (*bpf.Shield, error) {
+func OpenKernel(open func(bpf.Options) (*bpf.Shield, error), o bpf.Options, alarms *health.Warnings) (*bpf.Shield, error) {
 	shield, err := open(o)
 	if err == nil || !o.Flood {
 		return shield, err

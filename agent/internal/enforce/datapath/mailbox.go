@@ -33,7 +33,7 @@ func (s *Ports) mailboxes() mailboxes {
 
 // ResumeMailboxes shields the ports that an earlier agent found.
 func (s *Ports) ResumeMailboxes() {
-	b := s.o.Keeper.Saved(mailboxKey)
+	b := s.o.State.Saved(mailboxKey)
 	var m mailboxes
 	if s.o.Config.PortsNamed || s.o.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return
@@ -70,10 +70,10 @@ func (s *Ports) LookForMailboxes() {
 	}
 	s.o.Log.Info("a mailbox server listens here: its ports are closed to those who are blocked for guessing passwords", "ports", m.Ports)
 	if b, err := json.Marshal(m); err == nil {
-		s.o.Keeper.Keep(mailboxKey, b)
+		s.o.State.Put(mailboxKey, b)
 	}
 	if err := s.o.Resync(); err != nil { // older blocks by hand leave these ports open
-		s.o.Alarms.Warn("kernel", "not every block is in the kernel", err)
+		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	s.ender.All()
 }
@@ -82,10 +82,10 @@ func (s *Ports) LookForMailboxes() {
 func (s *Ports) shieldMailboxes(m mailboxes) bool {
 	s.o.Table.ShieldMailboxes(m.Since)
 	if err := s.o.Shield.SetMailboxPorts(m.Ports); err != nil {
-		s.o.Alarms.Warn("mailboxes", "the ports of the mailbox server are not shielded: blocked sources can still connect to them", err)
+		s.o.Warnings.Warn("mailboxes", "the ports of the mailbox server are not shielded: blocked sources can still connect to them", err)
 		return false
 	}
-	s.o.Alarms.Clear("mailboxes")
+	s.o.Warnings.Clear("mailboxes")
 	s.found.Store(&m)
 	return true
 }

@@ -17,7 +17,7 @@ import (
 // Ports knows the protected ports of this host and ends the open sessions of blocked sources on them.
 type Ports struct {
 	o     *Options
-	power *Power
+	power *Attachment
 	ender *sessions.Ender           // nil in a dry run
 	found atomic.Pointer[mailboxes] // the mailbox ports that were found, nil if none; only the housekeeper changes it
 

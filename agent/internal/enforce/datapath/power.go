@@ -15,10 +15,10 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Power attaches the program to the interfaces, and keeps it attached unless somebody switched the shield off.
-type Power struct {
+// Attachment attaches the program to the interfaces, and keeps it attached unless somebody switched the shield off.
+type Attachment struct {
 	log     *slog.Logger
-	alarms  *health.Board
+	alarms  *health.Warnings
 	shield  *bpf.Shield // nil in a dry run
 	generic bool        // the config asks for generic XDP
 	dir     string      // the folder of the marker that says that the shield is off
@@ -34,9 +34,9 @@ type Power struct {
 }
 
 // newPower takes the marker that an earlier agent left, or nil.
-func newPower(o *Options, fresh func()) *Power {
-	p := &Power{
-		log: o.Log, alarms: o.Alarms, shield: o.Shield, generic: o.Config.Attach == string(bpf.Generic), dir: filepath.Dir(o.Config.State), fresh: fresh,
+func newPower(o *Options, fresh func()) *Attachment {
+	p := &Attachment{
+		log: o.Log, alarms: o.Warnings, shield: o.Shield, generic: o.Config.Attach == string(bpf.Generic), dir: filepath.Dir(o.Config.State), fresh: fresh,
 		socket: o.Config.Socket, table: o.Table,
 	}
 	p.setMarker(o.Off)
@@ -44,7 +44,7 @@ func newPower(o *Options, fresh func()) *Power {
 }
 
 // setMarker records the state, and makes watchers follow it.
-func (p *Power) setMarker(m *control.Marker) {
+func (p *Attachment) setMarker(m *control.Marker) {
 	p.marker.Store(m)
 	p.table.PauseWatch(m != nil || p.shield == nil)
 	if m == nil {
@@ -53,23 +53,23 @@ func (p *Power) setMarker(m *control.Marker) {
 }
 
 // Off returns who switched the shield off and when, or nil if it is on. Any lock may be held.
-func (p *Power) Off() *control.Marker { return p.marker.Load() }
+func (p *Attachment) Off() *control.Marker { return p.marker.Load() }
 
 // since returns when the shield was last switched on or attached again.
-func (p *Power) since() time.Time {
+func (p *Attachment) since() time.Time {
 	if t := p.began.Load(); t != nil {
 		return *t
 	}
 	return time.Time{}
 }
 
-func (p *Power) begin() {
+func (p *Attachment) begin() {
 	now := time.Now()
 	p.began.Store(&now)
 }
 
 // Attach attaches the program to the interfaces unless the shield is off. It returns an error if no interface is shielded.
-func (p *Power) Attach() error {
+func (p *Attachment) Attach() error {
 	if p.shield == nil {
 		return nil
 	}
@@ -88,14 +88,14 @@ func (p *Power) Attach() error {
 }
 
 // Follow attaches the program to new and renamed interfaces. It also obeys a marker that mxshieldctl changed without the agent.
-func (p *Power) Follow() { p.Look(true) }
+func (p *Attachment) Follow() { p.Look(true) }
 
 // rest is how many times longer than a look at the interfaces the pause after it is, if nothing has happened. With 500
 // interfaces a look takes half a second.
 const rest = 200
 
 // Look obeys the marker. It also looks at the interfaces if something happened or the last look was long ago.
-func (p *Power) Look(happened bool) {
+func (p *Attachment) Look(happened bool) {
 	if p.shield == nil {
 		return
 	}
@@ -126,7 +126,7 @@ func (p *Power) Look(happened bool) {
 
 // markerLocked returns the marker. `mxshieldctl off` and `on` do not wait for an agent that hangs: so the one on disk is the truth, if the
 // disk took it.
-func (p *Power) markerLocked() *control.Marker {
+func (p *Attachment) markerLocked() *control.Marker {
 	m, err := control.ReadMarker(p.dir)
 	if err != nil || m == nil && p.inMind {
 		return p.Off()
@@ -136,7 +136,7 @@ func (p *Power) markerLocked() *control.Marker {
 }
 
 // attachLocked attaches the program, warns of problems, and returns how many interfaces are shielded.
-func (p *Power) attachLocked() (int, error) {
+func (p *Attachment) attachLocked() (int, error) {
 	err := p.shield.Attach()
 	on, aerr := p.shield.Attachments()
 	if err = errors.Join(err, aerr); err != nil {
@@ -159,7 +159,7 @@ func (p *Power) attachLocked() (int, error) {
 }
 
 // AttachAnew attaches the program again to interfaces where it does not see packets any more.
-func (p *Power) AttachAnew(where []string) {
+func (p *Attachment) AttachAnew(where []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.Off() != nil {
@@ -175,7 +175,7 @@ func (p *Power) AttachAnew(where []string) {
 
 // SwitchOff detaches the program from all interfaces and writes the marker. It returns the names of the interfaces.
 // unwritten is why the marker is not on disk: then the shield is off until this agent ends.
-func (p *Power) SwitchOff(who, reason string) (names []string, unwritten, err error) {
+func (p *Attachment) SwitchOff(who, reason string) (names []string, unwritten, err error) {
 	m := &control.Marker{Off: control.Off{Since: time.Now(), By: who, Reason: reason}}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -208,7 +208,7 @@ func (p *Power) SwitchOff(who, reason string) (names []string, unwritten, err er
 }
 
 // AllowOn removes the marker, so that attach works again. It reports whether there was one.
-func (p *Power) AllowOn() (was bool, err error) {
+func (p *Attachment) AllowOn() (was bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	was = p.Off() != nil

@@ -18,7 +18,7 @@ func TestOffWithoutDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	p := newPower(&Options{Config: &config.Config{State: filepath.Join(file, "state.db")}, Table: block.New(block.Options{Origin: "mx1"}), Alarms: health.New(log), Log: log}, nil) // below a file there can be no folder
+	p := newPower(&Options{Config: &config.Config{State: filepath.Join(file, "state.db")}, Table: block.New(block.Options{Origin: "mx1"}), Warnings: health.NewWarnings(log), Log: log}, nil) // below a file there can be no folder
 	_, unwritten, err := p.SwitchOff("ann", "locked out")
 	if unwritten == nil || err != nil {
 		t.Fatalf("unwritten: %v, error: %v", unwritten, err)

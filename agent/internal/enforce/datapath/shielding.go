@@ -16,21 +16,21 @@ import (
 
 // Options of New.
 type Options struct {
-	Config *config.Config
-	Shield *bpf.Shield     // nil in a dry run
-	Off    *control.Marker // what an earlier agent left, if it was switched off
-	Table  *block.Table
-	Keeper *store.Keeper
-	Alarms *health.Board
-	Log    *slog.Logger
-	Talks  func(netip.Addr) bool // reports whether a blocked source is being told why: its session is no gap
-	Events func() uint64         // how many events were read from the logs
-	Resync func() error          // brings the kernel in line with the table
+	Config   *config.Config
+	Shield   *bpf.Shield     // nil in a dry run
+	Off      *control.Marker // what an earlier agent left, if it was switched off
+	Table    *block.Table
+	State    *store.Writer
+	Warnings *health.Warnings
+	Log      *slog.Logger
+	Talks    func(netip.Addr) bool // reports whether a blocked source is being told why: its session is no gap
+	Events   func() uint64         // how many events were read from the logs
+	Resync   func() error          // brings the kernel in line with the table
 }
 
 // New returns the parts. They do nothing until they are told to.
-func New(o Options) (*Power, *Ports, *Sight) {
+func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
 	ports.power = newPower(&o, ports.BlockedAny)
-	return ports.power, ports, &Sight{o: &o, power: ports.power, ports: ports}
+	return ports.power, ports, &SelfCheck{o: &o, power: ports.power, ports: ports}
 }

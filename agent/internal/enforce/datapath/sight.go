@@ -20,32 +20,32 @@ import (
 // BlindEvery is how often the totals are compared. Package blind counts in minutes.
 const BlindEvery = time.Minute
 
-// Sight collects what package blind compares.
-type Sight struct {
+// SelfCheck collects what package blind compares.
+type SelfCheck struct {
 	o      *Options
-	power  *Power
+	power  *Attachment
 	ports  *Ports
 	rested time.Time // when to look for clients again; only the housekeeper uses it
 
 	mu    sync.Mutex
-	watch Watch // guarded by mu
+	watch BypassDetector // guarded by mu
 }
 
 // locked runs f with the lock held. If f panics, the lock is released, so that the rest of the agent continues.
-func (s *Sight) locked(f func()) {
+func (s *SelfCheck) locked(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
 }
 
 // Lines counts the lines of an input, and how many of them were events.
-func (s *Sight) Lines(input string, lines, events int) {
+func (s *SelfCheck) Lines(input string, lines, events int) {
 	s.locked(func() { s.watch.Line(input, lines, events) })
 }
 
 // Session checks a session that the log reports: if its source is blocked, packets bypass the program. With exempt local
 // addresses this proves nothing, because no log names the local address.
-func (s *Sight) Session(e *maillog.Event, now time.Time) {
+func (s *SelfCheck) Session(e *maillog.Event, now time.Time) {
 	if e.Kind != maillog.Connect || s.o.Shield == nil || s.power.Off() != nil || len(s.o.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
@@ -65,7 +65,7 @@ func (s *Sight) Session(e *maillog.Event, now time.Time) {
 }
 
 // wayOf explains how the packets of a source probably arrive: over the interface that our route to the source uses.
-func (s *Sight) wayOf(a netip.Addr) string {
+func (s *SelfCheck) wayOf(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
 		return "there is no route back to them: something in front of this host passes them on under their addresses"
@@ -82,7 +82,7 @@ func (s *Sight) wayOf(a netip.Addr) string {
 }
 
 // Compare compares the totals. If the program no longer sees packets, it is attached again, or in another way.
-func (s *Sight) Compare() {
+func (s *SelfCheck) Compare() {
 	if s.o.Shield == nil || s.power.Off() != nil {
 		return
 	}
@@ -108,7 +108,7 @@ func (s *Sight) Compare() {
 
 // lookForClients finds out who is connected to the mail server while no log reports anything. It does nothing if the config
 // says that no logs are read.
-func (s *Sight) lookForClients(now time.Time) {
+func (s *SelfCheck) lookForClients(now time.Time) {
 	if s.o.Config.NoLogs {
 		return
 	}
@@ -138,15 +138,15 @@ func (s *Sight) lookForClients(now time.Time) {
 }
 
 // Tell shows the warnings of package blind in status and in the log.
-func (s *Sight) Tell(now time.Time) {
+func (s *SelfCheck) Tell(now time.Time) {
 	var all map[string]string
 	s.lookForClients(now)
 	s.locked(func() { all = s.watch.Warnings(now) })
-	s.o.Alarms.WarnAll("blind ", all)
+	s.o.Warnings.WarnAll("blind ", all)
 }
 
 // totals reads the totals from the kernel.
-func (s *Sight) totals() (c Counts, err error) {
+func (s *SelfCheck) totals() (c Counts, err error) {
 	counters, err := s.o.Shield.Counters()
 	if err != nil {
 		return c, err

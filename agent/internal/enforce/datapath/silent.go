@@ -41,7 +41,7 @@ type silence struct {
 
 // Quiet takes the number of events in all logs so far. Call it every few seconds. If it returns true, no event has come since
 // the last call, and Clients needs the list of clients. So a busy host never has to make that list.
-func (w *Watch) Quiet(events uint64) bool {
+func (w *BypassDetector) Quiet(events uint64) bool {
 	if events != w.silence.events {
 		w.silence = silence{events: events}
 		return false
@@ -50,7 +50,7 @@ func (w *Watch) Quiet(events uint64) bool {
 }
 
 // Clients takes the clients that are connected now.
-func (w *Watch) Clients(now time.Time, list []Client) {
+func (w *BypassDetector) Clients(now time.Time, list []Client) {
 	s := &w.silence
 	first := s.here == nil || len(s.here) > maxHere
 	if first {

@@ -61,8 +61,8 @@ func (s State) Queue() int { return max(1, int(queueRoom*float64(s.Room))) }
 func (s State) Many() int { return int(freeRoom * float64(s.Room)) }
 func (s State) Most() int { return int(fullRoom * float64(s.Room)) }
 
-// Watch judges what is counted. The zero Watch has seen nothing. It is for one goroutine.
-type Watch struct {
+// Detector judges what is counted. The zero Watch has seen nothing. It is for one goroutine.
+type Detector struct {
 	Limit int // of the mail server's processes; 0: not known, then the most that was seen counts
 
 	state     State
@@ -75,10 +75,10 @@ type Watch struct {
 }
 
 // On says whether there is a flood.
-func (w *Watch) On() bool { return w.state.On() }
+func (w *Detector) On() bool { return w.state.On() }
 
 // Look takes in a count and returns what to do until the next.
-func (w *Watch) Look(now time.Time, c Count) State {
+func (w *Detector) Look(now time.Time, c Count) State {
 	took := now.Sub(w.last)
 	w.last = now
 	if w.state.On() {
@@ -91,20 +91,20 @@ func (w *Watch) Look(now time.Time, c Count) State {
 	}
 	w.strangers = c.Strangers
 	if full && 2*c.Strangers > c.Served+c.Waiting || w.crowded == crowdedLooks {
-		*w = Watch{Limit: w.Limit, state: State{Since: now, Share: firstShare}, last: now, pace: newPace(now)}
+		*w = Detector{Limit: w.Limit, state: State{Since: now, Share: firstShare}, last: now, pace: newPace(now)}
 		w.learnRoom(c)
 	}
 	return w.state
 }
 
 // isCrowded says whether strangers who came in a moment want all the processes that they may have, and do not become fewer.
-func (w *Watch) isCrowded(now time.Time, c Count) bool {
+func (w *Detector) isCrowded(now time.Time, c Count) bool {
 	return w.Limit > 0 && w.queue.rush && c.Strangers >= State{Room: w.Limit}.Most() && float64(c.Strangers) > served*float64(w.strangers) &&
 		!w.queue.standstill(now, c) && now.Sub(w.queue.again) >= recovers
 }
 
 // follow sets the share in a flood, and ends it.
-func (w *Watch) follow(now time.Time, took time.Duration, c Count) {
+func (w *Detector) follow(now time.Time, took time.Duration, c Count) {
 	w.learnRoom(c)
 	room := float64(w.state.Room)
 	w.pace.look(now, took, c, room)
@@ -116,12 +116,12 @@ func (w *Watch) follow(now time.Time, took time.Duration, c Count) {
 	case w.allIn.IsZero():
 		w.allIn = now
 	case now.Sub(w.allIn) >= overAfter:
-		*w = Watch{Limit: w.Limit, last: now}
+		*w = Detector{Limit: w.Limit, last: now}
 	}
 }
 
 // learnRoom notes how many sessions the server can have.
-func (w *Watch) learnRoom(c Count) {
+func (w *Detector) learnRoom(c Count) {
 	if w.state.Room = max(w.state.Room, c.Served); w.Limit > 0 {
 		w.state.Room = w.Limit
 	}

@@ -106,7 +106,7 @@ func TestCrowd(t *testing.T) {
 		waiting []int
 		flood   bool
 	}{{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false}, {[]int{70, 60, 50, 30, 18, 18, 17, 12}, false}, {[]int{8, 70, 75, 80}, true}, {[]int{70, 68, 72}, true}} {
-		w, now := Watch{Limit: 100}, time.Unix(0, 0)
+		w, now := Detector{Limit: 100}, time.Unix(0, 0)
 		for i, n := range c.waiting {
 			now = now.Add(Soon)
 			w.Look(now, Count{Served: 20 + 3*i, Answered: 20, Waiting: n, Strangers: 20 + 3*i + n})

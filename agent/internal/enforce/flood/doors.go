@@ -12,9 +12,9 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Doors are the MX ports and the submission ports. Their processes are not the same, so each group has a limit of its own, and strangers
+// PortGroups are the MX ports and the submission ports. Their processes are not the same, so each group has a limit of its own, and strangers
 // who fill one of them do not wait at the other.
-type Doors []*floods
+type PortGroups []*floods
 
 // A floodDoor is what differs between the two.
 type floodDoor struct {
@@ -24,7 +24,7 @@ type floodDoor struct {
 	places int    // how many sessions a stranger may have at a time
 }
 
-func New(o Options) (doors Doors) {
+func New(o Options) (doors PortGroups) {
 	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.KnowsFloods() {
 		return nil
 	}
@@ -34,14 +34,14 @@ func New(o Options) (doors Doors) {
 		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", places: 5},
 	} {
 		if d.scope == bpf.ScopeMX || len(d.ports) > 0 { // the first one also learns who is known
-			doors = append(doors, &floods{o: &o, log: o.Log, alarms: o.Alarms, shield: o.Shield, door: d, penalties: penalties{bpf: o.Shield}})
+			doors = append(doors, &floods{o: &o, log: o.Log, alarms: o.Warnings, shield: o.Shield, door: d, penalties: penalties{bpf: o.Shield}})
 		}
 	}
 	return doors
 }
 
 // On reports whether strangers wait at the MX ports now.
-func (doors Doors) On() bool { return len(doors) > 0 && doors[0].on() }
+func (doors PortGroups) On() bool { return len(doors) > 0 && doors[0].on() }
 
 // How often to learn who is known. Who has logged in from a new address, to read his mail, does not wait when he sends some.
 const (
@@ -50,7 +50,7 @@ const (
 )
 
 // Run looks at the sessions of all doors until ctx ends.
-func (doors Doors) Run(ctx context.Context) {
+func (doors PortGroups) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for _, f := range doors {
@@ -77,7 +77,7 @@ func (doors Doors) Run(ctx context.Context) {
 }
 
 // watch looks at the mail server's sessions until ctx ends. One timer is for all doors, because to wake up costs more than to look.
-func (doors Doors) watch(ctx context.Context) {
+func (doors PortGroups) watch(ctx context.Context) {
 	if len(doors) == 0 {
 		return
 	}
@@ -144,14 +144,14 @@ func (f *floods) learnUsers(now time.Time) {
 	f.known, f.stats.Known = all, f.o.Known.Told()
 }
 
-func (doors Doors) Status(to *control.Status, warnings map[string]string) {
+func (doors PortGroups) Status(to *control.Status, warnings map[string]string) {
 	for _, f := range doors {
 		f.status(to, warnings)
 	}
 }
 
 // Why says where a source has to wait; "" if nowhere.
-func (doors Doors) Why(a netip.Addr) string {
+func (doors PortGroups) Why(a netip.Addr) string {
 	for _, f := range doors {
 		if why := f.why(a); why != "" {
 			return why
@@ -160,7 +160,7 @@ func (doors Doors) Why(a netip.Addr) string {
 	return ""
 }
 
-func (doors Doors) WhyKnown(a netip.Addr) string {
+func (doors PortGroups) WhyKnown(a netip.Addr) string {
 	if len(doors) == 0 {
 		return ""
 	}

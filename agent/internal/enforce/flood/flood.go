@@ -27,16 +27,16 @@ import (
 
 // Options of New.
 type Options struct {
-	Config *config.Config
-	Shield *bpf.Shield
-	Table  *block.Table
-	Known  *known.Sources // who never waits
-	Alarms *health.Board
-	Log    *slog.Logger
-	Off    func() bool                 // reports whether the shield is switched off
-	Talks  func(netip.Addr) bool       // reports whether a blocked source is being told why: it takes no place of the mail server
-	Score  func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
-	News   wake.Bell                   // rings when the log has new lines: whoever connects is in it
+	Config   *config.Config
+	Shield   *bpf.Shield
+	Table    *block.Table
+	Known    *known.Sources // who never waits
+	Warnings *health.Warnings
+	Log      *slog.Logger
+	Off      func() bool                 // reports whether the shield is switched off
+	Talks    func(netip.Addr) bool       // reports whether a blocked source is being told why: it takes no place of the mail server
+	Score    func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
+	News     wake.Bell                   // rings when the log has new lines: whoever connects is in it
 }
 
 // sourceOf returns the prefix that the kernel treats as one source.
@@ -51,14 +51,14 @@ const (
 type floods struct {
 	o      *Options
 	log    *slog.Logger
-	alarms *health.Board
+	alarms *health.Warnings
 	shield *bpf.Shield
 	door   floodDoor
 	room   tail.Room
 
 	// Only watch uses these.
 	looked, next time.Time
-	watch        Watch
+	watch        Detector
 	seen         lastSeen
 	cpus         processors
 	stop         context.CancelFunc // of what counts the sessions that end, in a flood
@@ -82,7 +82,7 @@ type floods struct {
 func (f *floods) look(ctx context.Context, now time.Time) (again time.Duration) {
 	if f.o.Off() {
 		if f.watch.On() {
-			f.watch = Watch{Limit: f.watch.Limit}
+			f.watch = Detector{Limit: f.watch.Limit}
 			f.follow(ctx, State{})
 		}
 		f.countNobody()

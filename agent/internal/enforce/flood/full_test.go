@@ -16,7 +16,7 @@ func TestIsFull(t *testing.T) {
 		served, strangers int
 		refuses, want     bool
 	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &floods{room: tail.Room{Limit: 20, Refuses: c.refuses}, watch: Watch{Limit: 20}}
+		f := &floods{room: tail.Room{Limit: 20, Refuses: c.refuses}, watch: Detector{Limit: 20}}
 		now := time.Now()
 		for i := range 5 {
 			f.watch.Look(now.Add(time.Duration(i)*Every), Count{Served: c.served, Strangers: c.strangers, Full: f.isFull(c.served)})

@@ -14,7 +14,7 @@ type world struct {
 	now   float64 // s
 	calls []call  // to come
 	spare []call
-	watch Watch
+	watch Detector
 	state State
 	off   bool // limits.flood
 

@@ -48,12 +48,12 @@ const (
 	holdAnswers = 8192 // how many answers are kept for `why`
 )
 
-// FirstLook asks the DNS lists about new sources before their first connection is accepted. It is nil without
+// Checker asks the DNS lists about new sources before their first connection is accepted. It is nil without
 // dns.before_accept.
-type FirstLook struct {
+type Checker struct {
 	o        Options
 	log      *slog.Logger
-	alarms   *health.Board
+	alarms   *health.Warnings
 	shield   *bpf.Shield
 	resolver *resolve.Resolver
 	lists    *dnslist.Engine
@@ -91,8 +91,8 @@ type Options struct {
 	Resolver    *resolve.Resolver
 	Names       *allowlist.Names
 	Table       *block.Table
-	Keeper      *store.Keeper
-	Alarms      *health.Board
+	State       *store.Writer
+	Warnings    *health.Warnings
 	Log         *slog.Logger
 	Off         func() bool                 // reports whether the shield is switched off
 	Spared      func(netip.Addr) bool       // reports whether nothing that the lists say could block a source
@@ -103,18 +103,18 @@ type Options struct {
 }
 
 // New continues with the number of SYNs that an earlier agent held today.
-func New(o Options) *FirstLook {
-	cfg, saved := o.Config, o.Keeper.Saved(holdKey)
+func New(o Options) *Checker {
+	cfg, saved := o.Config, o.State.Saved(holdKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
-	h := &FirstLook{
-		o: o, log: o.Log, alarms: o.Alarms, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
+	h := &Checker{
+		o: o, log: o.Log, alarms: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
 		slots: make(chan struct{}, holdAtOnce), wake: wake.New(), points: cfg.DNS.BeforePoints(cfg.Block.Threshold),
 		gate: newHoldGate(HoldBudget(cfg.DNS.Lists), time.Now()), asking: map[netip.Prefix]struct{}{}, answers: map[netip.Prefix]*heldAnswer{},
 	}
 	h.gate.load(saved, time.Now())
-	o.Keeper.Extra(holdKey, h.save)
+	o.State.Register(holdKey, h.save)
 	return h
 }
 
@@ -133,7 +133,7 @@ const holdKey = "hold"
 
 // save returns the state of the gate for the state file. It returns false if the state has not changed or was stored a moment
 // ago.
-func (h *FirstLook) save() ([]byte, bool) {
+func (h *Checker) save() ([]byte, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
@@ -147,7 +147,7 @@ func (h *FirstLook) save() ([]byte, bool) {
 
 // Retune applies the points and the query limits of a new config. Whether SYNs are held at all is fixed when the program is
 // loaded.
-func (h *FirstLook) Retune(cfg *config.Config) {
+func (h *Checker) Retune(cfg *config.Config) {
 	budget := HoldBudget(cfg.DNS.Lists)
 	if err := h.shield.SetHoldBudget(budget); err != nil {
 		h.alarms.Warn("hold budget", "the new limit for held connections did not reach the kernel; the old one stays", err)
@@ -164,7 +164,7 @@ func (h *FirstLook) Retune(cfg *config.Config) {
 func heldSource(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
 // Run asks about new sources until ctx ends. If it fails, no SYN is held, and the rest of the agent continues.
-func (h *FirstLook) Run(ctx context.Context) {
+func (h *Checker) Run(ctx context.Context) {
 	if h == nil {
 		return
 	}
@@ -204,7 +204,7 @@ func (h *FirstLook) Run(ctx context.Context) {
 
 // beat renews the time for which the kernel may hold SYNs. It also ends the blocks that are due to a list that has been
 // suspended since.
-func (h *FirstLook) beat() {
+func (h *Checker) beat() {
 	now := time.Now()
 	v4, v6, why := h.open(now)
 	until := func(open bool) time.Time {
@@ -243,7 +243,7 @@ func (h *FirstLook) beat() {
 }
 
 // open returns for which address families SYNs may be held now. If for none, why is the reason.
-func (h *FirstLook) open(now time.Time) (v4, v6 bool, why string) {
+func (h *Checker) open(now time.Time) (v4, v6 bool, why string) {
 	h.mu.Lock()
 	deaf, why, points := h.deaf, h.gate.open(now), h.points
 	h.mu.Unlock()
@@ -263,7 +263,7 @@ func (h *FirstLook) open(now time.Time) (v4, v6 bool, why string) {
 }
 
 // noResolver reports whether no DNS server has answered lately.
-func (h *FirstLook) noResolver() bool {
+func (h *Checker) noResolver() bool {
 	for _, s := range h.resolver.Status().Servers {
 		if !s.Down {
 			return false
@@ -273,7 +273,7 @@ func (h *FirstLook) noResolver() bool {
 }
 
 // tellKnown passes the known senders to the kernel, so that it never holds them.
-func (h *FirstLook) tellKnown(ctx context.Context) {
+func (h *Checker) tellKnown(ctx context.Context) {
 	n := 0
 	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
 		var list []netip.Addr
@@ -298,7 +298,7 @@ func (h *FirstLook) tellKnown(ctx context.Context) {
 }
 
 // takeSYN starts to look up the source of a first SYN. It does not wait for the result.
-func (h *FirstLook) takeSYN(ctx context.Context, all *sync.WaitGroup, f bpf.First) {
+func (h *Checker) takeSYN(ctx context.Context, all *sync.WaitGroup, f bpf.First) {
 	now, key := time.Now(), heldSource(f.Source)
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -326,7 +326,7 @@ func (h *FirstLook) takeSYN(ctx context.Context, all *sync.WaitGroup, f bpf.Firs
 }
 
 // askBefore looks up a held source, and blocks it or lets it in.
-func (h *FirstLook) askBefore(ctx context.Context, f bpf.First) {
+func (h *Checker) askBefore(ctx context.Context, f bpf.First) {
 	began := time.Now()
 	ans := &heldAnswer{at: began, found: dnslist.Finding{Source: f.Source}}
 	if rule, ok := h.names.Allowed(f.Source); ok {
@@ -385,7 +385,7 @@ func (h *FirstLook) askBefore(ctx context.Context, f bpf.First) {
 }
 
 // blockBefore blocks a listed source.
-func (h *FirstLook) blockBefore(ans *heldAnswer, now time.Time) error {
+func (h *Checker) blockBefore(ans *heldAnswer, now time.Time) error {
 	f := &ans.found
 	e := block.Entry{Prefix: h.heldPrefix(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, holdLeast)), Hits: 1}
 	res, err := h.o.Table.ApplyLocal(e, now)
@@ -402,7 +402,7 @@ func (h *FirstLook) blockBefore(ans *heldAnswer, now time.Time) error {
 }
 
 // heldPrefix returns the prefix to block: the whole source, or a single address if our own network is in the same source.
-func (h *FirstLook) heldPrefix(a netip.Addr) netip.Prefix {
+func (h *Checker) heldPrefix(a netip.Addr) netip.Prefix {
 	p := block.SourceOf(a, h.o.Config.Block.IPv6Prefix)
 	if h.o.HoldsOwn(p) {
 		return netip.PrefixFrom(a, a.BitLen())
@@ -412,7 +412,7 @@ func (h *FirstLook) heldPrefix(a netip.Addr) netip.Prefix {
 
 // endBlock ends a block that blockBefore made. If the table refuses this because of an unblock or a rule, the block has ended
 // already.
-func (h *FirstLook) endBlock(a netip.Addr, now time.Time) {
+func (h *Checker) endBlock(a netip.Addr, now time.Time) {
 	p := h.heldPrefix(a)
 	res, err := h.o.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
 	if err == nil && res.Unenforced != "" {
@@ -423,7 +423,7 @@ func (h *FirstLook) endBlock(a netip.Addr, now time.Time) {
 
 // finish ends a lookup. It tells the kernel to let the source in, or to report it again after its block. It adds 1 to count,
 // and keeps the answer for `why`.
-func (h *FirstLook) finish(ans *heldAnswer, count *uint64, words string) {
+func (h *Checker) finish(ans *heldAnswer, count *uint64, words string) {
 	ans.words = words
 	what := h.shield.Release
 	if !ans.until.IsZero() {
@@ -456,7 +456,7 @@ func (h *FirstLook) finish(ans *heldAnswer, count *uint64, words string) {
 }
 
 // StopHolding tells the kernel not to hold a source that a person has unblocked.
-func (h *FirstLook) StopHolding(p netip.Prefix) {
+func (h *Checker) StopHolding(p netip.Prefix) {
 	if h == nil || !p.IsSingleIP() && p != heldSource(p.Addr()) {
 		return
 	}
@@ -466,7 +466,7 @@ func (h *FirstLook) StopHolding(p netip.Prefix) {
 }
 
 // Why returns the answer that the lists gave before the first connection of a source.
-func (h *FirstLook) Why(p netip.Prefix) string {
+func (h *Checker) Why(p netip.Prefix) string {
 	if h == nil {
 		return ""
 	}
@@ -484,7 +484,7 @@ func (h *FirstLook) Why(p netip.Prefix) string {
 }
 
 // Status adds the held sources to the status.
-func (h *FirstLook) Status(to *control.Status, warnings map[string]string) {
+func (h *Checker) Status(to *control.Status, warnings map[string]string) {
 	if h == nil {
 		return
 	}

@@ -28,7 +28,7 @@ func newFriend(on bool) *friend {
 	c := score.DefaultConfig()
 	c.Blocked = func(netip.Prefix, block.Scope, time.Time) bool { return f.blocked }
 	f.score = score.New(c)
-	f.Parole = New(Options{
+	f.Tracker = New(Options{
 		Kernel: f, Log: slog.New(slog.DiscardHandler), Flooded: func() bool { return false }, End: func(netip.Prefix) {},
 		Blocked: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &f.entry, f.blocked },
 		Days:    func(netip.Addr, time.Time) int { return map[bool]int{true: 9}[on] },

@@ -57,8 +57,8 @@ type Options struct {
 	End     func(source netip.Prefix)                                          // ends its connections
 }
 
-// Parole knows the blocked sources that may prove themselves. It is safe for concurrent use.
-type Parole struct {
+// Tracker knows the blocked sources that may prove themselves. It is safe for concurrent use.
+type Tracker struct {
 	o     Options
 	fast  time.Duration // see hurry
 	beats bool          // Step has told the kernel that somebody has a chance
@@ -81,12 +81,12 @@ type known struct {
 }
 
 // New returns a Parole on which nobody is.
-func New(o Options) *Parole {
+func New(o Options) *Tracker {
 	fast, err := strconv.Atoi(hurry)
 	if err != nil || fast < 1 {
 		fast = 1
 	}
-	return &Parole{o: o, fast: time.Duration(fast), first: wake.New(), all: map[netip.Prefix]*known{}}
+	return &Tracker{o: o, fast: time.Duration(fast), first: wake.New(), all: map[netip.Prefix]*known{}}
 }
 
 // may reports whether a block can be a mistake that mail proves. Who guesses passwords would free himself with the first one that he has guessed.
@@ -95,7 +95,7 @@ func may(e *block.Entry) bool {
 }
 
 // Consider takes in a new block.
-func (p *Parole) Consider(e *block.Entry, now time.Time) {
+func (p *Tracker) Consider(e *block.Entry, now time.Time) {
 	if p == nil || !may(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
 	}
@@ -119,7 +119,7 @@ func (p *Parole) Consider(e *block.Entry, now time.Time) {
 }
 
 // Run gives chances until ctx ends.
-func (p *Parole) Run(ctx context.Context) {
+func (p *Tracker) Run(ctx context.Context) {
 	if p == nil {
 		return
 	}
@@ -140,7 +140,7 @@ func (p *Parole) Run(ctx context.Context) {
 }
 
 // Step does what is due now. It returns false if nobody is on parole.
-func (p *Parole) Step(now time.Time) bool {
+func (p *Tracker) Step(now time.Time) bool {
 	p.mu.Lock()
 	list := make([]netip.Prefix, 0, len(p.all))
 	for source := range p.all {
@@ -164,7 +164,7 @@ func (p *Parole) Step(now time.Time) bool {
 }
 
 // look does what is due for one source.
-func (p *Parole) look(source netip.Prefix, flooded bool, now time.Time) {
+func (p *Tracker) look(source netip.Prefix, flooded bool, now time.Time) {
 	p.mu.Lock()
 	k := p.all[source]
 	waits, isNew := k == nil || !k.given && now.Before(k.next), k != nil && k.next.IsZero()
@@ -210,7 +210,7 @@ func (p *Parole) look(source netip.Prefix, flooded bool, now time.Time) {
 }
 
 // pause is how long a source waits for its next chance.
-func (p *Parole) pause(k *known) time.Duration {
+func (p *Tracker) pause(k *known) time.Duration {
 	d := firstPause
 	for n := free; n < k.blocks && d < mostPause; n++ {
 		d *= 2
@@ -219,7 +219,7 @@ func (p *Parole) pause(k *known) time.Duration {
 }
 
 // takeLocked takes a chance away. The source hears nothing for quiet.
-func (p *Parole) takeLocked(source netip.Prefix, k *known, quiet time.Duration) {
+func (p *Tracker) takeLocked(source netip.Prefix, k *known, quiet time.Duration) {
 	if !k.given {
 		return
 	}
@@ -231,7 +231,7 @@ func (p *Parole) takeLocked(source netip.Prefix, k *known, quiet time.Duration) 
 }
 
 // emptyLocked ends a connection in which nothing happened.
-func (p *Parole) emptyLocked(source netip.Prefix, k *known, now time.Time) {
+func (p *Tracker) emptyLocked(source netip.Prefix, k *known, now time.Time) {
 	wait := emptyWait / p.fast
 	if k.blocks > free {
 		wait = p.pause(k)
@@ -241,7 +241,7 @@ func (p *Parole) emptyLocked(source netip.Prefix, k *known, now time.Time) {
 }
 
 // Event takes in what the log says of a source. weighs says that it counts against it.
-func (p *Parole) Event(e *maillog.Event, weighs bool, now time.Time) {
+func (p *Tracker) Event(e *maillog.Event, weighs bool, now time.Time) {
 	if p == nil || p.open.Load() == 0 || !weighs && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
 	}
@@ -256,7 +256,7 @@ func (p *Parole) Event(e *maillog.Event, weighs bool, now time.Time) {
 }
 
 // sourceOf returns the prefix under which an address is blocked: its /64, unless it is on probation alone.
-func (p *Parole) sourceOf(a netip.Addr) netip.Prefix {
+func (p *Tracker) sourceOf(a netip.Addr) netip.Prefix {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if single := block.SourceOf(a, 128); p.all[single] != nil {
@@ -265,7 +265,7 @@ func (p *Parole) sourceOf(a netip.Addr) netip.Prefix {
 	return block.SourceOf(a, 64)
 }
 
-func (p *Parole) event(e *maillog.Event, weighs bool, source netip.Prefix, now time.Time) (proven, offended bool) {
+func (p *Tracker) event(e *maillog.Event, weighs bool, source netip.Prefix, now time.Time) (proven, offended bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	k := p.all[source]
@@ -289,7 +289,7 @@ func (p *Parole) event(e *maillog.Event, weighs bool, source netip.Prefix, now t
 }
 
 // Words says how a blocked source may prove itself, "" if it may not.
-func (p *Parole) Words(source netip.Prefix, now time.Time) string {
+func (p *Tracker) Words(source netip.Prefix, now time.Time) string {
 	if p == nil {
 		return ""
 	}

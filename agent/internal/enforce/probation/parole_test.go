@@ -18,7 +18,7 @@ var (
 
 // gate is a kernel and an agent in which one source is blocked.
 type gate struct {
-	*Parole
+	*Tracker
 	now      time.Time
 	entry    block.Entry
 	blocked  bool
@@ -36,7 +36,7 @@ type gate struct {
 func newGate() *gate {
 	g := &gate{now: t0, blocked: true, days: 9, blocks: 1}
 	g.entry = block.Entry{Prefix: partner, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX}
-	g.Parole = New(Options{
+	g.Tracker = New(Options{
 		Kernel: g, Log: slog.New(slog.DiscardHandler), Flooded: func() bool { return g.flood },
 		Blocked: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
 		Days:    func(netip.Addr, time.Time) int { return g.days },

@@ -13,8 +13,8 @@ import (
 // oldAfter is how old a database may become. Their makers publish new ones every week or month.
 const oldAfter = 60 * 24 * time.Hour
 
-// Book answers from several databases: what the first one does not know, the next one may. It is safe for concurrent use.
-type Book struct {
+// DB answers from several databases: what the first one does not know, the next one may. It is safe for concurrent use.
+type DB struct {
 	mu    sync.Mutex
 	files []file
 }
@@ -42,8 +42,8 @@ func stateOf(path string) (s state) {
 }
 
 // New returns a Book of the databases at these paths. Refresh reads them.
-func New(paths []string) *Book {
-	b := &Book{files: make([]file, len(paths))}
+func New(paths []string) *DB {
+	b := &DB{files: make([]file, len(paths))}
 	for i, p := range paths {
 		b.files[i].path = p
 		b.files[i].seen = stateOf(p)
@@ -52,11 +52,11 @@ func New(paths []string) *Book {
 }
 
 // Empty reports whether the Book has no databases, readable or not.
-func (b *Book) Empty() bool { return len(b.files) == 0 }
+func (b *DB) Empty() bool { return len(b.files) == 0 }
 
 // Refresh reads the databases that have changed. One that was written since the last call may still be incomplete, so it is read by the
 // next call. A database that cannot be read leaves the one before in use.
-func (b *Book) Refresh() {
+func (b *DB) Refresh() {
 	for i := range b.files {
 		f := &b.files[i] // only Refresh changes tried and seen
 		now := stateOf(f.path)
@@ -76,7 +76,7 @@ func (b *Book) Refresh() {
 }
 
 // Troubles says what is wrong with the databases, by path.
-func (b *Book) Troubles(now time.Time) map[string]string {
+func (b *DB) Troubles(now time.Time) map[string]string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	all := map[string]string{}
@@ -96,7 +96,7 @@ func (b *Book) Troubles(now time.Time) map[string]string {
 
 func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
-func (b *Book) databases() (list []*database) {
+func (b *DB) databases() (list []*database) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i := range b.files {
@@ -108,7 +108,7 @@ func (b *Book) databases() (list []*database) {
 }
 
 // Knows says what the databases know.
-func (b *Book) Knows() (ases, countries bool) {
+func (b *DB) Knows() (ases, countries bool) {
 	for _, d := range b.databases() {
 		ases, countries = ases || d.ases, countries || d.countries
 	}
@@ -116,10 +116,10 @@ func (b *Book) Knows() (ases, countries bool) {
 }
 
 // Of returns what is known of the network of an address.
-func (b *Book) Of(a netip.Addr) Network { return b.Reader().Of(a) }
+func (b *DB) Of(a netip.Addr) Network { return b.Reader().Of(a) }
 
 // NetworksOf calls visit for each prefix of an AS, as the first database has them that knows the AS. It returns the name of the AS.
-func (b *Book) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
+func (b *DB) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
 	for _, d := range b.databases() {
 		found := false
 		name = d.networksOf(as, func(p netip.Prefix) { found = true; visit(p) })
@@ -141,7 +141,7 @@ type part struct {
 }
 
 // Reader returns a new Reader.
-func (b *Book) Reader() *Reader {
+func (b *DB) Reader() *Reader {
 	r := new(Reader)
 	for _, d := range b.databases() {
 		r.parts = append(r.parts, part{d.reader, map[uintptr]Network{}})

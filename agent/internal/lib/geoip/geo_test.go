@@ -41,7 +41,7 @@ func fileOf(t testing.TB, records map[string]mmdbtype.DataType) []byte {
 	return b.Bytes()
 }
 
-func open(paths []string) *Book {
+func open(paths []string) *DB {
 	b := New(paths)
 	b.Refresh()
 	return b

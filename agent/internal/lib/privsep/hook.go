@@ -23,16 +23,16 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Socket is where systemd listens: see scripts/mxshield-hook.socket.
-const Socket = "/run/mxshield-hook.sock"
+// HookSocket is where systemd listens: see scripts/mxshield-hook.socket.
+const HookSocket = "/run/mxshield-hook.sock"
 
 const (
 	maxTime = 10 * time.Second // for a program
 	maxCall = 1 << 20          // bytes of a call
 )
 
-// Call is one call of a program.
-type Call struct {
+// HookCall is one call of a program.
+type HookCall struct {
 	Program string   `json:"program"`
 	Args    []string `json:"args"`
 	Node    string   `json:"node"`            // the program finds it in MXSHIELD_NODE
@@ -47,7 +47,7 @@ type answer struct {
 }
 
 // Do runs the program, or only checks it.
-func (c *Call) Do(ctx context.Context) error {
+func (c *HookCall) Do(ctx context.Context) error {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
 	}
@@ -57,19 +57,19 @@ func (c *Call) Do(ctx context.Context) error {
 	return c.run(ctx, os.Geteuid())
 }
 
-var errNoHelper = errors.New(Socket + " does not exist")
+var errNoHelper = errors.New(HookSocket + " does not exist")
 
 // SaveClusterKeys has root write text to the key file that the config names.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
-	if err := (&Call{ClusterKeys: string(text)}).send(ctx); err != nil {
+	if err := (&HookCall{ClusterKeys: string(text)}).send(ctx); err != nil {
 		return hint.New("start mxshield-hook.socket, or give the key file to the agent's user", "write the cluster key as root: %w", err)
 	}
 	return nil
 }
 
 // send passes the call to the helper that runs as root.
-func (c *Call) send(ctx context.Context) error {
-	conn, err := net.Dial("unix", Socket)
+func (c *HookCall) send(ctx context.Context) error {
+	conn, err := net.Dial("unix", HookSocket)
 	if errors.Is(err, os.ErrNotExist) {
 		return errNoHelper
 	}
@@ -92,15 +92,15 @@ func (c *Call) send(ctx context.Context) error {
 	return nil
 }
 
-// Permissions are what root's config lets the agent request.
-type Permissions struct {
+// HookPermissions are what root's config lets the agent request.
+type HookPermissions struct {
 	Programs []string
 	SaveKeys func(text []byte) error // nil: there is no key file
 }
 
-// Serve answers one call.
-func Serve(ctx context.Context, conn io.ReadWriter, permissions func() (Permissions, error)) error {
-	var c Call
+// ServeHook answers one call.
+func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (HookPermissions, error)) error {
+	var c HookCall
 	if err := json.NewDecoder(io.LimitReader(conn, maxCall)).Decode(&c); err != nil {
 		return fmt.Errorf("read the call: %w", err)
 	}
@@ -124,8 +124,8 @@ func Serve(ctx context.Context, conn io.ReadWriter, permissions func() (Permissi
 }
 
 // run runs a program without a shell, and ends it after maxTime.
-func (c *Call) run(ctx context.Context, uid int) error {
-	path, err := Program(c.Program, uid)
+func (c *HookCall) run(ctx context.Context, uid int) error {
+	path, err := HookProgram(c.Program, uid)
 	if err != nil || c.Check {
 		return err
 	}
@@ -148,8 +148,8 @@ func (c *Call) run(ctx context.Context, uid int) error {
 	return nil
 }
 
-// Program follows links to a program that only root and the user can change.
-func Program(path string, uid int) (string, error) {
+// HookProgram follows links to a program that only root and the user can change.
+func HookProgram(path string, uid int) (string, error) {
 	path, err := OnlyOf(path, uid)
 	if err != nil {
 		return "", err

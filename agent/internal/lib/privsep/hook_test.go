@@ -26,7 +26,7 @@ func script(t *testing.T, text string) string {
 func TestProgram(t *testing.T) {
 	run := func(path string) string {
 		t.Helper()
-		c := Call{Program: path, Node: "mx1", Args: []string{"listed", "198.18.0.25", "bl.example.net", "", ""}}
+		c := HookCall{Program: path, Node: "mx1", Args: []string{"listed", "198.18.0.25", "bl.example.net", "", ""}}
 		if err := c.run(t.Context(), os.Geteuid()); err != nil {
 			return err.Error()
 		}
@@ -68,7 +68,7 @@ func TestProgram(t *testing.T) {
 	// A program that hangs is ended together with its child, which keeps its output open.
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := (&Call{Program: script(t, "sleep 1000 & sleep 1000")}).run(ctx, os.Geteuid()); err == nil {
+	if err := (&HookCall{Program: script(t, "sleep 1000 & sleep 1000")}).run(ctx, os.Geteuid()); err == nil {
 		t.Error("it has ended well")
 	}
 }
@@ -88,7 +88,7 @@ func TestServe(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
 			defer it.Close()
-			done <- Serve(t.Context(), it, func() (Permissions, error) { return Permissions{Programs: []string{"", named}}, nil })
+			done <- ServeHook(t.Context(), it, func() (HookPermissions, error) { return HookPermissions{Programs: []string{"", named}}, nil })
 		}()
 		var a answer
 		err := json.NewDecoder(us).Decode(&a)

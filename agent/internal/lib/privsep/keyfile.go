@@ -12,8 +12,8 @@ import (
 
 const maxSize = 4096
 
-// Read returns the first line of a file, without the blanks around it. No error repeats what stands there.
-func Read(path string) (string, error) {
+// ReadKeyFile returns the first line of a file, without the blanks around it. No error repeats what stands there.
+func ReadKeyFile(path string) (string, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:

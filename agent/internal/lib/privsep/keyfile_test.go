@@ -29,13 +29,13 @@ func TestRead(t *testing.T) {
 		if err := os.Chmod(path, c.mode); err != nil {
 			t.Fatal(err)
 		}
-		key, err := Read(path)
+		key, err := ReadKeyFile(path)
 		if key != c.key || (err == nil) != (c.says == "") || err != nil && (!strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "s3cret")) {
 			t.Errorf("%.20q %o: %q, %v", text, c.mode, key, err)
 		}
 	}
 	for _, other := range []string{dir, filepath.Join(dir, "missing")} {
-		if key, err := Read(other); err == nil {
+		if key, err := ReadKeyFile(other); err == nil {
 			t.Errorf("%s: %q", other, key)
 		}
 	}

@@ -28,7 +28,7 @@ type Logs struct {
 	cfg     *config.Config
 	sockets *fdstore.Sockets
 	log     *slog.Logger
-	alarms  *health.Board
+	alarms  *health.Warnings
 	All     []tail.Input
 	mtas    map[string]maillog.MTA // by input; without an entry, each line shows which server wrote it
 
@@ -37,7 +37,7 @@ type Logs struct {
 	reached  map[string]time.Time // by input: the time of the newest event
 }
 
-func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, alarms *health.Board) *Logs {
+func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, alarms *health.Warnings) *Logs {
 	return &Logs{cfg: cfg, sockets: sockets, log: log, alarms: alarms, mtas: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, reached: map[string]time.Time{}}
 }
 

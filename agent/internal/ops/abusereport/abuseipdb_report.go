@@ -20,20 +20,20 @@ import (
 
 // openAbuseIPDB reads the key. Without one everything else works.
 func (r *Reporter) openAbuseIPDB() {
-	c, k := r.o.Config.AbuseIPDB, r.o.Keeper
+	c, k := r.o.Config.AbuseIPDB, r.o.State
 	if c.KeyFile == "" {
 		return
 	}
-	key, err := privsep.Read(c.KeyFile)
+	key, err := privsep.ReadKeyFile(c.KeyFile)
 	if err != nil {
-		r.o.Alarms.Warn("abuseipdb", "AbuseIPDB is neither asked nor told", err)
+		r.o.Warnings.Warn("abuseipdb", "AbuseIPDB is neither asked nor told", err)
 		return
 	}
 	r.service = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 	if c.Report && !r.o.Config.DryRun {
 		may := func(a netip.Addr) bool { return !r.o.Off() && r.mayReport(a, false, time.Now()) == nil }
 		r.Outbox = NewOutbox(r.service, Rules{May: may, Undone: r.undone}, k.Saved(outboxKey))
-		k.Extra(outboxKey, r.Outbox.Save)
+		k.Register(outboxKey, r.Outbox.Save)
 	}
 }
 
@@ -75,7 +75,7 @@ func (r *Reporter) Run(ctx context.Context) {
 			return
 		case <-t.C:
 			if r.Outbox.Step(ctx, time.Now()) {
-				r.o.Keeper.Soon()
+				r.o.State.ScheduleCommit()
 			}
 		}
 	}

@@ -67,24 +67,24 @@ type Options struct {
 	Node     string
 	Resolver *resolve.Resolver
 	Table    *block.Table
-	Keeper   *store.Keeper
-	Alarms   *health.Board
+	State    *store.Writer
+	Warnings *health.Warnings
 	Off      func() bool                                             // reports whether the shield is switched off
 	Known    func(netip.Addr) bool                                   // reports whether mail of a source was accepted, or is expected
 	Evidence func(source netip.Addr, blocked bool) *control.Evidence // of this host: what led to the block, or what is known now; nil if there is none
 }
 
 func New(o Options) (*Reporter, error) {
-	k, r := o.Keeper, &Reporter{o: o}
+	k, r := o.State, &Reporter{o: o}
 	c := o.Config.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
 	r.diary = NewDiary(k.Saved(diaryKey))
-	k.Extra(diaryKey, r.diary.Save)
+	k.Register(diaryKey, r.diary.Save)
 	var err error
 	if r.contacts, err = NewContacts(r.texts, control.AgentName(), RegistryURLs, k.Saved(contactsKey)); err != nil {
 		return nil, err
 	}
-	k.Extra(contactsKey, r.contacts.Save)
+	k.Register(contactsKey, r.contacts.Save)
 	r.openAbuseIPDB()
 	return r, nil
 }
@@ -224,7 +224,7 @@ func (r *Reporter) mayAsk() error {
 // contact returns the abuse desk of a source, or to if it is set.
 func (r *Reporter) contact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
 	if to == "" {
-		defer r.o.Keeper.Soon()
+		defer r.o.State.ScheduleCommit()
 		return r.contacts.Find(ctx, a, now)
 	}
 	if !IsMailAddress(to) {
@@ -338,8 +338,8 @@ func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x
 		r.diary.Forget(d.source)
 		return x, &control.Error{Status: http.StatusBadGateway, Text: "the mail was not sent: " + err.Error(), Hint: "notify.smtp in the config names the mail server; it has to take mail from " + d.letter.From.Address}
 	}
-	r.o.Keeper.ByHand(who, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.letter.To)
-	r.o.Keeper.Soon()
+	r.o.State.ByHand(who, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.letter.To)
+	r.o.State.ScheduleCommit()
 	x = reportOf(d.source, d.letter)
 	x.Sent, x.Says = now.UTC(), notify.Clean(says, 200)
 	return x, nil

@@ -19,7 +19,7 @@ const (
 
 // About returns what is known of a login. A login without a domain stands for those with one too. If login is empty, it returns the accounts
 // that somebody should look at: those that are guessed, those with open cases, and those whose saved password fails.
-func (b *Book) About(login string, now time.Time) control.Accounts {
+func (b *Tracker) About(login string, now time.Time) control.Accounts {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at := unix(now)
@@ -35,7 +35,7 @@ func (b *Book) About(login string, now time.Time) control.Accounts {
 }
 
 // named returns the accounts and other names that a login stands for.
-func (b *Book) named(login string) (names []string) {
+func (b *Tracker) named(login string) (names []string) {
 	if login == "" {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (b *Book) named(login string) (names []string) {
 }
 
 // worthALook returns the accounts that somebody should look at, those first in which most has happened lately.
-func (b *Book) worthALook(now uint32) (names []string) {
+func (b *Tracker) worthALook(now uint32) (names []string) {
 	last := map[string]uint32{}
 	note := func(name string, at uint32) { last[name] = max(last[name], at) }
 	for _, c := range b.cases {
@@ -105,7 +105,7 @@ func (f *failing) saved() bool {
 }
 
 // about describes an account, or a name that only fails.
-func (b *Book) about(name string, now uint32) control.Account {
+func (b *Tracker) about(name string, now uint32) control.Account {
 	x := control.Account{Login: name}
 	a := b.people.find(name)
 	if a != nil {
@@ -134,7 +134,7 @@ func (b *Book) about(name string, now uint32) control.Account {
 }
 
 // others returns how many other accounts log in from the network of a source.
-func (b *Book) others(a *account, s source) int {
+func (b *Tracker) others(a *account, s source) int {
 	n := b.people.networks[s.network()].accounts
 	if p := a.place(s); p != nil && p.indexed && !p.Doubt {
 		n--
@@ -143,7 +143,7 @@ func (b *Book) others(a *account, s source) int {
 }
 
 // guessed describes the guess at a password, nil if there is none.
-func (b *Book) guessed(name string, now uint32) *control.AccountGuess {
+func (b *Tracker) guessed(name string, now uint32) *control.AccountGuess {
 	t := b.tallies.find(name)
 	if t == nil || !t.guess.on(now) {
 		return nil
@@ -156,7 +156,7 @@ func (b *Book) guessed(name string, now uint32) *control.AccountGuess {
 
 // Guessed returns the accounts whose password is guessed now, in the order of their names. Names that nobody has logged in to are not among
 // them: they are guessed all the time, and nobody is in danger.
-func (b *Book) Guessed(now time.Time) (list []control.Account) {
+func (b *Tracker) Guessed(now time.Time) (list []control.Account) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at := unix(now)
@@ -170,7 +170,7 @@ func (b *Book) Guessed(now time.Time) (list []control.Account) {
 }
 
 // Cases returns the open cases of a kind that began after since, the oldest first.
-func (b *Book) Cases(kind string, since time.Time) (list []control.AccountCase) {
+func (b *Tracker) Cases(kind string, since time.Time) (list []control.AccountCase) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, c := range b.cases {

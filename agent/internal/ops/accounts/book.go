@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Book is what is known of all accounts. It is safe for concurrent use.
-type Book struct {
+// Tracker is what is known of all accounts. It is safe for concurrent use.
+type Tracker struct {
 	// Mark returns how other members of the cluster know a login. nil: there is no cluster. Set it before the first Note.
 	Mark func(login string) Mark
 
@@ -32,13 +32,13 @@ type Book struct {
 }
 
 // New returns a book that forgets persons after keep.
-func New(keep time.Duration) *Book {
-	b := &Book{seed: maphash.MakeSeed(), keep: uint32(keep / time.Second)}
+func New(keep time.Duration) *Tracker {
+	b := &Tracker{seed: maphash.MakeSeed(), keep: uint32(keep / time.Second)}
 	b.people.init(b.keep)
 	return b
 }
 
-func (b *Book) hash(x uint64) uint64 { return maphash.Comparable(b.seed, x) }
+func (b *Tracker) hash(x uint64) uint64 { return maphash.Comparable(b.seed, x) }
 
 // News is what somebody must be told or kept away because of an event. Most events have none.
 type News struct {
@@ -48,7 +48,7 @@ type News struct {
 }
 
 // Note takes in an event that was read at now.
-func (b *Book) Note(e *maillog.Event, now time.Time) (news News) {
+func (b *Tracker) Note(e *maillog.Event, now time.Time) (news News) {
 	switch e.Kind {
 	case maillog.AuthSuccess, maillog.Other: // an Other with a Login is a failure whose name another program had not told
 	case maillog.AuthFailure:
@@ -85,7 +85,7 @@ func (b *Book) Note(e *maillog.Event, now time.Time) (news News) {
 }
 
 // login notes that somebody has logged in.
-func (b *Book) login(name string, s source, at uint32, news *News) {
+func (b *Tracker) login(name string, s source, at uint32, news *News) {
 	if b.began == 0 || at < b.began {
 		b.began, b.unsaved = at, true
 	}
@@ -110,15 +110,15 @@ func (b *Book) login(name string, s source, at uint32, news *News) {
 
 // isCommon says whether several other people have logged in from a network since before a guess, or for long: a mobile network, or an office.
 // Everybody comes there one day. Whoever has found many passwords and uses them from one network cannot make it common so soon.
-func (b *Book) isCommon(a *account, s source, guessed, now uint32) bool {
+func (b *Tracker) isCommon(a *account, s source, guessed, now uint32) bool {
 	c := b.people.networks[s.network()]
 	return b.others(a, s) >= manyPeople && (c.since < guessed || c.since+learning < now)
 }
 
-func (b *Book) try(name string, s source) try { return try{maphash.String(b.seed, name), s} }
+func (b *Tracker) try(name string, s source) try { return try{maphash.String(b.seed, name), s} }
 
 // failure notes that logins have failed.
-func (b *Book) failure(name string, s source, n int, at uint32, news *News) {
+func (b *Tracker) failure(name string, s source, n int, at uint32, news *News) {
 	a := b.people.find(name)
 	if a != nil {
 		name = a.Name
@@ -160,14 +160,14 @@ func (b *Book) failure(name string, s source, n int, at uint32, news *News) {
 const guessedText = "its password is guessed from many addresses"
 
 // stop keeps a source from further tries, unless many people log in from it.
-func (b *Book) stop(s source, news *News) {
+func (b *Tracker) stop(s source, news *News) {
 	if b.people.sources[s] < manyPeople {
 		news.Stop = append(news.Stop, s.addr())
 	}
 }
 
 // Tick does what time brings: guesses end, and what is too old is forgotten. Call it once a minute.
-func (b *Book) Tick(now time.Time) {
+func (b *Tracker) Tick(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at := unix(now)

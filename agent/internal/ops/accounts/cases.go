@@ -13,7 +13,7 @@ const (
 )
 
 // Open opens a case, or renews the open one of the same login and kind. Since is its time. It says whether the case is new.
-func (b *Book) Open(c control.AccountCase) (isNew bool) {
+func (b *Tracker) Open(c control.AccountCase) (isNew bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var news News
@@ -22,7 +22,7 @@ func (b *Book) Open(c control.AccountCase) (isNew bool) {
 }
 
 // Close closes the open case of a login, if there is one of that kind.
-func (b *Book) Close(login, kind string) {
+func (b *Tracker) Close(login, kind string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.openOne(b.nameOf(login), kind); c != nil {
@@ -31,7 +31,7 @@ func (b *Book) Close(login, kind string) {
 }
 
 // nameOf returns the name under which an account is known.
-func (b *Book) nameOf(login string) string {
+func (b *Tracker) nameOf(login string) string {
 	name := clean([]byte(login))
 	if a := b.people.find(name); a != nil {
 		return a.Name
@@ -39,7 +39,7 @@ func (b *Book) nameOf(login string) string {
 	return name
 }
 
-func (b *Book) openOne(name, kind string) *control.AccountCase {
+func (b *Tracker) openOne(name, kind string) *control.AccountCase {
 	for i := range b.cases {
 		if c := &b.cases[i]; !c.Done && c.Login == name && c.Kind == kind {
 			return c
@@ -48,7 +48,7 @@ func (b *Book) openOne(name, kind string) *control.AccountCase {
 	return nil
 }
 
-func (b *Book) openCase(c control.AccountCase, news *News) {
+func (b *Tracker) openCase(c control.AccountCase, news *News) {
 	if c.Login = b.nameOf(c.Login); c.Login == "" {
 		return
 	}
@@ -74,7 +74,7 @@ func (b *Book) openCase(c control.AccountCase, news *News) {
 }
 
 // leastUseful returns the case that goes if there are too many. Attackers can open as many as they like about guesses, and must not hide others.
-func (b *Book) leastUseful() int {
+func (b *Tracker) leastUseful() int {
 	i := slices.IndexFunc(b.cases, func(c control.AccountCase) bool { return c.Done })
 	if i < 0 {
 		i = slices.IndexFunc(b.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
@@ -83,7 +83,7 @@ func (b *Book) leastUseful() int {
 }
 
 // sweepCases closes those about guesses that are over, and forgets what is too old.
-func (b *Book) sweepCases(now uint32) {
+func (b *Tracker) sweepCases(now uint32) {
 	for i := range b.cases {
 		c := &b.cases[i]
 		over := false
@@ -103,7 +103,7 @@ func (b *Book) sweepCases(now uint32) {
 	b.unsaved = b.unsaved || len(b.cases) != was
 }
 
-func (b *Book) forgetCases(name string) bool {
+func (b *Tracker) forgetCases(name string) bool {
 	was := len(b.cases)
 	b.cases = slices.DeleteFunc(b.cases, func(c control.AccountCase) bool { return c.Login == name })
 	b.unsaved = b.unsaved || len(b.cases) != was

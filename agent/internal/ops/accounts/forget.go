@@ -6,7 +6,7 @@ import (
 )
 
 // Forget deletes what is known of a login. It returns the names that were deleted, which are at least the given one.
-func (b *Book) Forget(login string) (names []string) {
+func (b *Tracker) Forget(login string) (names []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	name := clean([]byte(login))

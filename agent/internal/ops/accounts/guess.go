@@ -150,7 +150,7 @@ func (t *tallies) fade(now uint32) {
 }
 
 // failed counts a failure of a source that nothing speaks for.
-func (b *Book) failed(t *tally, name string, s source, at uint32) {
+func (b *Tracker) failed(t *tally, name string, s source, at uint32) {
 	t.sources.add(b.hash(uint64(s)), at)
 	t.networks.add(b.hash(uint64(s.network())), at)
 	n, g := t.sources.len(at), &t.guess

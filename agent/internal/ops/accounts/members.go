@@ -59,7 +59,7 @@ func (m members) sweep(now uint32) {
 }
 
 // Heard takes in what another member sees. It replaces what the member said before.
-func (b *Book) Heard(member string, list []Tried, now time.Time) {
+func (b *Tracker) Heard(member string, list []Tried, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.members == nil {
@@ -72,7 +72,7 @@ func (b *Book) Heard(member string, list []Tried, now time.Time) {
 }
 
 // Tell returns what other members should know: the logins that are tried from many addresses here.
-func (b *Book) Tell(now time.Time) (list []Tried) {
+func (b *Tracker) Tell(now time.Time) (list []Tried) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.Mark == nil {

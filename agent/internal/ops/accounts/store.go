@@ -30,7 +30,7 @@ func partName(n int) string { return fmt.Sprintf("accounts/%02x", n) }
 
 // Save calls put for what has changed, for Restore. A val of nil means that nothing is left of it. Each call saves only some, unless Hurry
 // was called.
-func (b *Book) Save(put func(name string, val []byte), now time.Time) {
+func (b *Tracker) Save(put func(name string, val []byte), now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at := unix(now)
@@ -57,13 +57,13 @@ func (b *Book) Save(put func(name string, val []byte), now time.Time) {
 }
 
 // Hurry makes the next calls of Save save all.
-func (b *Book) Hurry() {
+func (b *Tracker) Hurry() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.hurry = true
 }
 
-func (b *Book) pack(x *shard) []byte {
+func (b *Tracker) pack(x *shard) []byte {
 	if len(x.of) == 0 {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (b *Book) pack(x *shard) []byte {
 }
 
 // Restore takes in what Save gave to put. saved returns it by name, nil if there is none. If a part is damaged, the others are taken in.
-func (b *Book) Restore(saved func(name string) []byte, now time.Time) (err error) {
+func (b *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	read := func(name string, to any) (damaged bool) {

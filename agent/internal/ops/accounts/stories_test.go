@@ -16,7 +16,7 @@ import (
 // A story is a book with a clock.
 type story struct {
 	*testing.T
-	book    *Book
+	book    *Tracker
 	now     time.Time
 	stopped map[netip.Addr]int
 	cases   []control.AccountCase
@@ -448,7 +448,7 @@ func TestKilled(t *testing.T) {
 	}
 	stored := map[string][]byte{}
 	save := func() { s.book.Save(func(name string, v []byte) { stored[name] = v }, s.now) }
-	killed := func() *Book {
+	killed := func() *Tracker {
 		b := New(30 * 24 * time.Hour)
 		if err := b.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
 			t.Fatal(err)

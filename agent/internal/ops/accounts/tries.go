@@ -59,7 +59,7 @@ func (t *tries) makeRoom(now uint32) {
 }
 
 // LogsIn says whether somebody has logged in from the network of an address lately.
-func (b *Book) LogsIn(a netip.Addr) bool {
+func (b *Tracker) LogsIn(a netip.Addr) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.people.networks[sourceOf(a).network()].accounts > 0
@@ -67,7 +67,7 @@ func (b *Book) LogsIn(a netip.Addr) bool {
 
 // speaksFor says what speaks for a source that fails to log in to an account, which may be nil. guessed is when somebody began to guess its
 // password, or 0. Whoever logged in from a new network since then may have found it.
-func (b *Book) speaksFor(a *account, s source, guessed, now uint32) int {
+func (b *Tracker) speaksFor(a *account, s source, guessed, now uint32) int {
 	if a != nil {
 		if p := a.place(s); p != nil && within(p.Last, now, knownSpan) {
 			if guessed != 0 && p.First >= guessed && !a.left(s, now) {

@@ -12,7 +12,7 @@ import (
 var kinds = [...]maillog.WriterKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
 
 // keys returns the hashes of all accounts that may have one of some names.
-func (b *Book) keys(names []string) (list []uint64) {
+func (b *Detector) keys(names []string) (list []uint64) {
 	for _, name := range names {
 		for _, kind := range kinds {
 			list = append(list, b.key(kind, name))
@@ -22,7 +22,7 @@ func (b *Book) keys(names []string) (list []uint64) {
 }
 
 // About returns how much mail an account sends, nil if it sent none. Its names are logins, an address or a local user.
-func (b *Book) About(at time.Time, names ...string) *control.AccountMail {
+func (b *Detector) About(at time.Time, names ...string) *control.AccountMail {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := uint32(at.Unix())
@@ -50,14 +50,14 @@ func (s *sender) about(now uint32) *control.AccountMail {
 }
 
 // Hacked reports whether somebody else seems to use an account now.
-func (b *Book) Hacked(at time.Time, names ...string) bool {
+func (b *Detector) Hacked(at time.Time, names ...string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.ContainsFunc(b.keys(names), func(key uint64) bool { return b.alarmed(key, uint32(at.Unix())) != nil })
 }
 
 // alarmed returns the sender with a key if somebody else seems to use it now, or nil.
-func (b *Book) alarmed(key uint64, now uint32) *sender {
+func (b *Detector) alarmed(key uint64, now uint32) *sender {
 	a := b.people.find(key)
 	if a == nil || a.sender == nil {
 		return nil
@@ -69,7 +69,7 @@ func (b *Book) alarmed(key uint64, now uint32) *sender {
 }
 
 // Forget deletes what is known of accounts.
-func (b *Book) Forget(names ...string) {
+func (b *Detector) Forget(names ...string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, key := range b.keys(names) {
@@ -79,7 +79,7 @@ func (b *Book) Forget(names ...string) {
 }
 
 // Alarms returns the present alarms about which there are news since the last call. The text of one from before a restart is empty.
-func (b *Book) Alarms(at time.Time) (list []Alarm) {
+func (b *Detector) Alarms(at time.Time) (list []Alarm) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for key, x := range b.suspects {
@@ -98,7 +98,7 @@ func (b *Book) Alarms(at time.Time) (list []Alarm) {
 const sweptAtOnce = shards / 16
 
 // Tick forgets what is too old. It is called every minute.
-func (b *Book) Tick(at time.Time) {
+func (b *Detector) Tick(at time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := uint32(at.Unix())
@@ -119,7 +119,7 @@ func (b *Book) Tick(at time.Time) {
 }
 
 // look brings a quiet account to the present, and reports whether that changed anything.
-func (b *Book) look(a *account, now uint32) bool {
+func (b *Detector) look(a *account, now uint32) bool {
 	was := *a
 	if a.sender != nil {
 		s := *a.sender

@@ -33,8 +33,8 @@ type Options struct {
 	Keep time.Duration // after which data of accounts is forgotten
 }
 
-// Book is what is known of all accounts. It is safe for concurrent use.
-type Book struct {
+// Detector is what is known of all accounts. It is safe for concurrent use.
+type Detector struct {
 	seed uint64
 	span uint32 // seconds in a period
 
@@ -50,16 +50,16 @@ type Book struct {
 }
 
 // New returns a Book that knows nobody.
-func New(o Options) *Book {
+func New(o Options) *Detector {
 	keep := max(o.Keep, periods*time.Hour)
-	return &Book{
+	return &Detector{
 		seed: o.Seed, span: uint32(keep / time.Second / periods), people: people{room: Max / shards},
 		site: newSite(), suspects: map[uint64]*suspect{},
 	}
 }
 
 // key returns the hash of an account.
-func (b *Book) key(kind maillog.WriterKind, name string) uint64 {
+func (b *Detector) key(kind maillog.WriterKind, name string) uint64 {
 	h := sha256.New()
 	_, _ = h.Write(binary.LittleEndian.AppendUint64([]byte{byte(kind)}, b.seed))
 	_, _ = h.Write([]byte(strings.ToLower(name)))
@@ -67,7 +67,7 @@ func (b *Book) key(kind maillog.WriterKind, name string) uint64 {
 }
 
 // Login notes that somebody has logged in.
-func (b *Book) Login(name string, client netip.Addr, at time.Time) {
+func (b *Detector) Login(name string, client netip.Addr, at time.Time) {
 	if name == "" || !client.IsValid() || at.Unix() <= 0 {
 		return
 	}
@@ -81,7 +81,7 @@ func (b *Book) Login(name string, client netip.Addr, at time.Time) {
 }
 
 // Sent notes what became of a recipient. It returns an alarm if this record shows that somebody else uses the account.
-func (b *Book) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
+func (b *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
 	name := nameOf(o)
 	if name == "" || o.Time.Unix() <= 0 {
 		return alarm, false
@@ -141,7 +141,7 @@ func nameOf(o *maillog.Outgoing) string {
 }
 
 // begin makes a sender of an account. Its logins of today count as if they came after its first mail.
-func (b *Book) begin(a *account, now uint32) {
+func (b *Detector) begin(a *account, now uint32) {
 	a.sender = &sender{Day: uint16(now / day), Period: now / b.span, Hour: now / 3600, Faded: now}
 	if b.site.Born == 0 {
 		b.site.Born = now
@@ -153,7 +153,7 @@ func (b *Book) begin(a *account, now uint32) {
 
 // visit notes from where an account is used. Our own networks are never new: a webmail server or an office gets other addresses for all its
 // people at once.
-func (b *Book) visit(a *account, client netip.Addr, now uint32) {
+func (b *Detector) visit(a *account, client netip.Addr, now uint32) {
 	first, is := a.homes.visit(networkOf(client), uint16(now/day))
 	if inner(client) {
 		is = known
@@ -170,7 +170,7 @@ func inner(a netip.Addr) bool {
 }
 
 // arrive counts the first use of a network today. A young account still shows where it is at home.
-func (b *Book) arrive(a *account, now uint32, is newness) {
+func (b *Detector) arrive(a *account, now uint32, is newness) {
 	s := a.sender
 	if !a.young(now) {
 		b.weigh(s, newNet, is == newRegion)
@@ -187,7 +187,7 @@ func (b *Book) arrive(a *account, now uint32, is newness) {
 }
 
 // result weighs whether a recipient got the message.
-func (b *Book) result(key uint64, a *account, o *maillog.Outgoing, now uint32) {
+func (b *Detector) result(key uint64, a *account, o *maillog.Outgoing, now uint32) {
 	if o.Result == maillog.Deferred || o.Result == maillog.Unwelcome {
 		return // neither says anything about the recipient
 	}
@@ -204,7 +204,7 @@ func failsFor(o *maillog.Outgoing) bool {
 }
 
 // recipient weighs one more recipient.
-func (b *Book) recipient(a *account, o *maillog.Outgoing, now uint32) {
+func (b *Detector) recipient(a *account, o *maillog.Outgoing, now uint32) {
 	s := a.sender
 	usual := s.usual()
 	lately, first := s.recipient(now)
@@ -230,7 +230,7 @@ func (b *Book) recipient(a *account, o *maillog.Outgoing, now uint32) {
 }
 
 // weigh counts a sign, and adds its points.
-func (b *Book) weigh(s *sender, x sign, is bool) {
+func (b *Detector) weigh(s *sender, x sign, is bool) {
 	s.Today.Tallies[x].count(is)
 	of, there := signs[x].trust, signs[x].trust*b.site.Share[x]
 	for i := range s.Past {
@@ -241,7 +241,7 @@ func (b *Book) weigh(s *sender, x sign, is bool) {
 }
 
 // limit returns how many points make an alarm.
-func (b *Book) limit(a *account, o *maillog.Outgoing, now uint32) float64 {
+func (b *Detector) limit(a *account, o *maillog.Outgoing, now uint32) float64 {
 	limit := float64(alarmPoints)
 	switch {
 	case o.Writer != maillog.ByLogin:
@@ -256,7 +256,7 @@ func (b *Book) limit(a *account, o *maillog.Outgoing, now uint32) float64 {
 }
 
 // busiest returns how many recipients an account may have in an hour without anybody wondering.
-func (b *Book) busiest(usual *habits) float64 {
+func (b *Detector) busiest(usual *habits) float64 {
 	if usual.Busiest == 0 {
 		return b.site.Busiest
 	}
@@ -264,7 +264,7 @@ func (b *Book) busiest(usual *habits) float64 {
 }
 
 // turn brings an account to the present. What it did on an earlier day becomes its habit, unless somebody else did it.
-func (b *Book) turn(a *account, now uint32) {
+func (b *Detector) turn(a *account, now uint32) {
 	b.expire(a, now)
 	s := a.sender
 	if s == nil {
@@ -289,7 +289,7 @@ func (b *Book) turn(a *account, now uint32) {
 }
 
 // expire forgets what is too old.
-func (b *Book) expire(a *account, now uint32) {
+func (b *Detector) expire(a *account, now uint32) {
 	if keep := periods * b.span; now > keep {
 		oldest := uint16((now - keep + day - 1) / day)
 		a.homes.forget(oldest)

@@ -21,7 +21,7 @@ const keep = 30 * 24 * time.Hour
 
 // outbox writes messages with one recipient.
 type outbox struct {
-	b    *Book
+	b    *Detector
 	n    uint64
 	tool uint16
 }
@@ -149,7 +149,7 @@ func TestRestart(t *testing.T) {
 		t.Fatal("no alarm")
 	}
 	state := map[string][]byte{}
-	save := func(b *Book) {
+	save := func(b *Detector) {
 		b.Save(func(name string, v []byte) {
 			if state[name] = v; v == nil {
 				delete(state, name)
@@ -157,7 +157,7 @@ func TestRestart(t *testing.T) {
 		})
 	}
 	save(x.b) // the alarm is in the first part
-	restart := func() *Book {
+	restart := func() *Detector {
 		b := New(Options{Keep: keep})
 		if err := b.Restore(func(name string) []byte { return state[name] }, at); err != nil {
 			t.Fatal(err)
@@ -244,7 +244,7 @@ func TestManyAtOnce(t *testing.T) {
 func TestDamagedOnce(t *testing.T) {
 	for _, name := range []string{shardName(7), siteName, chunk{span: todaySpan}.name()} {
 		state := map[string][]byte{name: {9}}
-		restore := func() (*Book, error) {
+		restore := func() (*Detector, error) {
 			b := New(Options{Keep: keep})
 			return b, b.Restore(func(name string) []byte { return state[name] }, start)
 		}

@@ -7,7 +7,7 @@ import (
 
 // Clear ends the alarm about an account, because somebody has looked at it. If it was the owner, what led to the alarm becomes his habit at once. Else
 // the networks from which the account was used since then are not his. It reports whether there was an alarm.
-func (b *Book) Clear(at time.Time, owner bool, names ...string) (was bool) {
+func (b *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := uint32(at.Unix())

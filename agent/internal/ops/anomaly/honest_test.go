@@ -12,7 +12,7 @@ import (
 // A town is a mail host where thirty people write to friends and to some strangers on each day.
 type town struct {
 	t      *testing.T
-	b      *Book
+	b      *Detector
 	n      uint64
 	day    int
 	alarms []string

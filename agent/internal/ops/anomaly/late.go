@@ -24,7 +24,7 @@ func (r *recent) add(k uint64) {
 }
 
 // first reports whether this is the first result for a recipient of a message. One that was deferred has more, and must count once.
-func (b *Book) first(o *maillog.Outgoing) bool {
+func (b *Detector) first(o *maillog.Outgoing) bool {
 	k := o.Message ^ o.To*0x9e3779b97f4a7c15
 	known := b.late.has(k)
 	if o.Result == maillog.Deferred {
@@ -35,7 +35,7 @@ func (b *Book) first(o *maillog.Outgoing) bool {
 
 // failsAgain reports whether mail of an account to a recipient has failed before: a program that writes to a dead mailbox each minute has
 // one recipient who fails, not many.
-func (b *Book) failsAgain(account uint64, o *maillog.Outgoing) bool {
+func (b *Detector) failsAgain(account uint64, o *maillog.Outgoing) bool {
 	to := o.To
 	if to == 0 { // the whole message was refused
 		to = o.Message

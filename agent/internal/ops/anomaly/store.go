@@ -40,7 +40,7 @@ func shardName(n int) string { return fmt.Sprintf("habits/%03x", n) }
 
 // Save calls put for what has changed, for Restore. A val of nil means that nothing is left of it. Each call saves only some, unless Hurry
 // was called.
-func (b *Book) Save(put func(name string, val []byte)) {
+func (b *Detector) Save(put func(name string, val []byte)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	saved, first := 0, b.people.saved
@@ -60,7 +60,7 @@ func (b *Book) Save(put func(name string, val []byte)) {
 }
 
 // Hurry makes the next calls of Save save all.
-func (b *Book) Hurry() {
+func (b *Detector) Hurry() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.hurry = true
@@ -137,7 +137,7 @@ func (s *sender) sound() bool {
 }
 
 // Restore takes in what Save gave to put. saved returns it by name, nil if there is none. If a part is damaged, the others are taken in.
-func (b *Book) Restore(saved func(name string) []byte, at time.Time) (err error) {
+func (b *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for n := range shards {

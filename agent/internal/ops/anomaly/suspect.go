@@ -50,7 +50,7 @@ type Alarm struct {
 }
 
 // suspect returns what an alarm would say about a sender. It keeps that only if the sender has some points.
-func (b *Book) suspect(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
+func (b *Detector) suspect(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
 	x := b.suspects[key]
 	if s.Alarmed == 0 && s.sum() < fromPoints {
 		delete(b.suspects, key)
@@ -69,7 +69,7 @@ func (b *Book) suspect(key uint64, s *sender, o *maillog.Outgoing, name string) 
 }
 
 // forgetSuspect makes room for another suspect.
-func (b *Book) forgetSuspect() {
+func (b *Detector) forgetSuspect() {
 	for k := range b.suspects {
 		if a := b.people.find(k); a == nil || a.sender == nil || a.sender.Alarmed == 0 {
 			delete(b.suspects, k)
@@ -125,7 +125,7 @@ func (x *suspect) message(id string, waits bool) {
 }
 
 // waits notes that a message is still in the queue, if somebody else uses the account.
-func (b *Book) waits(key uint64, o *maillog.Outgoing) {
+func (b *Detector) waits(key uint64, o *maillog.Outgoing) {
 	if x := b.suspects[key]; x != nil && b.alarmed(key, uint32(o.Time.Unix())) != nil && !b.written.known(recipientOf(o)) {
 		x.message(string(o.Queue), true)
 		x.news = true

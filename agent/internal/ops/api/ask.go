@@ -16,9 +16,9 @@ import (
 )
 
 // Ask answers a helpdesk's question about whatever it has.
-func (d *Desk) Ask(ctx context.Context, text string) (control.Answer, error) {
+func (d *Server) Ask(ctx context.Context, text string) (control.Answer, error) {
 	inputs := d.Core.Inputs.Following()
-	a := diagnose.Desk{
+	a := diagnose.Service{
 		Shield: d, Resolver: d.Core.Resolver, Us: d.us(), Now: time.Now, Passes: control.PassWords(d.power.Off() != nil, d.Core.Config.DryRun),
 		Waits: func(a netip.Addr) string {
 			if d.Floods.WhyKnown(a) != "" {
@@ -33,20 +33,20 @@ func (d *Desk) Ask(ctx context.Context, text string) (control.Answer, error) {
 }
 
 // RespondToPeer answers the query of a peer for the senders of a domain.
-func (d *Desk) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
+func (d *Server) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
 	return logsearch.Respond(ctx, d.Core.Inputs.Following(), request)
 }
 
 // Decide returns what happens to packets from p.
-func (d *Desk) Decide(p netip.Prefix) block.Decision { return d.Core.Table.Decide(p, time.Now()) }
+func (d *Server) Decide(p netip.Prefix) block.Decision { return d.Core.Table.Decide(p, time.Now()) }
 
 // Inside returns the blocks inside p.
-func (d *Desk) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
+func (d *Server) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 	return d.Core.Table.Inside(p, limit, time.Now())
 }
 
 // us collects the names and addresses by which others know this host and the other members.
-func (d *Desk) us() (us diagnose.Us) {
+func (d *Server) us() (us diagnose.Us) {
 	us.Domains, us.Addrs = d.Mxs.Ours()
 	add := func(name string) {
 		if name = strings.ToLower(strings.TrimSuffix(name, ".")); name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {

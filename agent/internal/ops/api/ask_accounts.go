@@ -15,7 +15,7 @@ import (
 )
 
 // Accounts answers `accounts`.
-func (d *Desk) Accounts(login string) (control.Accounts, error) {
+func (d *Server) Accounts(login string) (control.Accounts, error) {
 	now := d.Core.Steady(time.Now())
 	d.Core.RenewHacked(now) // so that `accounts queue` has the messages of the last minute
 	a := d.Core.Accounts.About(login, now)
@@ -35,7 +35,7 @@ func namesakes(list []control.Account, login string) (others []string) {
 }
 
 // ClearAccount answers `accounts clear`.
-func (d *Desk) ClearAccount(who, login string, wasHim bool) (control.Done, error) {
+func (d *Server) ClearAccount(who, login string, wasHim bool) (control.Done, error) {
 	now := d.Core.Steady(time.Now())
 	var open []control.AccountCase
 	for _, a := range d.Core.Accounts.About(login, now).Accounts {
@@ -59,7 +59,7 @@ func (d *Desk) ClearAccount(who, login string, wasHim bool) (control.Done, error
 	}
 	list := slices.Sorted(maps.Keys(names))
 	d.keeper.ByHand(who, "clear account", netip.Prefix{}, strings.Join(list, ", ")+": "+why)
-	if err := d.keeper.WrittenAll(); err != nil {
+	if err := d.keeper.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
 	words := "the case about " + dispatch.Some(list) + " is closed"
@@ -71,14 +71,14 @@ func (d *Desk) ClearAccount(who, login string, wasHim bool) (control.Done, error
 
 // ForgetAccount answers `accounts forget`. What is left in the state file of deleted records goes too. The audit trail says that
 // somebody was forgotten, and not who.
-func (d *Desk) ForgetAccount(who, login string) (control.Done, error) {
+func (d *Server) ForgetAccount(who, login string) (control.Done, error) {
 	others := namesakes(d.Core.Accounts.About(login, d.Core.Steady(time.Now())).Accounts, login)
 	names := d.Core.Accounts.Forget(login)
 	d.Core.ForgetMail(names)
 	without := func(text string) string { return accounts.Without(text, names) }
 	d.Core.Messenger.Edit(without)
 	d.keeper.ByHand(who, "forget account", netip.Prefix{}, "")
-	if err := d.keeper.WrittenAll(); err != nil {
+	if err := d.keeper.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
 	if err := d.keeper.Store.Erase(without); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // OwnBlock tells a blocked sender about his block.
-func (d *Desk) OwnBlock(word string) (o control.OwnBlock, err error) {
+func (d *Server) OwnBlock(word string) (o control.OwnBlock, err error) {
 	now := time.Now()
 	t, err := d.Core.Page.TokenOf(word, now)
 	if err != nil {
@@ -19,7 +19,7 @@ func (d *Desk) OwnBlock(word string) (o control.OwnBlock, err error) {
 }
 
 // EndOwnBlock lets a blocked sender in who wishes it. Unlike an unblock by hand it holds off no new block, and half of the points stay.
-func (d *Desk) EndOwnBlock(word string) (o control.OwnBlock, err error) {
+func (d *Server) EndOwnBlock(word string) (o control.OwnBlock, err error) {
 	now := time.Now()
 	t, err := d.Core.Page.TokenOf(word, now)
 	if err != nil {
@@ -39,7 +39,7 @@ func (d *Desk) EndOwnBlock(word string) (o control.OwnBlock, err error) {
 	}
 	d.Core.Locked(func() { d.Core.Scorer.Halve(t.Source, now) })
 	d.keeper.LogHand(who, "unblock", t.Source, pipeline.ByOwnWish)
-	if err := d.keeper.Written(r.Entry); err != nil {
+	if err := d.keeper.Sync(r.Entry); err != nil {
 		d.log.Warn("a blocked sender was let in by his own wish", "error", err) // it is in force
 	}
 	return d.Core.Page.About(t.Source, time.Now()), nil

@@ -19,7 +19,7 @@ import (
 // networks knows to whom networks belong, as far as the config names databases. It implements control.NetworkAgent.
 type networks struct {
 	core *dispatch.Office
-	Book *geoip.Book
+	Book *geoip.DB
 }
 
 func newNetworks(core *dispatch.Office) *networks {

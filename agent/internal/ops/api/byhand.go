@@ -22,7 +22,7 @@ var actions = map[block.Kind]string{block.Block: "block", block.Allow: "allow", 
 
 // enter puts an order of a person into force and adds it to the audit trail. The entry needs a kind, a prefix, an end and a
 // reason. The caller must call the keeper's written afterwards, and forget if it was an unblock.
-func (d *Desk) enter(who string, e block.Entry, at time.Time) (block.Result, error) {
+func (d *Server) enter(who string, e block.Entry, at time.Time) (block.Result, error) {
 	switch e.Kind {
 	case block.Block:
 		e.Cause, e.Scope = block.Manual, cmp.Or(e.Scope, block.Manual.Scope())
@@ -49,7 +49,7 @@ func (d *Desk) enter(who string, e block.Entry, at time.Time) (block.Result, err
 }
 
 // forget resets the scores under prefixes that were unblocked.
-func (d *Desk) forget(list []netip.Prefix) {
+func (d *Server) forget(list []netip.Prefix) {
 	if len(list) == 0 {
 		return
 	}
@@ -62,17 +62,17 @@ func (d *Desk) forget(list []netip.Prefix) {
 }
 
 // one carries out one order and waits until it is on disk.
-func (d *Desk) one(who string, e block.Entry) (block.Result, error) {
+func (d *Server) one(who string, e block.Entry) (block.Result, error) {
 	r, err := d.enter(who, e, time.Now())
 	if err != nil {
 		return r, err
 	}
 	d.keeper.LogHand(who, actions[e.Kind], e.Prefix, e.Reason)
-	return r, d.keeper.Written(r.Entry)
+	return r, d.keeper.Sync(r.Entry)
 }
 
 // Block answers `block`.
-func (d *Desk) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
+func (d *Server) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	if dur == 0 {
 		dur = d.Core.Config.Block.For
 	}
@@ -80,7 +80,7 @@ func (d *Desk) Block(who string, p netip.Prefix, dur time.Duration, forever bool
 }
 
 // Allow answers `allow add`.
-func (d *Desk) Allow(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
+func (d *Server) Allow(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	return d.one(who, block.Entry{Prefix: p, Kind: block.Allow, Until: endIn(dur, forever), Reason: reason})
 }
 
@@ -92,7 +92,7 @@ func endIn(d time.Duration, forever bool) time.Time {
 }
 
 // Unblock answers `unblock`.
-func (d *Desk) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
+func (d *Server) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
 	now := time.Now()
 	results := []block.Result{}
 	var errs []error
@@ -108,11 +108,11 @@ func (d *Desk) Unblock(who string, list []netip.Prefix, hold time.Duration, reas
 		results, entries, cleared = append(results, r), append(entries, r.Entry), append(cleared, p)
 	}
 	d.forget(cleared)
-	return results, errors.Join(append(errs, d.keeper.Written(entries...))...)
+	return results, errors.Join(append(errs, d.keeper.Sync(entries...))...)
 }
 
 // Disallow answers `allow remove`.
-func (d *Desk) Disallow(who string, p netip.Prefix) (block.Result, error) {
+func (d *Server) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
 	for _, n := range d.Core.Table.Never() {
 		if n.Config && n.Prefix == p {
@@ -126,7 +126,7 @@ func (d *Desk) Disallow(who string, p netip.Prefix) (block.Result, error) {
 }
 
 // Off switches the shield off and writes the marker.
-func (d *Desk) Off(who, reason string) (string, error) {
+func (d *Server) Off(who, reason string) (string, error) {
 	if len(reason) > 500 {
 		return "", &control.Error{Status: http.StatusBadRequest, Text: "the reason is longer than 500 bytes"}
 	}
@@ -152,14 +152,14 @@ func (d *Desk) Off(who, reason string) (string, error) {
 }
 
 // writeHistory writes who did something that the disk need not know. Who is locked out needs no error of a full disk: status warns of it.
-func (d *Desk) writeHistory() {
-	if err := d.keeper.Written(); err != nil {
+func (d *Server) writeHistory() {
+	if err := d.keeper.Sync(); err != nil {
 		d.log.Warn("the history does not say who switched the shield off or on", "error", err)
 	}
 }
 
 // On switches the shield on again.
-func (d *Desk) On(who string) (string, error) {
+func (d *Server) On(who string) (string, error) {
 	was, err := d.power.AllowOn()
 	if err != nil {
 		return "", err

@@ -31,8 +31,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Desk answers the requests on the control socket. It implements control.Agent.
-type Desk struct {
+// Server answers the requests on the control socket. It implements control.Agent.
+type Server struct {
 	control.ClusterAgent
 	control.ConfirmAgent
 	control.FeedAgent
@@ -40,12 +40,12 @@ type Desk struct {
 	*watchers
 	Core       *dispatch.Office
 	log        *slog.Logger
-	alarms     *health.Board
-	keeper     *store.Keeper
-	power      *datapath.Power
-	shield     *bpf.Shield          // nil in a dry run
-	firstLook  *preaccept.FirstLook // nil without dns.before_accept
-	Floods     flood.Doors          // nil without limits.flood
+	alarms     *health.Warnings
+	keeper     *store.Writer
+	power      *datapath.Attachment
+	shield     *bpf.Shield        // nil in a dry run
+	firstLook  *preaccept.Checker // nil without dns.before_accept
+	Floods     flood.PortGroups   // nil without limits.flood
 	reputation *reputation.Monitor
 	Mxs        *allowlist.OwnMXs
 	Samples    *dropSamples
@@ -60,13 +60,13 @@ type Desk struct {
 // A report adds what a part of the agent knows to the status. Call it without any lock.
 type Report = func(s *control.Status, warnings map[string]string)
 
-func New(core *dispatch.Office, first *preaccept.FirstLook, own *reputation.Monitor) *Desk {
+func New(core *dispatch.Office, first *preaccept.Checker, own *reputation.Monitor) *Server {
 	networks := newNetworks(core)
 	var drops *dropCounts
 	if core.Shield != nil {
 		drops = newDropCounts(core.Shield)
 	}
-	return &Desk{
+	return &Server{
 		ClusterAgent: core.Cluster, ConfirmAgent: core.Cluster, FeedAgent: core.Feeds, NetworkAgent: networks, watchers: newWatchers(),
 		Core: core, log: core.Log, alarms: core.Alarms, keeper: core.Keeper, power: core.Power, shield: core.Shield,
 		firstLook: first, reputation: own, Samples: newDropSamples(core.Shield, core.Alarms), Drops: drops, Counts: NewCounts(core),
@@ -75,7 +75,7 @@ func New(core *dispatch.Office, first *preaccept.FirstLook, own *reputation.Moni
 }
 
 // Status answers `status`.
-func (d *Desk) Status() control.Status {
+func (d *Server) Status() control.Status {
 	s := d.Figures()
 	now := time.Now()
 	blocks, _ := d.Core.Table.List(block.Query{Limit: 10_000}, now) // this walks over the table, which is too slow for every scrape
@@ -91,13 +91,13 @@ func (d *Desk) Status() control.Status {
 }
 
 // Figures collects the status without its slow part, a walk over the block table.
-func (d *Desk) Figures() control.Status {
+func (d *Server) Figures() control.Status {
 	s, _ := d.Collect()
 	return s
 }
 
 // Collect is figures, with the keys of the warnings.
-func (d *Desk) Collect() (control.Status, map[string]string) {
+func (d *Server) Collect() (control.Status, map[string]string) {
 	now := time.Now()
 	s := control.Status{
 		Version: control.Version(), Node: d.Core.Node, PID: os.Getpid(), Started: d.Core.Started.UTC(), Now: now.UTC(), DryRun: d.Core.Config.DryRun,
@@ -183,7 +183,7 @@ func (d *Desk) Collect() (control.Status, map[string]string) {
 		off := m.Off
 		s.Off = &off
 	}
-	maps.Copy(warnings, d.alarms.Warnings())
+	maps.Copy(warnings, d.alarms.All())
 	for _, k := range slices.Sorted(maps.Keys(warnings)) {
 		s.Warnings = append(s.Warnings, warnings[k])
 	}
@@ -196,7 +196,7 @@ func byName(n block.Never) bool {
 }
 
 // List answers `list`.
-func (d *Desk) List(q block.Query) control.List {
+func (d *Server) List(q block.Query) control.List {
 	rows, total := d.Core.Table.List(q, time.Now())
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
 	for i := range rows {
@@ -208,27 +208,27 @@ func (d *Desk) List(q block.Query) control.List {
 }
 
 // Reputation answers `reputation`, for one own address or for all.
-func (d *Desk) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
+func (d *Server) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
 	return d.reputation.About(a, limit)
 }
 
 // TestNotify answers `notify test`.
-func (d *Desk) TestNotify(ctx context.Context) (control.NotifyTest, error) {
+func (d *Server) TestNotify(ctx context.Context) (control.NotifyTest, error) {
 	return d.Core.Messenger.Test(ctx)
 }
 
 // AboutOwn answers the part of `reputation ADDR` for which the DNS must be asked.
-func (d *Desk) AboutOwn(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
+func (d *Server) AboutOwn(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
 	return d.reputation.AboutOne(ctx, a)
 }
 
 // WriteReport answers `report`.
-func (d *Desk) WriteReport(ctx context.Context, a netip.Addr, to string) (control.AbuseReport, error) {
+func (d *Server) WriteReport(ctx context.Context, a netip.Addr, to string) (control.AbuseReport, error) {
 	return d.Core.Reporter.Write(ctx, a, to, time.Now())
 }
 
 // WriteSpamReport answers `report FILE`.
-func (d *Desk) WriteSpamReport(ctx context.Context, text []byte, to string) (control.AbuseReport, error) {
+func (d *Server) WriteSpamReport(ctx context.Context, text []byte, to string) (control.AbuseReport, error) {
 	source, at, err := d.Complaints.SenderOf(ctx, text)
 	if err != nil {
 		return control.AbuseReport{}, err
@@ -238,11 +238,11 @@ func (d *Desk) WriteSpamReport(ctx context.Context, text []byte, to string) (con
 }
 
 // SendReport answers `report --send`.
-func (d *Desk) SendReport(ctx context.Context, who, name string) (control.AbuseReport, error) {
+func (d *Server) SendReport(ctx context.Context, who, name string) (control.AbuseReport, error) {
 	return d.Core.Reporter.Send(ctx, who, name, time.Now())
 }
 
 // Complain answers `complain`.
-func (d *Desk) Complain(ctx context.Context, who string, r control.Complaint) (control.Complained, error) {
+func (d *Server) Complain(ctx context.Context, who string, r control.Complaint) (control.Complained, error) {
 	return d.Complaints.Complain(ctx, who, r)
 }

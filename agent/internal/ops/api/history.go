@@ -51,7 +51,7 @@ func (c *counts) Run(ctx context.Context) {
 	}
 }
 
-func (c *counts) Store() { c.core.Keeper.Keep(historyKey, c.past.Encode()) }
+func (c *counts) Store() { c.core.Keeper.Put(historyKey, c.past.Encode()) }
 
 func (c *counts) Note(now time.Time) {
 	drops, err := c.drops()
@@ -82,4 +82,4 @@ func (c *counts) drops() (sum uint64, err error) {
 }
 
 // History answers `history`.
-func (d *Desk) History() control.History { return d.Counts.past.Get(d.Core.Steady(time.Now())) }
+func (d *Server) History() control.History { return d.Counts.past.Get(d.Core.Steady(time.Now())) }

@@ -10,7 +10,7 @@ import (
 )
 
 // knownSenders returns the sources with accepted mail that the block orders in list would affect, sorted by address.
-func (d *Desk) knownSenders(list []control.Order) (known []netip.Prefix) {
+func (d *Server) knownSenders(list []control.Order) (known []netip.Prefix) {
 	var sources block.Prefixes
 	for i := range list {
 		if o := &list[i]; o.Kind == block.Block {
@@ -44,7 +44,7 @@ func overlapping(sorted []netip.Prefix, p netip.Prefix) (from, to int) {
 const maxNamed = 100
 
 // screen removes the orders that would block a known sender and ask to be skipped in that case. It records the known senders in sum.
-func (d *Desk) screen(list []control.Order, sum *control.Ordered) []control.Order {
+func (d *Server) screen(list []control.Order, sum *control.Ordered) []control.Order {
 	known := d.knownSenders(list)
 	blocked := make([]bool, len(known))
 	list = slices.DeleteFunc(list, func(o control.Order) bool {

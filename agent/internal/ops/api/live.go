@@ -13,7 +13,7 @@ import (
 const late = 10 * time.Second
 
 // Live answers a screen that asks each second. It walks over no table.
-func (d *Desk) Live(newest int) control.Live {
+func (d *Server) Live(newest int) control.Live {
 	s := d.Figures()
 	l := control.Live{Node: s.Node, DryRun: s.DryRun, Off: s.Off, Blocks: s.Blocks.Blocks, Newest: []control.Listed{}, Warnings: s.Warnings}
 	for reason, n := range s.Packets {

@@ -16,7 +16,7 @@ import (
 const tellTime = time.Second
 
 // Lookup answers `lookup`: the table's decision, and what the DNS lists and the DNS say about an address now.
-func (d *Desk) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, error) {
+func (d *Server) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, error) {
 	p := netip.PrefixFrom(a, a.BitLen())
 	l := control.Lookup{Address: a, Node: d.Core.Node, Now: time.Now().UTC(), Lists: []control.ListAnswer{}, Threshold: d.Core.Config.Block.Threshold}
 	named, news := make(chan struct{}), false

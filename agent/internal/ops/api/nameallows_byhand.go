@@ -21,7 +21,7 @@ import (
 const lookPatience = 5 * time.Second
 
 // AllowName answers `allow add NAME`.
-func (d *Desk) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
+func (d *Server) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "for example spf:example.org, domain:example.org or host:mx.example.org"}
@@ -47,7 +47,7 @@ func (d *Desk) AllowName(ctx context.Context, who, name string, dur time.Duratio
 }
 
 // DisallowName answers `allow remove NAME`.
-func (d *Desk) DisallowName(who, name string) (control.Sender, error) {
+func (d *Server) DisallowName(who, name string) (control.Sender, error) {
 	snd, err := dnsallow.Parse(name)
 	if err != nil {
 		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "`mxshieldctl allow list` shows what is allowed"}
@@ -70,7 +70,7 @@ func (d *Desk) DisallowName(who, name string) (control.Sender, error) {
 }
 
 // nameChanged applies a changed allow by name to the table, stores it, and returns what is known of it now.
-func (d *Desk) nameChanged(who, action, rule, reason string) (control.Sender, error) {
+func (d *Server) nameChanged(who, action, rule, reason string) (control.Sender, error) {
 	d.Core.Never.Refresh(context.Background(), false)
 	d.Core.Book.Keep(time.Now(), true)
 	detail := rule
@@ -84,5 +84,5 @@ func (d *Desk) nameChanged(who, action, rule, reason string) (control.Sender, er
 			s = known
 		}
 	}
-	return s, d.keeper.WrittenAll()
+	return s, d.keeper.SyncAll()
 }

@@ -20,13 +20,13 @@ const ordersEvery = 5 * time.Second // how often new ones are looked for
 // OfflineOrders carries out the orders that people gave while no agent answered. It looks for them at the start, before the
 // kernel's tables are filled, and also later, because an agent may hang and recover.
 type OfflineOrders struct {
-	desk *Desk
+	desk *Server
 	dir  string
 	log  *slog.Logger
 	done map[string]bool // files of orders that are in force but could not be stored or removed
 }
 
-func NewOfflineOrders(desk *Desk) *OfflineOrders {
+func NewOfflineOrders(desk *Server) *OfflineOrders {
 	return &OfflineOrders{desk: desk, dir: filepath.Dir(desk.Core.Config.State), log: desk.log, done: map[string]bool{}}
 }
 
@@ -113,7 +113,7 @@ func (o *OfflineOrders) Follow(orders ...offline.Order) error {
 		return nil
 	}
 	o.desk.forget(cleared)
-	return o.desk.keeper.Written(entries...)
+	return o.desk.keeper.Sync(entries...)
 }
 
 func (o *OfflineOrders) enter(order *offline.Order, p netip.Prefix) (block.Entry, error) {

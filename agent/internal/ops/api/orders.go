@@ -15,7 +15,7 @@ import (
 const ordersAtOnce = 2000
 
 // Orders carries out a list of orders.
-func (d *Desk) Orders(who string, list []control.Order) (control.Ordered, error) {
+func (d *Server) Orders(who string, list []control.Order) (control.Ordered, error) {
 	var known control.Ordered
 	sum, counts, err := d.carryOut(who, d.screen(list, &known))
 	sum.Add(&known)
@@ -26,7 +26,7 @@ func (d *Desk) Orders(who string, list []control.Order) (control.Ordered, error)
 }
 
 // carryOut carries out many orders. If one part cannot be stored, the parts before it remain in force.
-func (d *Desk) carryOut(who string, list []control.Order) (sum control.Ordered, counts map[block.Kind]int, err error) {
+func (d *Server) carryOut(who string, list []control.Order) (sum control.Ordered, counts map[block.Kind]int, err error) {
 	counts = map[block.Kind]int{}
 	for part := range slices.Chunk(list, ordersAtOnce) {
 		if err := d.orderPart(who, part, &sum, counts); err != nil {
@@ -37,7 +37,7 @@ func (d *Desk) carryOut(who string, list []control.Order) (sum control.Ordered, 
 }
 
 // orderPart carries out some orders and stores them.
-func (d *Desk) orderPart(who string, part []control.Order, sum *control.Ordered, counts map[block.Kind]int) error {
+func (d *Server) orderPart(who string, part []control.Order, sum *control.Ordered, counts map[block.Kind]int) error {
 	now := time.Now()
 	var entries []block.Entry
 	var cleared []netip.Prefix
@@ -64,5 +64,5 @@ func (d *Desk) orderPart(who string, part []control.Order, sum *control.Ordered,
 		}
 	}
 	d.forget(cleared)
-	return d.keeper.Written(entries...)
+	return d.keeper.Sync(entries...)
 }

@@ -21,7 +21,7 @@ import (
 // or that everybody can find out.
 
 // Policy says what this host refuses, as its config has it now.
-func (d *Desk) Policy() (control.Policy, error) {
+func (d *Server) Policy() (control.Policy, error) {
 	c := d.Core.Config
 	if err := d.Core.Page.There(); err != nil {
 		return control.Policy{}, err
@@ -51,7 +51,7 @@ func (d *Desk) Policy() (control.Policy, error) {
 		}
 	}
 	for _, f := range c.Feeds {
-		if name, page := config.Publisher(f); name == "" {
+		if name, page := config.FeedPublisher(f); name == "" {
 			p.OwnList = true
 		} else if !slices.ContainsFunc(p.Lists, func(l control.PublicList) bool { return l.Name == name }) {
 			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
@@ -62,12 +62,12 @@ func (d *Desk) Policy() (control.Policy, error) {
 
 // ReadMessage says who refused a mail, by the error message alone. It asks neither the DNS nor the logs, and so tells nobody anything about an
 // address that he names.
-func (d *Desk) ReadMessage(text string) (m control.MessageAnswer, err error) {
+func (d *Server) ReadMessage(text string) (m control.MessageAnswer, err error) {
 	if err := d.Core.Page.There(); err != nil {
 		return m, err
 	}
 	m.Verdict = control.VerdictUnclear
-	q := diagnose.Read(text)
+	q := diagnose.ParseQuestion(text)
 	domains, addrs := d.Mxs.Ours()
 	hosts := d.Mxs.Hosts()
 	takesMail := func(name string) bool {
@@ -112,7 +112,7 @@ func (d *Desk) ReadMessage(text string) (m control.MessageAnswer, err error) {
 }
 
 // AboutVisitor says whether the address of who reads the page is blocked.
-func (d *Desk) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
+func (d *Server) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
 	if err := d.Core.Page.There(); err != nil {
 		return v, err
 	}
@@ -126,7 +126,7 @@ func (d *Desk) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
 }
 
 // CheckSender says what others see of a blocked mail server. If only a DNS list led to its block, and does not name it any more, the block ends.
-func (d *Desk) CheckSender(ctx context.Context, word, domain string) (c control.SenderCheck, err error) {
+func (d *Server) CheckSender(ctx context.Context, word, domain string) (c control.SenderCheck, err error) {
 	now := time.Now()
 	t, err := d.Core.Page.TokenOf(word, now)
 	if err != nil {
@@ -140,7 +140,7 @@ func (d *Desk) CheckSender(ctx context.Context, word, domain string) (c control.
 	return d.Core.Page.Check(t.Source, domain, now, func() control.SenderCheck { return d.checkSender(ctx, t.Source, domain) })
 }
 
-func (d *Desk) checkSender(ctx context.Context, source netip.Prefix, domain string) (c control.SenderCheck) {
+func (d *Server) checkSender(ctx context.Context, source netip.Prefix, domain string) (c control.SenderCheck) {
 	a := source.Addr()
 	named := make(chan struct{})
 	go func() {
@@ -202,14 +202,14 @@ func heloIn(lines []string) (name string) {
 }
 
 // endListed ends a block that rested on a DNS list alone.
-func (d *Desk) endListed(source netip.Prefix, by *block.Entry, now time.Time) bool {
+func (d *Server) endListed(source netip.Prefix, by *block.Entry, now time.Time) bool {
 	const who, why = "the check of the blocked sender", "the DNS list does not name it any more"
 	r, err := d.enter(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
 	if err != nil {
 		return false
 	}
 	d.keeper.LogHand(who, "unblock", source, why)
-	if err := d.keeper.Written(r.Entry); err != nil {
+	if err := d.keeper.Sync(r.Entry); err != nil {
 		d.log.Warn("a sender was let in, because the list does not name it any more", "error", err) // it is in force
 	}
 	return !d.Core.Table.Decide(source, time.Now()).Drop

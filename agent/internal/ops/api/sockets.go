@@ -12,7 +12,7 @@ import (
 // This file answers on the sockets of the agent. Each has a server of its own, so that nobody can take the places of others.
 
 // Serve answers on a socket until ctx ends.
-func (d *Desk) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
+func (d *Server) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
 	s := control.NewServer(d, d.log)
 	s.OnMishap(func(string, any, []byte) { d.Core.Mishaps.Add("request", time.Now()) }) // the server has logged it
 	s.Limit(rights)
@@ -20,25 +20,25 @@ func (d *Desk) Serve(ctx context.Context, l net.Listener, rights *control.Rights
 }
 
 // ServeHelpdesk answers on the helpdesk's socket until ctx ends.
-func (d *Desk) ServeHelpdesk(ctx context.Context) {
+func (d *Server) ServeHelpdesk(ctx context.Context) {
 	d.keepSocket(ctx, "desk", "the helpdesk's socket", control.DeskSocket(d.Core.Config.Socket))
 }
 
 // ServeComplaints answers on the socket of scripts that pass on complaints until ctx ends.
-func (d *Desk) ServeComplaints(ctx context.Context) {
+func (d *Server) ServeComplaints(ctx context.Context) {
 	d.keepSocket(ctx, "complain", "the socket for complaints", control.ComplainSocket(d.Core.Config.Socket))
 }
 
 // ServeSenders answers the page for blocked senders until ctx ends.
-func (d *Desk) ServeSenders(ctx context.Context) {
+func (d *Server) ServeSenders(ctx context.Context) {
 	if d.Core.Page != nil {
 		d.keepSocket(ctx, "sender", "the socket for blocked senders", control.SenderSocket(d.Core.Config.Socket))
 	}
 }
 
 // keepSocket answers on a socket without which the shield works.
-func (d *Desk) keepSocket(ctx context.Context, key, name string, socket control.Socket) {
-	export.Keep(ctx, d.alarms, key, name+" "+socket.Path+" cannot be used", func() error {
+func (d *Server) keepSocket(ctx context.Context, key, name string, socket control.Socket) {
+	export.Retry(ctx, d.alarms, key, name+" "+socket.Path+" cannot be used", func() error {
 		l, err := socket.Listen()
 		if err != nil {
 			return err

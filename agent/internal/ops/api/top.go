@@ -18,13 +18,13 @@ const maxTalkers = 1024
 // dropSamples counts samples of dropped packets by source.
 type dropSamples struct {
 	shield *bpf.Shield
-	alarms *health.Board
+	alarms *health.Warnings
 
 	mu      sync.Mutex
 	talkers *Talkers // guarded by mu
 }
 
-func newDropSamples(shield *bpf.Shield, alarms *health.Board) *dropSamples {
+func newDropSamples(shield *bpf.Shield, alarms *health.Warnings) *dropSamples {
 	return &dropSamples{shield: shield, alarms: alarms, talkers: NewTalkers(maxTalkers)}
 }
 
@@ -47,7 +47,7 @@ func (s *dropSamples) top(limit int, now time.Time) ([]Talker, map[string]float6
 }
 
 // Top answers `top`.
-func (d *Desk) Top(limit int) (control.Top, error) {
+func (d *Server) Top(limit int) (control.Top, error) {
 	now := time.Now()
 	t := control.Top{Now: now.UTC(), SampleEvery: bpf.SampleEvery, Window: HalfLife.String(), Reasons: map[string]float64{}, Talkers: []control.Talker{}}
 	if d.shield == nil {

@@ -11,7 +11,7 @@ import (
 
 // UnblockAll answers `unblock` for all blocks that q selects. It returns how many prefixes were blocked. If count is true, it
 // only counts them.
-func (d *Desk) UnblockAll(who string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
+func (d *Server) UnblockAll(who string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
 	now := time.Now()
 	list := d.Core.Table.Prefixes(q, now)
 	if count || len(list) == 0 {

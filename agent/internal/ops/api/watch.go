@@ -12,7 +12,7 @@ import (
 const maxChanges = 5000
 
 // Watch answers `watch`.
-func (d *Desk) Watch(after string) (control.Watched, <-chan struct{}) {
+func (d *Server) Watch(after string) (control.Watched, <-chan struct{}) {
 	now := time.Now()
 	changes, place, more := d.Core.Table.Watch(after, maxChanges, now)
 	w := control.Watched{Changes: make([]control.Change, len(changes)), Place: place, Now: now.UTC()}
@@ -30,6 +30,6 @@ func (d *Desk) Watch(after string) (control.Watched, <-chan struct{}) {
 }
 
 // ServeWatchers answers on the socket of programs that want to know who is blocked until ctx ends.
-func (d *Desk) ServeWatchers(ctx context.Context) {
+func (d *Server) ServeWatchers(ctx context.Context) {
 	d.keepSocket(ctx, "watch", "the socket for `mxshieldctl watch`", control.WatchSocket(d.Core.Config.Socket))
 }

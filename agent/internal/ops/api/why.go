@@ -17,14 +17,14 @@ import (
 )
 
 // Why explains the decision about an address or prefix in words.
-func (d *Desk) Why(p netip.Prefix) (control.Why, error) {
+func (d *Server) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
 	w := control.Why{Prefix: p, Now: now.UTC(), Decision: d.Core.Table.Decide(p, now), Entries: d.Core.Table.About(p)}
 	w.Decision.Until = w.Decision.Until.UTC()
 	w.Owner = d.Networks.owner(p.Addr())
 	if by := w.Decision.By; by != nil && by.Kind == block.Block {
 		w.Drops = datapath.DropsOf(d.shield, by.Prefix)
-		w.Evidence, w.Grounds = d.Core.EvidenceFor(by), policy.Of(by, p.Addr(), d.Core.Lists.Engine, d.Core.Refusals)
+		w.Evidence, w.Grounds = d.Core.EvidenceFor(by), policy.GroundsOf(by, p.Addr(), d.Core.Lists.Engine, d.Core.Refusals)
 	}
 	history, err := d.keeper.History(p, 20)
 	if err != nil {
@@ -73,7 +73,7 @@ func (d *Desk) Why(p netip.Prefix) (control.Why, error) {
 }
 
 // scoreOf adds to w what the score knows about p. It returns who switched the shield off, or nil if it is on.
-func (d *Desk) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
+func (d *Server) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
 	d.Core.Mu.Lock()
 	defer d.Core.Mu.Unlock()
 	source := d.Core.PrefixOf(p.Addr())
@@ -96,7 +96,7 @@ func (d *Desk) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *control.M
 }
 
 // shortenedLocked explains an automatic block that a new installation has limited, and returns "" for any other entry.
-func (d *Desk) shortenedLocked(e *block.Entry) string {
+func (d *Server) shortenedLocked(e *block.Entry) string {
 	made := e.Stamp.Time()
 	limited := (e.Until.Sub(made)-score.NewInstallFor).Abs() < time.Minute && d.Core.Config.Block.For > score.NewInstallFor
 	if !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !limited {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A Book remembers for a day who complained about whom. A reporter is only a number here: a hash of his name. It is safe for concurrent use.
-type Book struct {
+// A Counter remembers for a day who complained about whom. A reporter is only a number here: a hash of his name. It is safe for concurrent use.
+type Counter struct {
 	mu        sync.Mutex
 	sources   map[netip.Prefix][]entry
 	reporters map[uint64]activity
@@ -46,19 +46,19 @@ const (
 	maxEntries = 50_000
 )
 
-// NewBook returns an empty book.
-func NewBook() *Book {
-	return &Book{sources: map[netip.Prefix][]entry{}, reporters: map[uint64]activity{}}
+// NewCounter returns an empty book.
+func NewCounter() *Counter {
+	return &Counter{sources: map[netip.Prefix][]entry{}, reporters: map[uint64]activity{}}
 }
 
 // Check says why a complaint would not count; nil if it would.
-func (b *Book) Check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
+func (b *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.check(source, reporter, now)
 }
 
-func (b *Book) check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
+func (b *Counter) check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
 	for _, e := range b.sources[source] {
 		if e.Reporter == reporter && recent(e.At, now) {
 			return refuse(Again, "", "this reporter has complained about %s within a day; that counts once", source)
@@ -72,7 +72,7 @@ func (b *Book) check(source netip.Prefix, reporter uint64, now time.Time) *Refus
 
 func recent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) < day } // a wrong clock may have written it
 
-func (b *Book) activity(reporter uint64, now time.Time) activity {
+func (b *Counter) activity(reporter uint64, now time.Time) activity {
 	if a := b.reporters[reporter]; recent(a.since, now) {
 		return a
 	}
@@ -80,7 +80,7 @@ func (b *Book) activity(reporter uint64, now time.Time) activity {
 }
 
 // Add enters a complaint, and returns what counts against the source now.
-func (b *Book) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *Refusal) {
+func (b *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *Refusal) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if r := b.check(source, reporter, now); r != nil {
@@ -100,7 +100,7 @@ func (b *Book) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *R
 }
 
 // Withdraw removes a complaint, because the reporter says that it was none. It returns false if there was none within a day.
-func (b *Book) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Sum, bool) {
+func (b *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Sum, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	was := b.entries
@@ -109,7 +109,7 @@ func (b *Book) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Su
 }
 
 // Forget removes all complaints about sources inside some prefixes, as an unblock needs it.
-func (b *Book) Forget(list []netip.Prefix) {
+func (b *Counter) Forget(list []netip.Prefix) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.sources) == 0 {
@@ -130,13 +130,13 @@ func (b *Book) Forget(list []netip.Prefix) {
 }
 
 // Sum returns what counts against a source.
-func (b *Book) Sum(source netip.Prefix, now time.Time) Sum {
+func (b *Counter) Sum(source netip.Prefix, now time.Time) Sum {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.sum(source, now)
 }
 
-func (b *Book) sum(source netip.Prefix, now time.Time) (s Sum) {
+func (b *Counter) sum(source netip.Prefix, now time.Time) (s Sum) {
 	for _, e := range b.sources[source] {
 		if recent(e.At, now) {
 			s.Reporters++
@@ -148,14 +148,14 @@ func (b *Book) sum(source netip.Prefix, now time.Time) (s Sum) {
 }
 
 // Len returns about how many sources somebody complained within a day.
-func (b *Book) Len() int {
+func (b *Counter) Len() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.sources)
 }
 
 // Sources returns all sources with complaints.
-func (b *Book) Sources() (list []netip.Prefix) {
+func (b *Counter) Sources() (list []netip.Prefix) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for source := range b.sources {
@@ -165,13 +165,13 @@ func (b *Book) Sources() (list []netip.Prefix) {
 }
 
 // Expire forgets what is older than a day.
-func (b *Book) Expire(now time.Time) {
+func (b *Counter) Expire(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.expire(now)
 }
 
-func (b *Book) expire(now time.Time) {
+func (b *Counter) expire(now time.Time) {
 	for source := range b.sources {
 		b.keep(source, func(e *entry) bool { return recent(e.At, now) })
 	}
@@ -183,7 +183,7 @@ func (b *Book) expire(now time.Time) {
 }
 
 // keep removes the entries of a source that stays does not want.
-func (b *Book) keep(source netip.Prefix, stays func(*entry) bool) {
+func (b *Counter) keep(source netip.Prefix, stays func(*entry) bool) {
 	list := b.sources[source]
 	left := slices.DeleteFunc(list, func(e entry) bool { return !stays(&e) })
 	if len(left) == len(list) {
@@ -197,7 +197,7 @@ func (b *Book) keep(source netip.Prefix, stays func(*entry) bool) {
 }
 
 // makeRoom forgets what is old. If that is not enough, it forgets sources with a single complaint, in no order.
-func (b *Book) makeRoom(now time.Time) {
+func (b *Counter) makeRoom(now time.Time) {
 	b.expire(now)
 	if len(b.reporters) > 2*maxEntries {
 		clear(b.reporters)
@@ -219,7 +219,7 @@ func (b *Book) makeRoom(now time.Time) {
 }
 
 // Save returns the book for Load; false if nothing has changed since the last call.
-func (b *Book) Save() ([]byte, bool) {
+func (b *Counter) Save() ([]byte, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.changed {
@@ -231,7 +231,7 @@ func (b *Book) Save() ([]byte, bool) {
 }
 
 // Load fills an empty book.
-func (b *Book) Load(text []byte, now time.Time) error {
+func (b *Counter) Load(text []byte, now time.Time) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	sources := map[netip.Prefix][]entry{}

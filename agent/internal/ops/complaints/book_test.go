@@ -15,7 +15,7 @@ func source(i int) netip.Prefix {
 
 // TestOneReporter: ten thousand complaints of one reporter are one against a source, and little against all others.
 func TestOneReporter(t *testing.T) {
-	b := NewBook()
+	b := NewCounter()
 	for i := range 10_000 {
 		if _, err := b.Add(source(0), 7, now); (err == nil) != (i == 0) || err != nil && err.Cause != Again {
 			t.Fatalf("complaint %d: %v", i, err)
@@ -41,7 +41,7 @@ func TestOneReporter(t *testing.T) {
 }
 
 func TestWithdraw(t *testing.T) {
-	b := NewBook()
+	b := NewCounter()
 	for r := range uint64(5) {
 		b.Add(source(1), r, now)
 	}
@@ -59,7 +59,7 @@ func TestWithdraw(t *testing.T) {
 
 // TestBookBounds: made-up reporters cannot make the book grow for ever.
 func TestBookBounds(t *testing.T) {
-	b := NewBook()
+	b := NewCounter()
 	for r := range uint64(maxEntries + 20_000) {
 		if _, err := b.Add(source(int(r)), r, now); err != nil {
 			t.Fatal(err)
@@ -75,7 +75,7 @@ func TestBookBounds(t *testing.T) {
 }
 
 func TestBookStore(t *testing.T) {
-	b := NewBook()
+	b := NewCounter()
 	for r := range uint64(9) {
 		b.Add(source(1), r, now.Add(-time.Duration(r)*4*time.Hour))
 	}
@@ -83,7 +83,7 @@ func TestBookStore(t *testing.T) {
 	if _, again := b.Save(); !ok || again {
 		t.Errorf("saved %v, and again %v", ok, again)
 	}
-	c := NewBook()
+	c := NewCounter()
 	if err := c.Load(text, now); err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ import (
 // Inbox takes what users complain about. A complaint counts if the log knows the message. To search the log takes time, so one search is for
 // all complaints that wait.
 type Inbox struct {
-	o    Options
+	o    InboxOptions
 	kick wake.Bell
 
 	mu      sync.Mutex // guards the fields below
@@ -64,16 +64,16 @@ const (
 	clocksDiffer   = 24 * time.Hour     // between a mail and the log; a log without time zones may be wrong by 14 hours
 )
 
-// Options of New.
-type Options struct {
+// InboxOptions of New.
+type InboxOptions struct {
 	Config   *config.Config
 	Table    *block.Table
-	Keeper   *store.Keeper
+	State    *store.Writer
 	Known    *known.Sources
-	Accounts *accounts.Book
-	Book     *Book // who complained about whom
+	Accounts *accounts.Tracker
+	Book     *Counter // who complained about whom
 	Readers  *Readers
-	Alarms   *health.Board
+	Warnings *health.Warnings
 	Log      *slog.Logger
 	Logs     func() []tail.Input                                      // where the messages are looked up
 	UserName func(logged string) string                               // of a local user whose programs send mail
@@ -81,17 +81,17 @@ type Options struct {
 	Judge    func(v *score.Verdict, source netip.Addr, now time.Time) // is called by that function
 }
 
-// New begins with what the state file has.
-func New(o Options) *Inbox {
+// NewInbox begins with what the state file has.
+func NewInbox(o InboxOptions) *Inbox {
 	c := &Inbox{o: o, kick: wake.New()}
 	c.said.Refused = map[string]uint64{}
 	now := time.Now()
-	if b := o.Keeper.Saved(complaintsKey); b != nil {
+	if b := o.State.Saved(complaintsKey); b != nil {
 		if err := o.Book.Load(b, now); err != nil {
 			o.Log.Warn("what users complained about is forgotten", "error", err)
 		}
 	}
-	if b := o.Keeper.Saved(readersKey); b != nil {
+	if b := o.State.Saved(readersKey); b != nil {
 		if err := o.Readers.Load(b); err != nil {
 			o.Log.Warn("how many people read mail here is counted anew", "error", err)
 		}
@@ -182,7 +182,7 @@ func letterOf(c *Complaint) logsearch.Letter {
 
 // numberOf returns the number by which a reporter is remembered. Nobody can tell the name from it without the state file.
 func (c *Inbox) numberOf(name string) uint64 {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), c.o.Keeper.Seed))
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), c.o.State.Seed))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
@@ -246,7 +246,7 @@ func (c *Inbox) refused(err error) error {
 	c.mu.Lock()
 	c.said.Refused[string(r.Cause)]++
 	c.mu.Unlock()
-	if c.o.Alarms.Due("complaint "+string(r.Cause), time.Minute, time.Now()) {
+	if c.o.Warnings.Due("complaint "+string(r.Cause), time.Minute, time.Now()) {
 		c.o.Log.Info("a complaint does not count", "cause", r.Cause, "why", hint.Text(r))
 	}
 	status := http.StatusConflict
@@ -289,10 +289,10 @@ func (c *Inbox) rest(ctx context.Context, d time.Duration) {
 
 func (c *Inbox) save() {
 	if b, changed := c.o.Book.Save(); changed {
-		c.o.Keeper.Keep(complaintsKey, b)
+		c.o.State.Put(complaintsKey, b)
 	}
 	if b, changed := c.o.Readers.Save(); changed {
-		c.o.Keeper.Keep(readersKey, b)
+		c.o.State.Put(readersKey, b)
 	}
 }
 

@@ -33,8 +33,8 @@ type Shield interface {
 	Inside(p netip.Prefix, limit int) (blocks []block.Entry, total int)
 }
 
-// Desk answers questions.
-type Desk struct {
+// Service answers questions.
+type Service struct {
 	Shield   Shield
 	Resolver dnsallow.Resolver
 	Search   func(context.Context, logsearch.Query) logsearch.Found // nil: the logs cannot be searched
@@ -46,13 +46,13 @@ type Desk struct {
 }
 
 // Ask answers one question. It takes at most some seconds.
-func (d *Desk) Ask(ctx context.Context, text string) control.Answer {
-	q := Read(control.AskText(text))
+func (d *Service) Ask(ctx context.Context, text string) control.Answer {
+	q := ParseQuestion(control.AskText(text))
 	dns, stop := context.WithTimeout(ctx, dnsTime)
 	defer stop()
 	us, stopUs := context.WithTimeout(dns, oursTime)
 	defer stopUs()
-	c := &inquiry{Desk: d, ctx: ctx, dns: dns, us: us, now: d.Now()}
+	c := &inquiry{Service: d, ctx: ctx, dns: dns, us: us, now: d.Now()}
 	switch q.Kind {
 	case Address:
 		c.address(q.Prefix)
@@ -76,7 +76,7 @@ func (d *Desk) Ask(ctx context.Context, text string) control.Answer {
 
 // inquiry is the work on one question.
 type inquiry struct {
-	*Desk
+	*Service
 	ctx    context.Context // of one question
 	dns    context.Context // the same for its part of the DNS
 	us     context.Context // the same for questions about which names are ours
@@ -132,7 +132,7 @@ const maxClients = 4
 
 // sendersOf finds and judges who sends for a name, and who used it here. unknown says that the DNS does not know the name.
 func (c *inquiry) sendersOf(name, mailbox string) (unknown bool) {
-	found := Find(c.dns, c.Resolver, name)
+	found := FindSenders(c.dns, c.Resolver, name)
 	for _, m := range found.Missing {
 		c.note("The DNS did not tell in time: " + m + ".")
 	}

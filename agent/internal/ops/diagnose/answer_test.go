@@ -85,10 +85,10 @@ func (s shield) Why(p netip.Prefix) (control.Why, error) {
 
 var now = time.Date(2026, 12, 23, 10, 30, 0, 0, time.Local)
 
-func newDesk(t *testing.T, logs logsearch.Found) *Desk {
+func newDesk(t *testing.T, logs logsearch.Found) *Service {
 	s := shield{block.New(block.Options{Origin: "mx1"}), now}
 	s.block(t, "192.0.2.20/32")
-	return &Desk{
+	return &Service{
 		Shield: s, Resolver: newLab(t), Now: func() time.Time { return now },
 		Us:     Us{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
 		Search: func(context.Context, logsearch.Query) logsearch.Found { return logs },

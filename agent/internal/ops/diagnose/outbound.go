@@ -45,8 +45,8 @@ type Senders struct {
 	Missing []string // what the DNS did not tell, and why
 }
 
-// Find asks the DNS who sends for a name. It returns when ctx ends at the latest, with what is known then.
-func Find(ctx context.Context, r dnsallow.Resolver, name string) Senders {
+// FindSenders asks the DNS who sends for a name. It returns when ctx ends at the latest, with what is known then.
+func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders {
 	f := finder{ctx: ctx, r: r}
 	var all sync.WaitGroup
 	all.Go(func() { f.host(name, ByName) })

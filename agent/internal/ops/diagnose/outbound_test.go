@@ -45,7 +45,7 @@ func TestEndlessRecord(t *testing.T) {
 		"wide":     func(string) string { return "v=spf1 ip4:192.0.2.1 ip4:0.0.0.0/0 +all" },
 	} {
 		r := &answers{txt: text}
-		got := Find(t.Context(), r, "evil.example")
+		got := FindSenders(t.Context(), r, "evil.example")
 		if r.n > 250 {
 			t.Errorf("%s: %d questions", what, r.n)
 		}
@@ -65,11 +65,11 @@ func TestSendersSilentDNS(t *testing.T) {
 	}}
 	ctx, stop := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer stop()
-	got := Find(ctx, r, "partner.example")
+	got := FindSenders(ctx, r, "partner.example")
 	if len(got.All) != 1 || got.Closed || !strings.Contains(fmt.Sprint(got.Missing), "include:silent.example") {
 		t.Errorf("%+v", got)
 	}
-	got = Find(ctx, r, "silent.example")
+	got = FindSenders(ctx, r, "silent.example")
 	if len(got.All) != 0 || len(got.Missing) != 4 {
 		t.Errorf("%q", got.Missing)
 	}
@@ -81,7 +81,7 @@ func TestClosed(t *testing.T) {
 		"open.example.": "v=spf1 ip4:192.0.2.1", "on.example.": "v=spf1 redirect=hard.example", "circle.example.": "v=spf1 redirect=circle.example",
 	}
 	for name, want := range map[string]bool{"hard": true, "soft": true, "neutral": false, "open": false, "on": true, "circle": false} {
-		if got := Find(t.Context(), &answers{txt: func(n string) string { return records[n] }}, name+".example"); got.Closed != want {
+		if got := FindSenders(t.Context(), &answers{txt: func(n string) string { return records[n] }}, name+".example"); got.Closed != want {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -187,7 +187,7 @@ func (c *inquiry) namedSender(q *Question) (name, mailbox, own string) {
 		}
 		asked++
 		one, stop := context.WithTimeout(c.dns, nameTime)
-		found := Find(one, c.Resolver, d)
+		found := FindSenders(one, c.Resolver, d)
 		stop()
 		if c.anyBlocked(found.All) {
 			return d, m, own

@@ -80,8 +80,8 @@ type Hop struct{ From, By Host }
 
 const maxFinds = 20
 
-// Read finds out what a text asks about.
-func Read(text string) Question {
+// ParseQuestion finds out what a text asks about.
+func ParseQuestion(text string) Question {
 	text = decode(text)
 	if q, ok := single(text); ok {
 		return q

@@ -27,7 +27,7 @@ func TestSingle(t *testing.T) {
 		"a..b.example":                       {Kind: Text},
 		strings.Repeat("a", 64) + ".example": {Kind: Text},
 	} {
-		got := Read(text)
+		got := ParseQuestion(text)
 		if got.Kind != want.Kind || got.Name != want.Name || got.Mailbox != want.Mailbox || (got.Kind == Address) != got.Prefix.IsValid() {
 			t.Errorf("%q: %+v", text, got)
 		}
@@ -45,7 +45,7 @@ func FuzzRead(f *testing.F) {
 		f.Add(string(b))
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		q := Read(text)
+		q := ParseQuestion(text)
 		names := []string{q.Reporter, q.Name}
 		for _, r := range q.Refusals {
 			if r.Kind == 0 { // a log has short names
@@ -72,7 +72,7 @@ func BenchmarkLongest(b *testing.B) {
 		text := strings.Repeat(part, 256<<10/len(part))
 		b.Run(part[:2], func(b *testing.B) {
 			for b.Loop() {
-				Read(text)
+				ParseQuestion(text)
 			}
 		})
 	}

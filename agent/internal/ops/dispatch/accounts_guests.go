@@ -20,7 +20,7 @@ type loginGuests struct {
 const maxGuests = 10_000
 
 // Welcome looks at a block of another member. It says whether its source is a new guest.
-func (g *loginGuests) Welcome(e *block.Entry, book *accounts.Book) bool {
+func (g *loginGuests) Welcome(e *block.Entry, book *accounts.Tracker) bool {
 	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.Pause || !book.LogsIn(e.Prefix.Addr()) {
 		return false
 	}

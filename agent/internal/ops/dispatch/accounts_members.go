@@ -14,12 +14,12 @@ import (
 
 // loginMarks makes the marks by which the members of a cluster know a login.
 type loginMarks struct {
-	core *pipeline.Intake
+	core *pipeline.Pipeline
 	key  atomic.Pointer[[]byte]
 }
 
 // newLoginMarks returns nil if there is no cluster.
-func newLoginMarks(core *pipeline.Intake) *loginMarks {
+func newLoginMarks(core *pipeline.Pipeline) *loginMarks {
 	if core.Config.Cluster == nil {
 		return nil
 	}

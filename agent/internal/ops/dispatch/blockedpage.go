@@ -47,7 +47,7 @@ func NewBlockedPage(core *Office) *blockedPage {
 		p.kept, p.dirty = pageRecord{Key: make([]byte, 32)}, true
 		_, _ = rand.Read(p.kept.Key) // never fails
 	}
-	core.Keeper.Extra(PageKey, p.Save)
+	core.Keeper.Register(PageKey, p.Save)
 	return p
 }
 
@@ -86,7 +86,7 @@ func (p *blockedPage) Link(source netip.Addr, until time.Time) string {
 	if len(keys) == 0 {
 		return ""
 	}
-	return p.core.Config.BlockedPage + responder.Make(keys[0], p.SourceOf(source), until)
+	return p.core.Config.BlockedPage + responder.MakeToken(keys[0], p.SourceOf(source), until)
 }
 
 // SourceOf returns the source as a link has it. An IPv6 address has one of its own only if it is blocked and its network is not.

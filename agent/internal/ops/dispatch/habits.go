@@ -85,7 +85,7 @@ func (d *Office) tellHacked(a *anomaly.Alarm, now time.Time) {
 	if a.Kind == maillog.ByLogin {
 		d.Messenger.TellHacked(now, a.Name, a.Text)
 	}
-	d.Keeper.Soon()
+	d.Keeper.ScheduleCommit()
 }
 
 func caseOf(a *anomaly.Alarm) control.AccountCase {
@@ -187,5 +187,5 @@ func (d *Office) ForgetMail(names []string) {
 	d.Mu.Lock()
 	defer d.Mu.Unlock()
 	d.Parser.Forget(names...)
-	d.Keeper.Keep("parser", d.Parser.Pending())
+	d.Keeper.Put("parser", d.Parser.Pending())
 }

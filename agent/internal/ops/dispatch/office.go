@@ -31,33 +31,33 @@ import (
 
 // Office joins the two wings: what the shield needs, and what helps the people around it. It is the Desk of the first one.
 type Office struct {
-	*pipeline.Intake
+	*pipeline.Pipeline
 	*people
 }
 
 // people are the parts of the desk that hear from the shield.
 type people struct {
-	Accounts   *accounts.Book   // who logs in from where; it has a lock of its own
-	Habits     *anomaly.Book    // how much mail our own users send; it has a lock of its own
-	Complained *complaints.Book // who complained about whom; it has a lock of its own
+	Accounts   *accounts.Tracker   // who logs in from where; it has a lock of its own
+	Habits     *anomaly.Detector   // how much mail our own users send; it has a lock of its own
+	Complained *complaints.Counter // who complained about whom; it has a lock of its own
 	Readers    complaints.Readers
 	Programs   LocalUsers    // who sends without a login on this host
 	sendsBy    atomic.Uint32 // the maillog.MTA that sent the last message of our own side
 	marks      *loginMarks   // nil without a cluster
 	Guests     loginGuests
-	Messenger  *notify.Messenger
+	Messenger  *notify.Collector
 	Reporter   *abusereport.Reporter
-	Feeds      *feeds.Book
-	Teller     *responder.Teller    // nil without tell_blocked
+	Feeds      *feeds.Store
+	Teller     *responder.Responder // nil without tell_blocked
 	Page       *blockedPage         // nil without blocked_page
 	OwnMail    func(*maillog.Event) // counts what our own addresses send; nil without dns.own
 }
 
 // Join makes the desk of a shield that has not read its state file yet.
-func Join(shield *pipeline.Intake) *Office {
+func Join(shield *pipeline.Pipeline) *Office {
 	keep := shield.Config.Privacy.Keep
-	d := &Office{Intake: shield, people: &people{
-		Accounts: accounts.New(keep), Complained: complaints.NewBook(), Habits: anomaly.New(anomaly.Options{Keep: keep}),
+	d := &Office{Pipeline: shield, people: &people{
+		Accounts: accounts.New(keep), Complained: complaints.NewCounter(), Habits: anomaly.New(anomaly.Options{Keep: keep}),
 	}}
 	shield.Desk, shield.ReadOld = d, replay.ReadOld
 	d.OpenFeeds()
@@ -109,32 +109,32 @@ func (d *Office) Talks(source netip.Addr) bool { return d.Teller.TalksTo(source)
 // OpenMessenger creates the part that tells people. status and listed may be nil: then it tells less.
 func (d *Office) OpenMessenger(status func() (control.Status, map[string]string), listed func() []reputation.Own) {
 	d.Messenger = notify.NewCollector(notify.CollectorOptions{
-		Config: d.Config, Node: d.Node, Keeper: d.Keeper, Table: d.Table, Accounts: d.Accounts, Log: d.Log, Status: status, Listed: listed,
+		Config: d.Config, Node: d.Node, State: d.Keeper, Table: d.Table, Accounts: d.Accounts, Log: d.Log, Status: status, Listed: listed,
 		Members: func() *gossip.Cluster { g, _ := d.Cluster.Gossip(); return g },
 	})
 }
 
 func (d *Office) OpenFeeds() {
-	d.Feeds = feeds.NewStore(feeds.StoreOptions{Config: d.Config, Table: d.Table, Keeper: d.Keeper, Alarms: d.Alarms, Mishaps: d.Mishaps, Log: d.Log, Shield: d.Shield, Score: d.WithScores})
+	d.Feeds = feeds.NewStore(feeds.StoreOptions{Config: d.Config, Table: d.Table, State: d.Keeper, Warnings: d.Alarms, Panics: d.Mishaps, Log: d.Log, Shield: d.Shield, Score: d.WithScores})
 }
 
 // NewReporter creates the part that writes to abuse desks.
 func (d *Office) NewReporter() (*abusereport.Reporter, error) {
 	return abusereport.New(abusereport.Options{
-		Config: d.Config, Node: d.Node, Resolver: d.Resolver, Table: d.Table, Keeper: d.Keeper, Alarms: d.Alarms,
+		Config: d.Config, Node: d.Node, Resolver: d.Resolver, Table: d.Table, State: d.Keeper, Warnings: d.Alarms,
 		Off: func() bool { return d.Power.Off() != nil }, Evidence: d.EvidenceAbout,
 		Known: func(a netip.Addr) bool { return d.Known.Of(a, d.Steady(time.Now())).Here() || d.KnownSender(a) },
 	})
 }
 
 // NewTeller creates the part that tells blocked senders why; nil without tell_blocked.
-func (d *Office) NewTeller(flooded func() bool) *responder.Teller {
+func (d *Office) NewTeller(flooded func() bool) *responder.Responder {
 	return responder.New(responder.Options{
-		Config: d.Config, Node: d.Node, Shield: d.Shield, Table: d.Table, Resolver: d.Resolver, MXs: d.MXs, Alarms: d.Alarms, Mishaps: d.Mishaps, Log: d.Log,
+		Config: d.Config, Node: d.Node, Shield: d.Shield, Table: d.Table, Resolver: d.Resolver, MXs: d.MXs, Warnings: d.Alarms, Panics: d.Mishaps, Log: d.Log,
 		Off: func() bool { return d.Power.Off() != nil }, Flooded: flooded, Peers: d.Cluster.PeerRules, Known: d.mayBeKnown,
 		Own: func() (own []netip.Addr) { d.Locked(func() { own = slices.Clone(d.Own) }); return own },
 		Rules: func(e *block.Entry, a netip.Addr) string {
-			if g := policy.Of(e, a, d.Lists.Engine, d.Refusals); g != nil {
+			if g := policy.GroundsOf(e, a, d.Lists.Engine, d.Refusals); g != nil {
 				return g.Reason
 			}
 			return ""
@@ -154,8 +154,8 @@ func (d *Office) mayBeKnown(source netip.Addr) bool {
 
 // OpenComplaints creates the part that takes complaints.
 func (d *Office) OpenComplaints() *complaints.Inbox {
-	return complaints.New(complaints.Options{
-		Config: d.Config, Table: d.Table, Keeper: d.Keeper, Known: d.Known, Accounts: d.Accounts, Book: d.Complained, Readers: &d.Readers, Alarms: d.Alarms, Log: d.Log,
+	return complaints.NewInbox(complaints.InboxOptions{
+		Config: d.Config, Table: d.Table, State: d.Keeper, Known: d.Known, Accounts: d.Accounts, Book: d.Complained, Readers: &d.Readers, Warnings: d.Alarms, Log: d.Log,
 		Logs: func() []tail.Input { return d.Inputs.Following() }, Score: d.WithScores, Judge: d.JudgeLocked,
 		UserName: func(logged string) string { return string(d.Programs.Name([]byte(logged))) },
 	})

@@ -46,11 +46,11 @@ func (p *blockedPage) LinkIn(text string) string {
 		if !ok {
 			return ""
 		}
-		for _, n := range responder.Lengths { // the next word may stand directly behind it now
+		for _, n := range responder.TokenLengths { // the next word may stand directly behind it now
 			if len(rest) < n {
 				continue
 			}
-			if _, ok := responder.Read(keys, rest[:n]); ok {
+			if _, ok := responder.ParseToken(keys, rest[:n]); ok {
 				return rest[:n]
 			}
 		}
@@ -68,7 +68,7 @@ func (p *blockedPage) TokenOf(word string, now time.Time) (t responder.Token, er
 	if err := p.There(); err != nil {
 		return t, err
 	}
-	t, ok := responder.Read(p.keys(), word)
+	t, ok := responder.ParseToken(p.keys(), word)
 	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > PageAfter {
 		return t, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old", Hint: "the newest answer to the sender has a new one"}
 	}

@@ -23,13 +23,13 @@ import (
 type Scrapes struct {
 	at      netip.AddrPort // not valid: metrics are not served
 	log     *slog.Logger
-	alarms  *health.Board
+	alarms  *health.Warnings
 	sockets *fdstore.Sockets
 	figures func() control.Status
 	where   atomic.Pointer[string] // the address while it is served
 }
 
-func NewScrapes(at netip.AddrPort, sockets *fdstore.Sockets, figures func() control.Status, log *slog.Logger, alarms *health.Board) *Scrapes {
+func NewScrapes(at netip.AddrPort, sockets *fdstore.Sockets, figures func() control.Status, log *slog.Logger, alarms *health.Warnings) *Scrapes {
 	return &Scrapes{at: at, log: log, alarms: alarms, sockets: sockets, figures: figures}
 }
 
@@ -52,7 +52,7 @@ func (s *Scrapes) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	Keep(ctx, s.alarms, "metrics", "there are no metrics; it is tried again", func() error {
+	Retry(ctx, s.alarms, "metrics", "there are no metrics; it is tried again", func() error {
 		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.at))
 		if err != nil {
 			return err

@@ -28,13 +28,13 @@ type Publisher struct {
 	off     func() bool     // reports whether nothing is dropped
 	cfg     *config.Publish // nil: the table is not served
 	log     *slog.Logger
-	alarms  *health.Board
+	alarms  *health.Warnings
 	sockets *fdstore.Sockets
 	Server  atomic.Pointer[dnszone.Server] // nil until the table is served
 }
 
 // NewPublisher serves the table on the address of the config. off reports whether nothing is dropped.
-func NewPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, alarms *health.Board) *Publisher {
+func NewPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, alarms *health.Warnings) *Publisher {
 	return &Publisher{cfg: cfg, node: node, table: t, known: known, off: off, sockets: sockets, log: log, alarms: alarms}
 }
 
@@ -43,7 +43,7 @@ func (p *Publisher) Run(ctx context.Context) {
 	if p.cfg == nil {
 		return
 	}
-	Keep(ctx, p.alarms, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
+	Retry(ctx, p.alarms, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
 		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, Known: p.cfg.Known, Listen: p.cfg.Listen, Clients: slices.Concat(thisHost, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownAs: p.KnownAs, Log: p.log,
 			ListenUDP: p.sockets.ListenUDP, ListenTCP: p.sockets.ListenTCP})
 		if err != nil {

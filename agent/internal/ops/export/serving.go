@@ -44,8 +44,8 @@ func Addresses(cfg *config.Config) (list []net.Addr) {
 	return list
 }
 
-// Keep calls serve until ctx ends. If serve fails, it warns and tries again.
-func Keep(ctx context.Context, alarms *health.Board, key, text string, serve func() error) {
+// Retry calls serve until ctx ends. If serve fails, it warns and tries again.
+func Retry(ctx context.Context, alarms *health.Warnings, key, text string, serve func() error) {
 	for {
 		err := serve()
 		if ctx.Err() != nil {

@@ -22,8 +22,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Book stores the feeds in files beside the state file (store.ReadFeed). It implements control.FeedAgent.
-type Book struct {
+// Store stores the feeds in files beside the state file (store.ReadFeed). It implements control.FeedAgent.
+type Store struct {
 	o   StoreOptions
 	dir string
 	mu  sync.Mutex // held during a change by hand
@@ -35,25 +35,25 @@ type Book struct {
 
 // Options of New.
 type StoreOptions struct {
-	Config  *config.Config
-	Table   *block.Table
-	Keeper  *store.Keeper
-	Alarms  *health.Board
-	Mishaps *health.Mishaps
-	Log     *slog.Logger
-	Shield  *bpf.Shield                 // nil in a dry run
-	Score   func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
+	Config   *config.Config
+	Table    *block.Table
+	State    *store.Writer
+	Warnings *health.Warnings
+	Panics   *health.Panics
+	Log      *slog.Logger
+	Shield   *bpf.Shield                 // nil in a dry run
+	Score    func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
 }
 
-func NewStore(o StoreOptions) *Book {
-	f := &Book{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedFolder)}
+func NewStore(o StoreOptions) *Store {
+	f := &Store{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedFolder)}
 	f.fetch()
-	o.Keeper.Anew(f.rewriteAll)
+	o.State.OnRecreate(f.rewriteAll)
 	return f
 }
 
 // Load reads the feeds that an earlier agent stored. If a file cannot be read, only that feed is lost.
-func (f *Book) Load(now time.Time) {
+func (f *Store) Load(now time.Time) {
 	store.TidyFeeds(f.dir)
 	files, _ := filepath.Glob(filepath.Join(f.dir, "*"+store.FeedSuffix))
 	for _, path := range files {
@@ -67,13 +67,13 @@ func (f *Book) Load(now time.Time) {
 			err = f.o.Table.LoadFeed(list)
 		}
 		if err != nil {
-			f.o.Alarms.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
+			f.o.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
 		}
 	}
 }
 
 // rewriteAll writes all feeds again, because the state folder was removed.
-func (f *Book) rewriteAll() error {
+func (f *Store) rewriteAll() error {
 	f.files.Lock()
 	defer f.files.Unlock()
 	for _, list := range f.o.Table.FeedLists() {
@@ -84,7 +84,7 @@ func (f *Book) rewriteAll() error {
 	return nil
 }
 
-func (f *Book) Path(name string) string { return filepath.Join(f.dir, name+store.FeedSuffix) }
+func (f *Store) Path(name string) string { return filepath.Join(f.dir, name+store.FeedSuffix) }
 
 // SomeOf returns the first prefixes of a set, for an answer.
 func SomeOf(all *block.Prefixes, most int) (list []netip.Prefix) {
@@ -96,7 +96,7 @@ func SomeOf(all *block.Prefixes, most int) (list []netip.Prefix) {
 }
 
 // KnownIn returns the sources in a list whose mail was accepted before.
-func (f *Book) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
+func (f *Store) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
 	const atOnce = 4096
 	for from := 0; ; {
 		f.o.Score(func(score *score.Scorer) {
@@ -113,7 +113,7 @@ func (f *Book) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixe
 }
 
 // SetFeed puts a feed into force in the table and in the kernel, and then stores it.
-func (f *Book) SetFeed(who string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
+func (f *Store) SetFeed(who string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
 	now := time.Now()
 	if err := f.byConfig(r.Name); err != nil && !r.DryRun {
 		return control.FeedDone{}, err
@@ -135,18 +135,18 @@ func (f *Book) SetFeed(who string, r control.FeedRequest, list block.Prefixes) (
 		return done, err
 	}
 	if err != nil {
-		f.o.Alarms.Warn("kernel", "not every block is in the kernel", err) // the table tries again
+		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table tries again
 	}
 	done.Feed = info
-	f.o.Keeper.ByHand(who, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
+	f.o.State.ByHand(who, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
 	if unwritten != nil {
-		return done, f.o.Keeper.NotWritten(unwritten)
+		return done, f.o.State.NotWritten(unwritten)
 	}
-	return done, f.o.Keeper.Written()
+	return done, f.o.State.Sync()
 }
 
 // set puts a feed into the table and, if write is set, into its file. The first error is the table's.
-func (f *Book) set(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, unwritten error) {
+func (f *Store) set(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, unwritten error) {
 	f.files.Lock()
 	defer f.files.Unlock()
 	info, err = f.o.Table.SetFeed(*feed, now)
@@ -158,7 +158,7 @@ func (f *Book) set(feed *block.FeedList, now time.Time, write bool) (info block.
 }
 
 // remove takes a feed out of the table and removes its file. The first error is the table's.
-func (f *Book) remove(name string, now time.Time) (there bool, err, unwritten error) {
+func (f *Store) remove(name string, now time.Time) (there bool, err, unwritten error) {
 	f.files.Lock()
 	defer f.files.Unlock()
 	if there, err = f.o.Table.RemoveFeed(name, now); !there {
@@ -171,7 +171,7 @@ func (f *Book) remove(name string, now time.Time) (there bool, err, unwritten er
 }
 
 // RemoveFeed ends a feed.
-func (f *Book) RemoveFeed(who, name string) error {
+func (f *Store) RemoveFeed(who, name string) error {
 	if err := f.byConfig(name); err != nil {
 		return err
 	}
@@ -182,11 +182,11 @@ func (f *Book) RemoveFeed(who, name string) error {
 		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("there is no feed %.64q", name), Hint: "mxshieldctl feed list shows all"}
 	}
 	if err != nil {
-		f.o.Alarms.Warn("kernel", "not every block is in the kernel", err)
+		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	f.o.Keeper.ByHand(who, "feed", netip.Prefix{}, name+": removed")
+	f.o.State.ByHand(who, "feed", netip.Prefix{}, name+": removed")
 	if unwritten != nil {
-		return f.o.Keeper.NotWritten(unwritten)
+		return f.o.State.NotWritten(unwritten)
 	}
-	return f.o.Keeper.Written()
+	return f.o.State.Sync()
 }

@@ -507,7 +507,7 @@ func TestDROP(t *testing.T) {
 		_, _ = io.WriteString(w, `{"cidr":"198.0.0.0/11","sblid":"SBL1","rir":"arin"}`+"\n"+`{"cidr":"198.51.100.0/24","sblid":"SBL2","rir":"ripencc"}`+"\n"+
 			`{"type":"metadata","timestamp":1798027200,"size":2,"records":2,"copyright":"(c) somebody","terms":"https://www.spamhaus.org/drop/terms/"}`+"\n")
 	}
-	for _, f := range config.Preset("spamhaus-drop") {
+	for _, f := range config.FeedPreset("spamhaus-drop") {
 		if !strings.HasPrefix(f.URL, "https://www.spamhaus.org/") {
 			t.Errorf("it is at %s", f.URL)
 		}

@@ -27,29 +27,29 @@ import (
 const fetchedFile = "fetched.json"
 
 // fetch makes the part that gets the feeds of the config.
-func (f *Book) fetch() {
+func (f *Store) fetch() {
 	path := filepath.Join(f.dir, fetchedFile)
 	saved, _ := os.ReadFile(path) // without it all lists are asked for anew
 	f.Fetched = New(Options{
 		Feeds: f.o.Config.Feeds, Agent: control.AgentName(), Saved: saved, Table: f, Log: f.o.Log,
 		Save:  func(b []byte) error { return store.Replace(path, func(to io.Writer) { _, _ = to.Write(b) }) },
 		Drops: func(p netip.Prefix) uint64 { return datapath.DropsOf(f.o.Shield, p) }, Packets: f.packets,
-		Mishap: func(v any, stack []byte) { f.o.Mishaps.Note("feed", v, stack) },
+		Mishap: func(v any, stack []byte) { f.o.Panics.Record("feed", v, stack) },
 	})
 }
 
 // Run gets the feeds until ctx ends.
-func (f *Book) Run(ctx context.Context) {
+func (f *Store) Run(ctx context.Context) {
 	if !f.o.Config.Frozen { // else the config cannot be read: no feed ends because it is not in there
 		f.Fetched.Run(ctx)
 	}
 }
 
 // Lists implements feeds.Table.
-func (f *Book) Lists() []block.FeedList { return f.o.Table.FeedLists() }
+func (f *Store) Lists() []block.FeedList { return f.o.Table.FeedLists() }
 
 // Try says whom a list would hit.
-func (f *Book) Try(list *block.Prefixes) Trial {
+func (f *Store) Try(list *block.Prefixes) Trial {
 	t := Trial{Known: f.KnownIn(list, time.Now())}
 	f.o.Score(func(score *score.Scorer) { t.Senders = score.Senders() })
 	for _, n := range f.o.Table.Never() {
@@ -62,13 +62,13 @@ func (f *Book) Try(list *block.Prefixes) Trial {
 }
 
 // Put implements feeds.Table.
-func (f *Book) Put(list block.FeedList, write bool) (stored bool, err error) {
+func (f *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	info, err, unwritten := f.set(&list, time.Now(), write)
 	if err != nil && info.Name == "" {
 		return false, err
 	}
 	if err != nil {
-		f.o.Alarms.Warn("kernel", "not every block is in the kernel", err) // the table tries again
+		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table tries again
 	}
 	if unwritten != nil {
 		f.o.Log.Warn("a feed could not be written: it is gone after a restart, until it is there anew", "feed", list.Name, "error", unwritten)
@@ -77,10 +77,10 @@ func (f *Book) Put(list block.FeedList, write bool) (stored bool, err error) {
 }
 
 // Remove ends a feed that the config names no more.
-func (f *Book) Remove(name string) {
+func (f *Store) Remove(name string) {
 	_, err, unwritten := f.remove(name, time.Now())
 	if err != nil {
-		f.o.Alarms.Warn("kernel", "not every block is in the kernel", err)
+		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	if unwritten != nil {
 		f.o.Log.Warn("the file of a feed could not be removed", "feed", name, "error", unwritten)
@@ -88,7 +88,7 @@ func (f *Book) Remove(name string) {
 }
 
 // packets counts all packets that the kernel looked at.
-func (f *Book) packets() (n uint64) {
+func (f *Store) packets() (n uint64) {
 	if f.o.Shield == nil {
 		return 0
 	}
@@ -103,7 +103,7 @@ func (f *Book) packets() (n uint64) {
 }
 
 // Feeds returns the feeds in force, and those of the config that are not yet.
-func (f *Book) Feeds() (list []control.Feed) {
+func (f *Store) Feeds() (list []control.Feed) {
 	for _, l := range f.o.Table.FeedLists() {
 		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: SomeOf(&l.Known, 10)})
 	}
@@ -124,7 +124,7 @@ func (f *Book) Feeds() (list []control.Feed) {
 }
 
 // Status adds the feeds to the status, and warns of those that need somebody.
-func (f *Book) Status(to *control.Status, warnings map[string]string) {
+func (f *Store) Status(to *control.Status, warnings map[string]string) {
 	to.Feeds = f.Feeds()
 	for _, s := range f.Fetched.States() {
 		if text := s.Warning(time.Now()); text != "" {
@@ -134,7 +134,7 @@ func (f *Book) Status(to *control.Status, warnings map[string]string) {
 }
 
 // byConfig refuses a change by hand of a feed that the config names.
-func (f *Book) byConfig(name string) error {
+func (f *Store) byConfig(name string) error {
 	if !slices.ContainsFunc(f.Fetched.States(), func(s State) bool { return s.Name == name }) {
 		return nil
 	}
@@ -145,19 +145,19 @@ func (f *Book) byConfig(name string) error {
 }
 
 // AcceptFeed answers `feed accept`.
-func (f *Book) AcceptFeed(who, name string) (control.Done, error) {
+func (f *Store) AcceptFeed(who, name string) (control.Done, error) {
 	next, err := f.Fetched.Accept(name, time.Now())
 	if err != nil {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
-	f.o.Keeper.ByHand(who, "feed", netip.Prefix{}, name+": new list accepted")
+	f.o.State.ByHand(who, "feed", netip.Prefix{}, name+": new list accepted")
 	if !next.IsZero() {
-		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, f.o.Keeper.Written()
+		return control.Done{Words: fmt.Sprintf("the new list of %s comes into force when it is fetched, at %s", name, control.LocalTime(next))}, f.o.State.Sync()
 	}
 	words := "the new list of " + name + " is in force"
 	all := f.Feeds()
 	if i := slices.IndexFunc(all, func(x control.Feed) bool { return x.Name == name && x.Known > 0 }); i >= 0 {
 		words += fmt.Sprintf("; known senders on it that are not blocked: %d", all[i].Known)
 	}
-	return control.Done{Words: words}, f.o.Keeper.Written()
+	return control.Done{Words: words}, f.o.State.Sync()
 }

@@ -184,6 +184,6 @@ func keyOf(f Feed) (string, error) {
 		}
 		return "", hint.New("set it for the service: `systemctl edit mxshield-agent`", "the variable %s is not set", f.KeyEnv)
 	}
-	key, err := privsep.Read(f.KeyFile)
+	key, err := privsep.ReadKeyFile(f.KeyFile)
 	return key, hint.Add(err, newKey)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // Account tells of a login that somebody must look at now. That a password is guessed is told as long as it lasts, see guessed.
-func (m *Messenger) Account(c *control.AccountCase, now time.Time) {
+func (m *Collector) Account(c *control.AccountCase, now time.Time) {
 	if c.Kind == control.CaseNewNetwork && m.Notifier.Speaks() {
 		m.Notifier.Happened(now, Trouble{Topic: loginTopic, Key: c.Login, Text: c.Login + ": " + c.Text + ".", Cure: "If the owner does not know of it, give the account a new password and end its sessions."})
 	}
@@ -18,7 +18,7 @@ func (m *Messenger) Account(c *control.AccountCase, now time.Time) {
 const maxGuessTroubles = 100
 
 // Guessed returns the accounts whose password is guessed, those first that have been guessed for the longest time.
-func (m *Messenger) Guessed(now time.Time) (list []Trouble) {
+func (m *Collector) Guessed(now time.Time) (list []Trouble) {
 	all := m.o.Accounts.Guessed(m.o.Table.Steady(now))
 	slices.SortStableFunc(all, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 	for _, a := range all[:min(len(all), maxGuessTroubles)] {
@@ -28,7 +28,7 @@ func (m *Messenger) Guessed(now time.Time) (list []Trouble) {
 }
 
 // Hacked returns the accounts that somebody else uses.
-func (m *Messenger) Hacked() (list []Trouble) {
+func (m *Collector) Hacked() (list []Trouble) {
 	for _, c := range m.o.Accounts.Cases(control.CaseHacked, time.Time{}) {
 		list = append(list, Trouble{Topic: hackedTopic, Key: c.Login, Text: "Somebody else seems to send mail as " + c.Login + ": " + c.Text + ".", Since: c.Since})
 	}

@@ -45,31 +45,31 @@ const (
 type CollectorOptions struct {
 	Config   *config.Config
 	Node     string
-	Keeper   *store.Keeper
+	State    *store.Writer
 	Table    *block.Table
-	Accounts *accounts.Book
+	Accounts *accounts.Tracker
 	Log      *slog.Logger
 	Status   func() (control.Status, map[string]string)
 	Listed   func() []reputation.Own // our own addresses that DNS lists name
 	Members  func() *gossip.Cluster  // nil while this host is in no cluster
 }
 
-// Messenger tells people what they should know.
-type Messenger struct {
+// Collector tells people what they should know.
+type Collector struct {
 	o        CollectorOptions
 	Notifier *Notifier
 }
 
 // New knows what an earlier agent has told.
-func NewCollector(o CollectorOptions) *Messenger {
+func NewCollector(o CollectorOptions) *Collector {
 	if o.Listed == nil {
 		o.Listed = func() []reputation.Own { return nil }
 	}
-	m := &Messenger{o: o}
+	m := &Collector{o: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Ways: waysOf(o.Config, o.Node), Topics: topics, Saved: o.Keeper.Saved(messagesKey), Stored: o.Keeper.Soon, Sent: m.tellMembers, Log: o.Log,
+		Node: o.Node, Ways: waysOf(o.Config, o.Node), Topics: topics, Saved: o.State.Saved(messagesKey), Stored: o.State.ScheduleCommit, Sent: m.tellMembers, Log: o.Log,
 	})
-	o.Keeper.Extra(messagesKey, m.Notifier.Save)
+	o.State.Register(messagesKey, m.Notifier.Save)
 	return m
 }
 
@@ -121,7 +121,7 @@ func letterSender(cfg *config.Config, host, to string) string {
 var hurry = "1"
 
 // Run looks for news and delivers messages until ctx ends.
-func (m *Messenger) Run(ctx context.Context) {
+func (m *Collector) Run(ctx context.Context) {
 	done := make(chan struct{})
 	go func() { defer close(done); m.Notifier.Run(ctx) }()
 	defer func() { <-done }()
@@ -152,7 +152,7 @@ func (m *Messenger) Run(ctx context.Context) {
 }
 
 // Look passes on what is wrong now.
-func (m *Messenger) Look(now time.Time) {
+func (m *Collector) Look(now time.Time) {
 	s, warnings := m.o.Status()
 	v := View{Attack: attackTopic, Packets: droppedOf(s.Packets), Open: control.PassWords(s.Off != nil, s.DryRun)}
 	v.Troubles = slices.Concat(troublesOf(&s, warnings), m.listings(), m.Guessed(now), m.Hacked())
@@ -168,7 +168,7 @@ func (m *Messenger) Look(now time.Time) {
 }
 
 // tellMembers tells the other members what people have heard from this one.
-func (m *Messenger) tellMembers() {
+func (m *Collector) tellMembers() {
 	if g := m.o.Members(); g != nil && m.Notifier.Speaks() {
 		g.Tell(m.Notifier.Told())
 	}
@@ -250,7 +250,7 @@ func floodOf(f *control.Flood, door string) []Trouble {
 }
 
 // listings returns what DNS lists have about our own addresses. The warnings of status name only the first of them.
-func (m *Messenger) listings() (list []Trouble) {
+func (m *Collector) listings() (list []Trouble) {
 	for _, o := range m.o.Listed() {
 		for _, l := range o.Lists {
 			if l.Says == dnslist.Listed {
@@ -278,7 +278,7 @@ func nextStep(s *control.Status, troubles []Trouble) string {
 }
 
 // Blocked counts a new block, and tells if the sender had mail accepted. The core's lock may be held.
-func (m *Messenger) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
+func (m *Collector) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
 	if !m.Notifier.Speaks() {
 		return // nobody looks at it, and who is told some day must not hear of today
 	}
@@ -293,10 +293,10 @@ func (m *Messenger) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
 }
 
 // Spared counts a source that offended and was not blocked.
-func (m *Messenger) Spared() { m.Notifier.Count(Count{Spared: 1}) }
+func (m *Collector) Spared() { m.Notifier.Count(Count{Spared: 1}) }
 
 // LetIn counts the senders that a person let in: the automatic blocks of them were wrong. Those who let themselves in are named.
-func (m *Messenger) LetIn(r *block.Result) {
+func (m *Collector) LetIn(r *block.Result) {
 	if r.Entry.OwnWish() {
 		m.Notifier.Count(Count{OwnWish: []string{control.ShortPrefix(r.Entry.Prefix)}})
 		return
@@ -315,25 +315,25 @@ func (m *Messenger) LetIn(r *block.Result) {
 }
 
 // TellHacked runs account_hook for a login that somebody else uses.
-func (m *Messenger) TellHacked(now time.Time, login, text string) {
+func (m *Collector) TellHacked(now time.Time, login, text string) {
 	m.Notifier.Call(accountHook, now, login, text)
 }
 
 // TellCleared runs unlock_hook for such a login, after somebody has cleared it.
-func (m *Messenger) TellCleared(now time.Time, login, text string) {
+func (m *Collector) TellCleared(now time.Time, login, text string) {
 	m.Notifier.Call(unlockHook, now, login, text)
 }
 
 // Edit changes what is kept of messages, so that nothing is left of somebody who has to be forgotten.
-func (m *Messenger) Edit(without func(string) string) { m.Notifier.Edit(without) }
+func (m *Collector) Edit(without func(string) string) { m.Notifier.Edit(without) }
 
 // CallOwnHook runs dns.own_hook.
-func (m *Messenger) CallOwnHook(now time.Time, args ...string) {
+func (m *Collector) CallOwnHook(now time.Time, args ...string) {
 	m.Notifier.Call(ownHook, now, args...)
 }
 
 // Report adds the ways to the status, with a warning for each that does not work.
-func (m *Messenger) Report(to *control.Status, warnings map[string]string) {
+func (m *Collector) Report(to *control.Status, warnings map[string]string) {
 	for _, s := range m.Notifier.States() {
 		to.Notify = append(to.Notify, control.NotifyWay{
 			Way: s.Kind, To: s.To, Sent: s.Sent, Failed: s.Failed, Waiting: s.Waiting, Problem: s.Problem, Since: s.Since, Next: s.Next,
@@ -350,7 +350,7 @@ func (m *Messenger) Report(to *control.Status, warnings map[string]string) {
 }
 
 // Test sends a message to all, and says how it went.
-func (m *Messenger) Test(ctx context.Context) (t control.NotifyTest, err error) {
+func (m *Collector) Test(ctx context.Context) (t control.NotifyTest, err error) {
 	if !m.Notifier.Speaks() {
 		return t, &control.Error{Status: http.StatusConflict, Text: "nobody gets messages", Hint: "notify: {mail: [postmaster@example.org]} in the config, and a restart of the agent; `mxshieldctl manual messages` says more"}
 	}

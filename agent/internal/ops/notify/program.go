@@ -9,7 +9,7 @@ import (
 // Command returns the way to a program. It gets event, state, subject and text as arguments.
 func Command(path, node string) Way {
 	return Way{Kind: "command", To: path, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
-		c := privsep.Call{Program: path, Node: node, Args: []string{m.Event, m.State, subjectOf(node, m), m.Text()}}
+		c := privsep.HookCall{Program: path, Node: node, Args: []string{m.Event, m.State, subjectOf(node, m), m.Text()}}
 		return "exit status 0", c.Do(ctx)
 	}}
 }
@@ -17,11 +17,11 @@ func Command(path, node string) Way {
 // Hook returns the way to a program that gets the Args of messages that are sent to it alone. Each is tried once.
 func Hook(kind, path, node string) Way {
 	return Way{Kind: kind, To: path, hook: true, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
-		c := privsep.Call{Program: path, Node: node, Args: m.Args}
+		c := privsep.HookCall{Program: path, Node: node, Args: m.Args}
 		return "", c.Do(ctx)
 	}}
 }
 
 func checkProgram(path string) func(context.Context) error {
-	return (&privsep.Call{Program: path, Check: true}).Do
+	return (&privsep.HookCall{Program: path, Check: true}).Do
 }

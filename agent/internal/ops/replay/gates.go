@@ -28,7 +28,7 @@ func (r *replay) openGates() error {
 	r.rules = append(rules, allowlist.RulesOfPeers(r.cfg.Cluster)...)
 	r.senders = dnsallow.New(dnsallow.Options{Senders: r.cfg.Senders, Resolver: r.opts.dns, Log: slog.New(slog.DiscardHandler)})
 	own := allowlist.OwnAmong(r.rules)
-	r.judges = &policy.Judge{Table: r.table, Score: r.scorer, Gates: policy.Gates(
+	r.judges = &policy.Policy{Table: r.table, Score: r.scorer, Gates: policy.Gates(
 		nil, // DNS lists know today's sources, not those of the log
 		policy.SpareNeighbours(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.prefix),
 		policy.SpareOthers(r.scorer),
@@ -86,7 +86,7 @@ func (r *replay) applyAnswers(a *replayAnswers) {
 	// This score knows our own MXs and nothing else. The first pass has already used what the log says about others.
 	scorer := score.New(score.Config{Sources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
 	scorer.SetOwnMX(mxs)
-	again := policy.Judge{Table: r.table, Score: scorer,
+	again := policy.Policy{Table: r.table, Score: scorer,
 		Gates: policy.Gates(nil, nil, policy.SpareOthers(scorer), nil, policy.SpareNames(r.senders.Covers))}
 	known, unknown := r.unasked(a)
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *replayBlock) bool {

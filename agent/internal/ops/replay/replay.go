@@ -73,13 +73,13 @@ type replay struct {
 	each        func(*maillog.Event)                                   // called for each event
 	line        func(p *maillog.Parser, e *maillog.Event, parsed bool) // called for each line, if it is not nil
 
-	refusals *mtareject.Book                // nil if the config names its own lists, or wants none
+	refusals *mtareject.Tracker             // nil if the config names its own lists, or wants none
 	ifListed map[string]map[netip.Addr]bool // whom it would block, by list
-	accounts *accounts.Book
+	accounts *accounts.Tracker
 	ticked   time.Time // when accounts was last told the time
 
 	scorer  *score.Scorer
-	judges  *policy.Judge
+	judges  *policy.Policy
 	table   *block.Table
 	weights [maillog.NumKinds]float64
 	senders *dnsallow.Set // allows by name

@@ -12,7 +12,7 @@ import (
 // This file has what others ask a Watch for.
 
 // Own returns the addresses with what lists say of them, those on most lists first.
-func (w *Watch) Own() []Own {
+func (w *Checker) Own() []Own {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	list := make([]Own, 0, len(w.own))
@@ -26,7 +26,7 @@ func (w *Watch) Own() []Own {
 }
 
 // Listed returns how many addresses are watched, how many of them each list names, and the addresses that are listed.
-func (w *Watch) Listed() (watched int, by map[string]int, list []Own) {
+func (w *Checker) Listed() (watched int, by map[string]int, list []Own) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	by = map[string]int{}
@@ -48,7 +48,7 @@ func (w *Watch) Listed() (watched int, by map[string]int, list []Own) {
 }
 
 // Unknown is how many addresses there are about which a list has not answered lately.
-func (w *Watch) Unknown() (n int) {
+func (w *Checker) Unknown() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.o.Now()
@@ -70,13 +70,13 @@ func (o *Own) listings() (n int) {
 }
 
 // Watched returns the address that stands for another one, which is that of its /64 in IPv6. ok is false if nothing is known of it.
-func (w *Watch) Watched(a netip.Addr) (known netip.Addr, ok bool) {
+func (w *Checker) Watched(a netip.Addr) (known netip.Addr, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.watchedLocked(a)
 }
 
-func (w *Watch) watchedLocked(a netip.Addr) (known netip.Addr, ok bool) {
+func (w *Checker) watchedLocked(a netip.Addr) (known netip.Addr, ok bool) {
 	if w.index[a] != nil || w.past.addresses[a] != nil {
 		return a, true
 	}
@@ -88,7 +88,7 @@ func (w *Watch) watchedLocked(a netip.Addr) (known netip.Addr, ok bool) {
 }
 
 // Past returns what is known of addresses, also of those that left the config.
-func (w *Watch) Past(list ...netip.Addr) []Past {
+func (w *Checker) Past(list ...netip.Addr) []Past {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now, answers := w.o.Now(), w.past.answers()
@@ -104,7 +104,7 @@ func (w *Watch) Past(list ...netip.Addr) []Past {
 }
 
 // Listings returns the last listings of an address, or of all if it is not valid, the newest first.
-func (w *Watch) Listings(a netip.Addr, limit int) (list []OwnListing) {
+func (w *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	of := w.past.addresses
@@ -126,7 +126,7 @@ func (w *Watch) Listings(a netip.Addr, limit int) (list []OwnListing) {
 }
 
 // Mail counts messages that were accepted from an own address. n is negative if one turned out to be none.
-func (w *Watch) Mail(a netip.Addr, at time.Time, n int) {
+func (w *Checker) Mail(a netip.Addr, at time.Time, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if at.IsZero() {
@@ -138,7 +138,7 @@ func (w *Watch) Mail(a netip.Addr, at time.Time, n int) {
 }
 
 // Events returns the last events of an address, or of all if it is not valid, the newest first.
-func (w *Watch) Events(a netip.Addr, limit int) (list []Event) {
+func (w *Checker) Events(a netip.Addr, limit int) (list []Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, e := range slices.Backward(w.events) {

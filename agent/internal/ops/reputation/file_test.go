@@ -23,7 +23,7 @@ func TestRelease(t *testing.T) {
 	}
 	now := time.Date(2000, 4, 10, 0, 0, 0, 0, time.UTC)
 	o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Now: func() time.Time { return now }, Saved: saved, Log: slog.New(slog.DiscardHandler)}
-	w, err := New(o)
+	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func TestRelease(t *testing.T) {
 	if o.Past, ok = w.SavePast(); !ok {
 		t.Error("what was taken over is not saved")
 	}
-	if w, err = New(o); err != nil {
+	if w, err = NewChecker(o); err != nil {
 		t.Fatal(err)
 	}
 	check()
@@ -63,7 +63,7 @@ func TestBackToRelease(t *testing.T) {
 	now := start
 	own := netip.MustParseAddr("198.51.100.25")
 	o := Options{Own: prefixes("198.51.100.25/32"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
-	w, err := New(o)
+	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func TestBackToRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	now = start.AddDate(0, 0, 20)
-	if w, err = New(o); err != nil {
+	if w, err = NewChecker(o); err != nil {
 		t.Fatal(err)
 	}
 	w.take(w.own[0], clean)
@@ -205,7 +205,7 @@ func FuzzPast(f *testing.F) {
 
 // TestDamagedOnce: the next Save replaces what is damaged, so that only one start tells of it.
 func TestDamagedOnce(t *testing.T) {
-	w, err := New(Options{Own: prefixes("198.51.100.25/32"), Saved: []byte("{"), Log: slog.New(slog.DiscardHandler)})
+	w, err := NewChecker(Options{Own: prefixes("198.51.100.25/32"), Saved: []byte("{"), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

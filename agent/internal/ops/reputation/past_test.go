@@ -76,7 +76,7 @@ func (z *zones) FCrDNS(context.Context, netip.Addr) resolve.Names { return resol
 
 // watcher is an agent's part that watches, with the lists that it asks. It can be switched off and on.
 type watcher struct {
-	*Watch
+	*Checker
 	zones *zones
 	o     Options
 	stop  func()
@@ -99,7 +99,7 @@ func (w *watcher) on(t *testing.T) {
 	engine := dnslist.NewEngine(dnslist.Options{Lists: lists, Resolver: w.zones, Workers: 1})
 	w.o.Lists = engine
 	var err error
-	if w.Watch, err = New(w.o); err != nil {
+	if w.Checker, err = NewChecker(w.o); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -221,11 +221,11 @@ func TestThousands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{says: map[string]dnslist.Answer{}, lists: []string{"a.test"}}
 		o := Options{Own: prefixes("198.18.0.0/20"), Lists: f, Daily: 6000, Log: slog.New(slog.DiscardHandler)}
-		var w *Watch
+		var w *Checker
 		most := 0
 		for range 6 { // restarts, each in the middle of a round
 			var err error
-			if w, err = New(o); err != nil {
+			if w, err = NewChecker(o); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithCancel(t.Context())
@@ -256,7 +256,7 @@ func TestThousands(t *testing.T) {
 func TestNotAsked(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 	o := Options{Own: prefixes("198.51.100.0/24"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
-	w, err := New(o)
+	w, err := NewChecker(o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -269,7 +269,7 @@ func TestNotAsked(t *testing.T) {
 		}
 		o.Saved, _ = w.Save()
 		o.Past, _ = w.SavePast()
-		if w, err = New(o); err != nil {
+		if w, err = NewChecker(o); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -278,7 +278,7 @@ func TestNotAsked(t *testing.T) {
 // TestNoIPv6: a list without IPv6 says nothing about an IPv6 address, however often it is asked.
 func TestNoIPv6(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	w, err := New(Options{Own: prefixes("2001:db8:25::/64"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
+	w, err := NewChecker(Options{Own: prefixes("2001:db8:25::/64"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

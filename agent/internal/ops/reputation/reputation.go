@@ -92,8 +92,8 @@ type Options struct {
 	Log      *slog.Logger
 }
 
-// Watch watches our own addresses. Its methods may be called at the same time.
-type Watch struct {
+// Checker watches our own addresses. Its methods may be called at the same time.
+type Checker struct {
 	o     Options
 	every time.Duration // between two questions about an address
 
@@ -108,8 +108,8 @@ type Watch struct {
 	saved  time.Time
 }
 
-// New returns a Watch. Run asks the lists.
-func New(o Options) (*Watch, error) {
+// NewChecker returns a Watch. Run asks the lists.
+func NewChecker(o Options) (*Checker, error) {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -120,7 +120,7 @@ func New(o Options) (*Watch, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Watch{o: o, every: interval(len(list), o.Daily), index: map[netip.Addr]*Own{}}
+	w := &Checker{o: o, every: interval(len(list), o.Daily), index: map[netip.Addr]*Own{}}
 	w.load(list, o.Now())
 	return w, nil
 }
@@ -134,7 +134,7 @@ func interval(addresses, daily int) time.Duration {
 }
 
 // forgetLocked drops events that are older than a year, or, because the clock was wrong, a year in the future.
-func (w *Watch) forgetLocked(now time.Time) {
+func (w *Checker) forgetLocked(now time.Time) {
 	w.events = slices.DeleteFunc(w.events, func(e Event) bool { return now.Sub(e.Time) > keep || e.Time.Sub(now) > keep })
 	if n := len(w.events) - maxEvents; n > 0 {
 		w.events = slices.Delete(w.events, 0, n)
@@ -142,7 +142,7 @@ func (w *Watch) forgetLocked(now time.Time) {
 }
 
 // Run asks about the addresses until ctx ends.
-func (w *Watch) Run(ctx context.Context) {
+func (w *Checker) Run(ctx context.Context) {
 	defer func() {
 		w.mu.Lock()
 		w.saved, w.kept = time.Time{}, time.Time{} // what is new is saved now
@@ -179,7 +179,7 @@ func (w *Watch) Run(ctx context.Context) {
 }
 
 // pace is the time between two addresses, so that thousands are spread over the day.
-func (w *Watch) pace() time.Duration {
+func (w *Checker) pace() time.Duration {
 	if w.every == mostOften {
 		return pace
 	}
@@ -187,7 +187,7 @@ func (w *Watch) pace() time.Duration {
 }
 
 // due returns the address to ask about next, and when.
-func (w *Watch) due() (*Own, time.Time) {
+func (w *Checker) due() (*Own, time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var next *Own
@@ -203,7 +203,7 @@ func (w *Watch) due() (*Own, time.Time) {
 }
 
 // take compares answers with the last ones, and returns the events.
-func (w *Watch) take(own *Own, answers []dnslist.Answer) (events []Event) {
+func (w *Checker) take(own *Own, answers []dnslist.Answer) (events []Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.o.Now()
@@ -262,7 +262,7 @@ func (s *Standing) doubtful(now time.Time) bool {
 
 // addLocked adds an event. Of one address and list it keeps only the last maxPair, so that a list that changes all the time does not
 // push out the events of others.
-func (w *Watch) addLocked(e Event) {
+func (w *Checker) addLocked(e Event) {
 	w.dirty = true
 	pair, first := 0, -1
 	for i := range w.events {

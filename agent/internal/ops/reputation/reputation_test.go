@@ -92,11 +92,11 @@ func TestWatch(t *testing.T) {
 			got = append(got, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
 			mu.Unlock()
 		}}
-		var w *Watch
+		var w *Checker
 		var stop func()
 		start := func() {
 			var err error
-			if w, err = New(o); err != nil {
+			if w, err = NewChecker(o); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithCancel(t.Context())
@@ -180,7 +180,7 @@ func TestWatch(t *testing.T) {
 		stop()
 		for _, bad := range []string{"{", "null", `{"version":9}`, `{"version":1,"events":[{"address":""}],"own":[{"address":"198.51.100.26","lists":null}]}`} {
 			o.Saved = []byte(bad)
-			if w, err := New(o); err != nil || len(w.Events(netip.Addr{}, 10)) != 0 {
+			if w, err := NewChecker(o); err != nil || len(w.Events(netip.Addr{}, 10)) != 0 {
 				t.Errorf("%s: %v", bad, err)
 			}
 		}
@@ -192,7 +192,7 @@ func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	own := netip.MustParseAddr("198.51.100.25")
 	o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
-	w, err := New(o)
+	w, err := NewChecker(o)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -212,7 +212,7 @@ func FuzzSaved(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		o := o
 		o.Saved = b
-		w, err := New(o)
+		w, err := NewChecker(o)
 		if err != nil {
 			t.Fatal(err)
 		}

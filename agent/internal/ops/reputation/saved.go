@@ -21,7 +21,7 @@ type file struct {
 }
 
 // load takes over what an earlier agent knew of these addresses.
-func (w *Watch) load(list []netip.Addr, now time.Time) {
+func (w *Checker) load(list []netip.Addr, now time.Time) {
 	w.past = newPast(w.every)
 	if n := w.past.load(w.o.Past, now); n > 0 {
 		w.o.Log.Warn("a part of the past of our own addresses cannot be read from the state file; the rest is kept", "lines", n)
@@ -141,7 +141,7 @@ func (p *past) fill(a netip.Addr, lists []Standing, asked time.Time) []Standing 
 }
 
 // Save returns what is to be kept over a restart, if it has changed since the last call.
-func (w *Watch) Save() ([]byte, bool) {
+func (w *Checker) Save() ([]byte, bool) {
 	f, ok := w.present()
 	if !ok {
 		return nil, false
@@ -151,7 +151,7 @@ func (w *Watch) Save() ([]byte, bool) {
 }
 
 // present returns what Save writes. To write thousands of addresses takes a while, and nobody should wait for the lock meanwhile.
-func (w *Watch) present() (f file, ok bool) {
+func (w *Checker) present() (f file, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.o.Now()
@@ -171,12 +171,12 @@ func (w *Watch) present() (f file, ok bool) {
 
 // tooSoon says whether to wait before the next save even if there was an event. A list can name thousands of addresses one after the other, and
 // each save writes all of them.
-func (w *Watch) tooSoon(since time.Duration) bool {
+func (w *Checker) tooSoon(since time.Duration) bool {
 	return w.every > mostOften && since >= 0 && since < saveEvery
 }
 
 // SavePast returns the past, to be kept over a restart, if it has changed since the last call.
-func (w *Watch) SavePast() ([]byte, bool) {
+func (w *Checker) SavePast() ([]byte, bool) {
 	w.mu.Lock()
 	now := w.o.Now()
 	since := now.Sub(w.kept)

@@ -31,29 +31,29 @@ const (
 
 // Watch watches what DNS lists say about our own addresses.
 type Monitor struct {
-	Watch  *Watch // nil without dns.own
+	Watch  *Checker // nil without dns.own
 	Host   MailHost
-	keeper *store.Keeper
+	keeper *store.Writer
 	hook   func(now time.Time, args ...string) // calls dns.own_hook
 	log    *slog.Logger
 }
 
 // New begins with what the state file has. It needs mxs to know the domains that we send for.
-func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Keeper, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
+func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{keeper: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
 	saved, past := k.Saved(ReputationKey), k.Saved(ownPastKey)
 	if len(cfg.DNS.Own) == 0 || lists == nil {
 		return r, nil
 	}
 	var err error
-	if r.Watch, err = New(Options{
+	if r.Watch, err = NewChecker(Options{
 		Own: cfg.DNS.Own, Lists: lists, Daily: ownDaily(cfg.DNS.Lists), Saved: saved, Past: past, Happened: r.happened, Log: log,
 		Now: now,
 	}); err != nil {
 		return nil, err
 	}
-	k.Early(ReputationKey, r.Watch.Save)
-	k.Early(ownPastKey, r.Watch.SavePast)
+	k.RegisterUnlocked(ReputationKey, r.Watch.Save)
+	k.RegisterUnlocked(ownPastKey, r.Watch.SavePast)
 	return r, nil
 }
 
@@ -79,8 +79,8 @@ func (r *Monitor) happened(e Event) {
 	if e.Words != "" {
 		detail += ": " + e.Words
 	}
-	r.keeper.Note(store.Audit{Time: e.Time, Who: "agent", Action: e.What, Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()), Detail: detail})
-	r.keeper.Soon()
+	r.keeper.Audit(store.Audit{Time: e.Time, Who: "agent", Action: e.What, Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()), Detail: detail})
+	r.keeper.ScheduleCommit()
 	codes := make([]string, len(e.Codes))
 	for i, a := range e.Codes {
 		codes[i] = a.String()

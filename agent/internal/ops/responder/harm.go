@@ -34,7 +34,7 @@ const (
 )
 
 // watchHarm looks regularly until ctx ends.
-func (t *Teller) watchHarm(ctx context.Context) {
+func (t *Responder) watchHarm(ctx context.Context) {
 	for {
 		others := t.o.Peers()
 		name, harm := t.findHarm(ctx)
@@ -69,7 +69,7 @@ func awaitOthers(ctx context.Context, wait time.Duration, were []block.Never, ot
 }
 
 // findHarm returns the name that this host has as MX, and why answers would do harm, or "".
-func (t *Teller) findHarm(ctx context.Context) (name, harm string) {
+func (t *Responder) findHarm(ctx context.Context) (name, harm string) {
 	places := newMXPlaces(t.o.Config, t.o.Own(), t.o.Peers())
 	return places.judge(ctx, t.o.Resolver, t.o.Config.MXPorts, t.o.MXs.Named())
 }

@@ -42,11 +42,11 @@ const (
 // A sender with a distant DNS server may think for some seconds before it goes on.
 var answerPatience = Patience{Step: 15 * time.Second, Total: time.Minute}
 
-// Teller tells blocked senders why they are blocked. It is nil without tell_blocked.
-type Teller struct {
+// Responder tells blocked senders why they are blocked. It is nil without tell_blocked.
+type Responder struct {
 	o      Options
 	log    *slog.Logger
-	alarms *health.Board
+	alarms *health.Warnings
 	shield *bpf.Shield
 
 	mu     sync.Mutex // guards what follows
@@ -66,8 +66,8 @@ type Options struct {
 	Table    *block.Table
 	Resolver *resolve.Resolver
 	MXs      *allowlist.OwnMXs
-	Alarms   *health.Board
-	Mishaps  *health.Mishaps
+	Warnings *health.Warnings
+	Panics   *health.Panics
 	Log      *slog.Logger
 	Off      func() bool                                     // reports whether the shield is switched off
 	Flooded  func() bool                                     // reports whether strangers wait
@@ -78,7 +78,7 @@ type Options struct {
 	Link     func(source netip.Addr, until time.Time) string // to the page for blocked senders; "" if there is none
 }
 
-func New(o Options) *Teller {
+func New(o Options) *Responder {
 	if !o.Config.TellBlocked.On {
 		return nil
 	}
@@ -86,14 +86,14 @@ func New(o Options) *Teller {
 	if o.Config.DryRun {
 		begin = tellsNobodyDry
 	}
-	return &Teller{
-		o: o, log: o.Log, alarms: o.Alarms, shield: o.Shield,
+	return &Responder{
+		o: o, log: o.Log, alarms: o.Warnings, shield: o.Shield,
 		name: o.Node, harm: begin, stats: control.Told{Why: begin},
 	}
 }
 
 // Run answers until ctx ends. If it cannot, blocked sources hear nothing, and the rest of the agent continues.
-func (t *Teller) Run(ctx context.Context) {
+func (t *Responder) Run(ctx context.Context) {
 	if t == nil || t.shield == nil { // a dry run has no shield
 		return
 	}
@@ -114,7 +114,7 @@ func (t *Teller) Run(ctx context.Context) {
 }
 
 // beat renews the time for which the kernel reports blocked sources and lets the invited ones pass.
-func (t *Teller) beat(ctx context.Context, all *sync.WaitGroup) {
+func (t *Responder) beat(ctx context.Context, all *sync.WaitGroup) {
 	why := t.whyNot()
 	if why == "" {
 		why = t.open(ctx, all)
@@ -140,7 +140,7 @@ func (t *Teller) beat(ctx context.Context, all *sync.WaitGroup) {
 }
 
 // whyNot returns why nobody is answered now, or "".
-func (t *Teller) whyNot() string {
+func (t *Responder) whyNot() string {
 	if t.o.Off() {
 		return "the shield is off"
 	}
@@ -157,7 +157,7 @@ func (t *Teller) whyNot() string {
 }
 
 // lostLocked reports whether invited connections reach somebody else.
-func (t *Teller) lostLocked() bool {
+func (t *Responder) lostLocked() bool {
 	if t.stats.Invited == 0 {
 		return false
 	}
@@ -174,7 +174,7 @@ func (t *Teller) lostLocked() bool {
 }
 
 // open starts to listen, when it is first called. It returns why that is impossible, or "".
-func (t *Teller) open(ctx context.Context, all *sync.WaitGroup) (why string) {
+func (t *Responder) open(ctx context.Context, all *sync.WaitGroup) (why string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.server != nil {
@@ -199,7 +199,7 @@ func (t *Teller) open(ctx context.Context, all *sync.WaitGroup) (why string) {
 }
 
 // end notes that a part has ended too early.
-func (t *Teller) end(err error) {
+func (t *Responder) end(err error) {
 	if err == nil {
 		return
 	}
@@ -210,11 +210,11 @@ func (t *Teller) end(err error) {
 }
 
 // listen makes the server and its sockets, and has the kernel hand connections to them.
-func (t *Teller) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
+func (t *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
 		Name: t.name, Most: answersAtOnce, Patience: answerPatience,
 		Greet: t.greet, Refuse: t.refuse, Over: t.over,
-		Mishap: func(v any, stack []byte) { t.o.Mishaps.Note("answer to a blocked sender", v, stack) },
+		Mishap: func(v any, stack []byte) { t.o.Panics.Record("answer to a blocked sender", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
@@ -246,7 +246,7 @@ func (t *Teller) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error
 }
 
 // verdictOn returns the decision about a blocked source, and whether it may hear why.
-func (t *Teller) verdictOn(source netip.Addr) (d block.Decision, may bool) {
+func (t *Responder) verdictOn(source netip.Addr) (d block.Decision, may bool) {
 	if t.o.Off() { // a conversation may go on after that
 		return d, false
 	}
@@ -263,7 +263,7 @@ func (t *Teller) verdictOn(source netip.Addr) (d block.Decision, may bool) {
 }
 
 // knock decides whether a blocked source that wants to connect is invited.
-func (t *Teller) knock(peer netip.AddrPort) {
+func (t *Responder) knock(peer netip.AddrPort) {
 	d, may := t.verdictOn(peer.Addr())
 	var err error
 	invited := false
@@ -287,7 +287,7 @@ func (t *Teller) knock(peer netip.AddrPort) {
 }
 
 // greet is called when an invited source has connected. Others who found the port, as processes of this host can, hear nothing.
-func (t *Teller) greet(peer netip.AddrPort) bool {
+func (t *Responder) greet(peer netip.AddrPort) bool {
 	if peer.Addr().IsLoopback() {
 		return false
 	}
@@ -301,7 +301,7 @@ func (t *Teller) greet(peer netip.AddrPort) bool {
 	return t.shield.Prolong(peer, answerPatience.Total+answerClose, answerEvery) == nil
 }
 
-func (t *Teller) refuse(peer netip.AddrPort) Refusal {
+func (t *Responder) refuse(peer netip.AddrPort) Refusal {
 	d, _ := t.verdictOn(peer.Addr())
 	t.mu.Lock()
 	name := t.name
@@ -318,7 +318,7 @@ func (t *Teller) refuse(peer netip.AddrPort) Refusal {
 }
 
 // over closes the way of a conversation that has ended.
-func (t *Teller) over(peer netip.AddrPort, told bool) {
+func (t *Responder) over(peer netip.AddrPort, told bool) {
 	_ = t.shield.Prolong(peer, answerClose, answerEvery) // else it ends a minute later
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -328,7 +328,7 @@ func (t *Teller) over(peer netip.AddrPort, told bool) {
 }
 
 // TalksTo reports whether a source is in a conversation here. Its connection looks like one to the mail server.
-func (t *Teller) TalksTo(source netip.Addr) bool {
+func (t *Responder) TalksTo(source netip.Addr) bool {
 	if t == nil {
 		return false
 	}
@@ -339,7 +339,7 @@ func (t *Teller) TalksTo(source netip.Addr) bool {
 }
 
 // Status adds the part about answers to the status.
-func (t *Teller) Status(to *control.Status, _ map[string]string) {
+func (t *Responder) Status(to *control.Status, _ map[string]string) {
 	if t == nil {
 		return
 	}

@@ -31,14 +31,14 @@ const (
 	maxWord   = 64
 )
 
-// Lengths are those that a word can have.
-var Lengths = []int{40, 30, 24}
+// TokenLengths are those that a word can have.
+var TokenLengths = []int{40, 30, 24}
 
 // alphabet is strict: two words that differ are two tokens.
 var alphabet = base64.RawURLEncoding.Strict()
 
-// Make returns the word about a block of a source, which must be one that a Token can have.
-func Make(key []byte, source netip.Prefix, until time.Time) string {
+// MakeToken returns the word about a block of a source, which must be one that a Token can have.
+func MakeToken(key []byte, source netip.Prefix, until time.Time) string {
 	b := source.Addr().AsSlice()[:source.Bits()/8]
 	end := uint32(0)
 	if !until.IsZero() {
@@ -48,8 +48,8 @@ func Make(key []byte, source netip.Prefix, until time.Time) string {
 	return alphabet.EncodeToString(append(b, sign(key, b)...))
 }
 
-// Read returns what a word says. ok is false if none of the keys has signed it.
-func Read(keys [][]byte, word string) (t Token, ok bool) {
+// ParseToken returns what a word says. ok is false if none of the keys has signed it.
+func ParseToken(keys [][]byte, word string) (t Token, ok bool) {
 	if len(word) > maxWord {
 		return t, false
 	}

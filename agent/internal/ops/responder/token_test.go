@@ -21,26 +21,26 @@ func TestToken(t *testing.T) {
 		{"2001:db8:1:2::25/128", until, 40},
 		{"198.51.100.7/32", time.Time{}, 24},
 	} {
-		word := Make(ours, netip.MustParsePrefix(x.source), x.until)
-		got, ok := Read([][]byte{next, ours}, word)
+		word := MakeToken(ours, netip.MustParsePrefix(x.source), x.until)
+		got, ok := ParseToken([][]byte{next, ours}, word)
 		if !ok || got != (Token{netip.MustParsePrefix(x.source), x.until}) || len(word) != x.length {
 			t.Errorf("%s: %q says %+v, %v", x.source, word, got, ok)
 		}
-		if got, ok := Read([][]byte{other}, word); ok {
+		if got, ok := ParseToken([][]byte{other}, word); ok {
 			t.Errorf("another site takes it: %+v", got)
 		}
 		for i := range word {
 			forged := word[:i] + string(word[i]^1) + word[i+1:]
-			if got, ok := Read([][]byte{ours}, forged); ok {
+			if got, ok := ParseToken([][]byte{ours}, forged); ok {
 				t.Errorf("%q is no word of ours, and says %+v", forged, got)
 			}
-			if _, ok := Read([][]byte{ours}, word[:i]); ok {
+			if _, ok := ParseToken([][]byte{ours}, word[:i]); ok {
 				t.Errorf("%q is cut off, and counts", word[:i])
 			}
 		}
 	}
 	for _, word := range []string{"", "index.html", strings.Repeat("A", 24), strings.Repeat("A", 1e6), "\x00"} {
-		if _, ok := Read([][]byte{ours}, word); ok {
+		if _, ok := ParseToken([][]byte{ours}, word); ok {
 			t.Errorf("%.30q counts", word)
 		}
 	}
