@@ -1,0 +1,66 @@
+// Package task runs goroutines whose panics reach the goroutine that waits for them. An unrecovered panic in any
+// goroutine ends the process, so code that runs under a supervisor must start its goroutines through a Group.
+package task
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+)
+
+// A Group is like a sync.WaitGroup, except that Wait repeats the first panic of its goroutines. The zero value is ready
+// to use.
+type Group struct {
+	wg     sync.WaitGroup
+	cancel context.CancelFunc
+	first  atomic.Pointer[Panic]
+}
+
+// WithContext returns a Group and a context that is canceled when one of its goroutines panics or Wait returns. Use it
+// for goroutines that run until they are stopped.
+func WithContext(ctx context.Context) (*Group, context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	return &Group{cancel: cancel}, ctx
+}
+
+// A Panic is the value with which Wait panics.
+type Panic struct {
+	Value any    // the original argument of panic
+	Stack []byte // of the goroutine that panicked
+}
+
+func (p *Panic) Error() string { return fmt.Sprintf("%v\n%s", p.Value, p.Stack) }
+
+// Go calls f in a new goroutine.
+func (g *Group) Go(f func()) {
+	g.wg.Go(func() {
+		defer func() {
+			v := recover()
+			if v == nil {
+				return
+			}
+			p, nested := v.(*Panic)
+			if !nested {
+				p = &Panic{v, debug.Stack()}
+			}
+			g.first.CompareAndSwap(nil, p)
+			if g.cancel != nil {
+				g.cancel()
+			}
+		}()
+		f()
+	})
+}
+
+// Wait blocks until all goroutines have returned. If one of them panicked, Wait panics with a *Panic.
+func (g *Group) Wait() {
+	g.wg.Wait()
+	if g.cancel != nil {
+		g.cancel()
+	}
+	if p := g.first.Swap(nil); p != nil {
+		panic(p)
+	}
+}
