@@ -1,4 +1,4 @@
-// Package members connects the block table to the cluster. Entries of this node go from the table to the other nodes, and theirs come into
+// Package cluster connects the block table to the other nodes. Entries of this node go from the table to the other nodes, and theirs come into
 // the table and so into the kernel. Package gossip knows the members and transports bytes. Package replica decides which entries go
 // to which node.
 //

@@ -2,8 +2,10 @@ package config
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -43,3 +45,6 @@ func defaultWeights() [maillog.NumKinds]float64 {
 	w[maillog.DNSBLReject] = confirmedReject
 	return w
 }
+
+// SourceOf returns the prefix that is scored and blocked for a: the address itself, or its IPv6 network.
+func (c *Config) SourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, c.Block.IPv6Prefix) }

@@ -15,7 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/ops/replay"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -64,15 +63,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		ExitErrHandler: func(*cli.Context, error) {},
 		OnUsageError:   onUsage,
 		Action:         start,
-		Commands: append([]*cli.Command{
+		Commands: slices.Concat([]*cli.Command{
 			{Name: "run", Usage: "shield this host (the default)", Action: start, OnUsageError: onUsage, Flags: []cli.Flag{
 				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input, whatever logs the config names", Destination: &stdin},
 			}},
-			{Name: "check", Usage: "explain the config and what would be used, and change nothing", OnUsageError: onUsage, Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "config-only", Usage: "only read the config, and say nothing if it is good"},
-				&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"},
-			}, Action: func(x *cli.Context) error { return check(x, stdout) }},
-			replay.Command(stdout, terminal, onUsage),
+		}, operations.commands(stdout, terminal, onUsage), []*cli.Command{
 			// What the units run as root.
 			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
 				return ownFiles(x.String("config"), x.IsSet("config"))
@@ -80,13 +75,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 			{Name: "hook", Hidden: true, Usage: "run a program that the config names, for the agent at standard input", Action: func(x *cli.Context) error {
 				return serveHook(x.Context, os.Stdin, x.String("config"))
 			}},
-		}, shellCommands(stdout)...),
+		}, shellCommands(stdout)),
 	}
 	if len(args) > 1 && args[1] == cmdline.CompleteWord {
 		cmdline.Complete(stdout, app, args[2:], flagValues)
 		return exitOK
 	}
-	err := app.RunContext(ctx, replay.AloneAgainst(globalsFirst(args)))
+	err := app.RunContext(ctx, operations.rewriteArgs(globalsFirst(args)))
 	if err == nil {
 		return exitOK
 	}
@@ -102,30 +97,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitPermission
 	}
 	return exitFailed
-}
-
-// check is the command check.
-func check(x *cli.Context, stdout io.Writer) error {
-	text := stdout
-	switch format := x.String("output"); {
-	case x.NArg() > 0:
-		return noCommand(x)
-	case format == "json":
-		text = io.Discard
-	case format != "table":
-		return cmdline.UsageError{Err: fmt.Errorf("-o %.20q: table or json", format)}
-	}
-	var report checkReport
-	cfg, err := config.Read(x.String("config"), x.IsSet("config"))
-	if err == nil && !x.Bool("config-only") {
-		report, err = runCheck(x.Context, cfg, x.String("config"), text)
-	}
-	if x.String("output") == "json" {
-		if werr := report.WriteJSON(stdout, err); werr != nil {
-			return werr
-		}
-	}
-	return err
 }
 
 // globalsFirst moves --config and --log-level in front of the command: people write them behind it, too.

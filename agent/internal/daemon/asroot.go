@@ -1,4 +1,4 @@
-// Package asroot has the two commands that the agent's units run as root, outside the agent's sandbox. `mxshield-agent own` gives the
+// This file has the two commands that the agent's units run as root, outside the agent's sandbox. `mxshield-agent own` gives the
 // agent's files to its user. `mxshield-agent hook` runs a program that the config names or writes the cluster key: see package hook.
 //
 // Both trust only root's config, and nothing that the agent can write.

@@ -1,17 +1,16 @@
-// Package daemon is the program mxshield-agent. Begin with run.go, which creates the parts of the agent and connects them.
+// Package daemon is the program mxshield-agent. run.go starts and stops it, and package wiring constructs its
+// components.
 //
 // Exit codes: 0 stopped by a signal; 1 failed; 2 error in the command line or the config; 3 another agent is running;
 // 4 a permission is missing (the error names it).
 //
 // # Files
 //
-//	app.go       the command line; shell.go: completion and man pages
-//	run.go       start and stop
-//	shield.go    the wing that reads the log, blocks, and shares; desk.go: the one that helps the people around it
-//	house.go     periodic work; watchdog.go: tells systemd that the agent works
-//	conffile.go  the config file and its last valid copy; reload.go: a changed config
-//
-// Most tests here play with both wings at once, through type agent in agent_test.go.
+//	app.go          the command line; shell.go: completion and man pages; asroot.go: the commands that run as root
+//	run.go          start and stop
+//	features.go     what the program needs from the operator features; ops.go provides it
+//	maintenance.go  periodic work; watchdog.go: tells systemd that the agent works
+//	conffile.go     the config file and its last valid copy; reload.go: a changed config
 package daemon
 
 import (

@@ -15,7 +15,7 @@ import (
 
 // This file applies a changed config. Most keys that a reload can change are applied while the agent runs. But limits and
 // dry_run are constants of the program in the kernel, and formats have logs of their own, so the agent starts again within its process for
-// them (house.restart).
+// them (maintenance.restart).
 // Blocked sources stay blocked.
 
 // reloadable reports whether a reload applies a key. Keys have the names of config.Differs.
@@ -36,7 +36,7 @@ func takeOver(running, cfg *config.Config) *config.Config {
 }
 
 // reload applies what it can, and logs what needs a restart.
-func (h *house) reload(ctx context.Context) {
+func (h *maintenance) reload(ctx context.Context) {
 	sdNotify(h.log, sdnotify.Reloading)
 	defer sdNotify(h.log, sdnotify.Ready)
 	cfg, err := h.conf.read()
@@ -49,8 +49,8 @@ func (h *house) reload(ctx context.Context) {
 	changed := h.conf.running.Differs(cfg)
 	h.conf.reloaded(cfg)
 	h.answer(changed)
-	next := takeOver(h.core.Config, cfg)
-	if next.Limits != h.core.Config.Limits || !reflect.DeepEqual(next.Formats, h.core.Config.Formats) || next.DryRun != h.core.Config.DryRun || next.DNS.FindLists != h.core.Config.DNS.FindLists || h.core.Lists.Engine == nil && len(next.DNS.Lists) > 0 {
+	next := takeOver(h.cfg, cfg)
+	if next.Limits != h.cfg.Limits || !reflect.DeepEqual(next.Formats, h.cfg.Formats) || next.DryRun != h.cfg.DryRun || next.DNS.FindLists != h.cfg.DNS.FindLists || h.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
 		h.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
 		select {
 		case h.restart <- next:
@@ -63,7 +63,7 @@ func (h *house) reload(ctx context.Context) {
 }
 
 // answer tells the log and `systemctl status` which keys were applied and which need a restart.
-func (h *house) answer(changed []string) {
+func (h *maintenance) answer(changed []string) {
 	var taken, wait []string
 	for _, k := range changed {
 		if reloadable(k) {
@@ -84,22 +84,22 @@ func (h *house) answer(changed []string) {
 }
 
 // change passes the new settings to the parts of the running agent.
-func (h *house) change(ctx context.Context, next *config.Config) {
-	was := *h.core.Config
-	h.core.Never.Configure(next.Allow)
+func (h *maintenance) change(ctx context.Context, next *config.Config) {
+	was := h.cfg
+	h.cfg = next
+	h.core.Rules.Configure(next.Allow)
 	h.core.Names.Configure(next.Senders)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
-		h.mxs.Configure(next.OwnDomains)
+		h.core.MXs.Configure(next.OwnDomains)
 	}
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
-		h.core.Config.OwnDomains, h.core.Config.Traps = next.OwnDomains, next.Traps // nobody else reads these fields
-		h.core.ChangeTraps()
+		h.core.Pipeline.SetTraps(next)
 	}
-	h.core.Never.Refresh(ctx, true)
+	h.core.Rules.Refresh(ctx, true)
 	h.core.Lists.Reload(next.DNS.Lists)
-	h.core.Feeds.Fetched.Configure(next.Feeds)
-	if h.firstLook != nil {
-		h.firstLook.Retune(next)
+	h.ops.Reload(next)
+	if h.core.Preaccept != nil {
+		h.core.Preaccept.Retune(next)
 	}
 }
 

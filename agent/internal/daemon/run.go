@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
@@ -14,10 +16,18 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
-	"github.com/mxshield/mxshield/agent/internal/ops/export"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
+
+// Serve runs an agent with cfg until ctx ends. It has no config file, so it cannot reload.
+func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
+	return serve(ctx, cfg, nil, log)
+}
 
 // serve runs the agent until ctx ends. If a reloaded config needs it, the agent starts again with that config. If it cannot, it
 // starts with the config before.
@@ -25,7 +35,7 @@ func serve(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Lo
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP) // this must come first, because until then a SIGHUP ends the process
 	defer signal.Stop(hup)
-	sockets := fdstore.Receive(log, export.Addresses(cfg)...) // before a child process could inherit them
+	sockets := fdstore.Receive(log, operations.addresses(cfg)...) // before a child process could inherit them
 	var before *config.Config
 	for {
 		l := life{hup: hup, sockets: sockets}
@@ -52,39 +62,83 @@ type life struct {
 	next    *config.Config // the config for the next start; nil: the agent stops
 }
 
-// live makes the two wings of the agent, restores what an earlier one stored, and starts them. It runs until ctx ends or a reload needs another start.
+// openProcess acquires what only one agent can have: the control socket and the BPF objects. The caller must close the
+// listener, and the Shield if it is not nil.
+func openProcess(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger) (o wiring.Options, admin net.Listener, err error) {
+	o = wiring.Options{Config: cfg, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Sockets: sockets}
+	if o.Node, err = os.Hostname(); err != nil || o.Node == "" {
+		o.Node = "localhost"
+	}
+	if cfg.Cluster != nil {
+		o.Node = cfg.Cluster.Name
+	}
+	// The socket comes first, because it keeps a second agent from changing anything.
+	if admin, err = control.Listen(cfg.Socket); err != nil {
+		return o, nil, err
+	}
+	if o.Off, err = control.ReadMarker(filepath.Dir(cfg.State)); err == nil {
+		o.Shield, err = datapath.OpenShield(cfg, preaccept.HoldBudget(cfg.DNS.Lists), log, o.Warnings)
+	}
+	if err != nil {
+		admin.Close()
+		return o, nil, err
+	}
+	return o, admin, nil
+}
+
+// live constructs the components, restores what the previous agent saved, and starts the tasks. It runs until ctx ends
+// or a reload needs another start.
 func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Logger) (err error) {
-	s, err := newShield(cfg, log)
+	o, admin, err := openProcess(cfg, l.sockets, log)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	office := dispatch.Join(s.Pipeline) // it gets its part of the state file
-	if err := s.open(l.sockets); err != nil {
-		return err
+	defer admin.Close()
+	if o.Shield != nil {
+		defer o.Shield.Close()
 	}
-	d, err := newDesk(s, office, l.sockets)
+	panics := o.Panics
+	o.Resolver, err = resolve.New(resolve.Options{
+		Servers: cfg.DNS.Resolvers, Mishap: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
+	})
 	if err != nil {
 		return err
 	}
-	house := newHouse(office, conf, s.first, s.MXs)
-	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
-	s.Alive, house.alive = watchdog.lines, watchdog.house
-	s.restore(ctx, l.sockets)
-	d.restore()
-	if err := s.attach(); err != nil {
+	o.Querier = o.Resolver
+	core, err := wiring.NewCore(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer core.State.Close()
+	ops, err := operations.open(core)
+	if err != nil {
+		return err
+	}
+	core.Resume(ctx)
+	ops.Resume()
+	if err := core.Attach(); err != nil {
 		return err
 	}
 
+	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
+	house := &maintenance{
+		core: core, ops: ops, cfg: cfg, conf: conf, shield: o.Shield, log: log, alarms: o.Warnings,
+		alive: watchdog.house, restart: make(chan *config.Config, 1),
+	}
 	t := newTasks(ctx)
-	s.run(t, d.operator.RespondToPeer)
-	d.run(t)
+	for _, task := range core.Tasks(watchdog.lines) {
+		t.start(task.Run)
+	}
+	supervisor := health.NewSupervisor(o.Warnings, log)
+	for _, task := range ops.Tasks(admin) {
+		t.start(func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, task.Run) })
+	}
 	t.run(func(ctx context.Context) { house.run(ctx, l.hup) }, watchdog.run)
 	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
-		conf.works(s.Alarms, log)
+		conf.works(o.Warnings, log)
 	}
-	log.Info("running", "node", s.Node, "version", control.Version(), "blocks", s.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
+	log.Info("running", "node", o.Node, "version", control.Version(), "blocks", core.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
 	l.ran = true
 	select {
 	case <-ctx.Done():
@@ -99,8 +153,8 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	case l.next = <-house.restart: // there was a second reload
 	default:
 	}
-	d.hurry()
-	err = errors.Join(err, s.save())
+	ops.Flush()
+	err = errors.Join(err, core.Save())
 	log.Info("stopped; what is blocked stays blocked", "pins", cfg.Pins)
 	return err
 }

@@ -5,148 +5,158 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file processes log lines: it parses each line, scores the event, and passes it to the parts that need it.
-
-// NewParser creates the parser of all inputs, with the state that was stored together with the positions in the logs. There is
-// one parser for all, because one login or refusal may be in several logs and must count once.
-func (d *Pipeline) NewParser() { d.MakeParser(d.Traps(), d.Keeper.Saved("parser")) }
-
-// MakeParser creates a parser that continues with the state of another one.
-func (d *Pipeline) MakeParser(traps *maillog.Traps, known []byte) {
-	d.Parser = maillog.New(maillog.Options{Seed: d.Keeper.Seed, Several: d.Inputs.Several(), Formats: d.Config.Formats, Traps: traps, Recipients: true, Outgoing: true, Domains: d.Config.OwnDomains, Reporter: d.Config.Report.From})
-	if known != nil {
-		if err := d.Parser.Restore(known); err != nil {
-			d.Log.Warn("restore what the parser knew", "error", err)
-		}
-	}
-}
-
-// eventCount returns how many events were read.
-func (d *Pipeline) eventCount() (n uint64) {
-	d.Mu.Lock()
-	defer d.Mu.Unlock()
-	for _, kinds := range d.Events {
-		for _, k := range kinds {
-			n += k
-		}
-	}
-	return n
-}
-
-// ReadLines processes lines until ctx ends.
-func (d *Pipeline) ReadLines(ctx context.Context, lines <-chan tail.Batch) {
+// Run processes batches of lines until ctx ends. The watchdog sends on probe to check that the loop is running.
+func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.Alive:
+		case <-probe:
 		case b := <-lines:
-			d.News.Ring()
-			d.Take(&b)
-			d.Keeper.WaitForDisk(ctx)
+			p.o.OnLines()
+			p.Process(&b)
+			p.o.State.WaitForDisk(ctx)
 		}
 	}
 }
 
-// linesAtOnce is how many lines are processed before waiting requests can have the lock.
-const linesAtOnce = 64
+// linesPerLock is the number of lines that are processed before waiting requests can take the lock.
+const linesPerLock = 64
 
-// Take processes a batch of lines. The position in the log is saved in the same transaction as the results of the lines.
-func (d *Pipeline) Take(b *tail.Batch) {
-	d.Taking.Lock()
-	defer d.Taking.Unlock()
-	now := time.Now()
-	var at time.Time
-	for lines := range slices.Chunk(b.Lines, linesAtOnce) {
-		if t := d.takeSome(b, lines, now); !t.IsZero() {
-			at = t
+// Process handles a batch of lines. The position in the log is saved in the same transaction as their results.
+func (p *Pipeline) Process(b *tail.Batch) {
+	p.batchMu.Lock()
+	defer p.batchMu.Unlock()
+	at := p.clock(time.Now())
+	var last time.Time
+	for lines := range slices.Chunk(b.Lines, linesPerLock) {
+		if t := p.processChunk(b, lines, at); !t.IsZero() {
+			last = t
 		}
 	}
-	d.Mu.Lock()
-	defer d.Mu.Unlock()
-	d.Keeper.Mark(b.Input, b.Mark)
-	d.Inputs.Read(b, at)
-	if d.Lists.seen != nil {
-		d.Lists.seen.Flush()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.o.State.Mark(b.Input, b.Mark)
+	p.o.Inputs.Read(b, last)
+	if p.o.Lists.seen != nil {
+		p.o.Lists.seen.Flush()
 	}
 }
 
-// takeSome processes some lines and returns the time of their last event, or the zero time if there was none.
-func (d *Pipeline) takeSome(b *tail.Batch, lines [][]byte, now time.Time) (at time.Time) {
-	d.Mu.Lock()
-	defer d.Mu.Unlock()
-	d.Parser.Switch(b.Input, d.Inputs.MTA(b))
+// processChunk handles some lines of b and returns the time of their last event, or the zero time if there was none.
+func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at Clock) (last time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.parser.Switch(b.Input, p.o.Inputs.MTA(b))
 	var e maillog.Event // reused for all lines
-	events := 0
+	recognized := 0
 	for _, line := range lines {
-		if d.takeLineLocked(line, b.Read, &e, now) {
-			at = e.Time
-			events++
-		} else if d.Parser.Helps() {
-			events++ // so it is a log of this host's mail
+		if p.processLineLocked(line, b.Read, &e, at) {
+			last = e.Time
+			recognized++
+		} else if p.parser.Helps() {
+			recognized++ // no event, but the input is a log of this host's mail
 		}
 	}
-	d.Sight.Lines(b.Input, len(lines), events)
-	return at
+	p.o.SelfCheck.Lines(b.Input, len(lines), recognized)
+	return last
 }
 
-// takeLineLocked processes a line and reports whether it was an event. If the line causes a panic, it is skipped. Otherwise a
-// restarted agent would read it again and crash again.
-func (d *Pipeline) takeLineLocked(line []byte, read time.Time, e *maillog.Event, now time.Time) (told bool) {
-	defer d.Mishaps.Recover("log line", line)
-	parsed := d.Parser.Parse(line, read, e)
-	d.Desk.Line(d.Parser, e, parsed, false, now)
-	if !parsed {
+// processLineLocked handles one line and reports whether it was an event. A line that causes a panic is skipped;
+// otherwise a restarted agent would read it and crash again.
+func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Event, at Clock) bool {
+	defer p.o.Panics.Recover("log line", line)
+	if !p.parser.Parse(line, read, e) {
+		p.notifyLocked(func(o Observer) { o.OnLine(p.parser, nil, at) })
 		return false
 	}
-	d.Events[e.MTA][e.Kind] += uint64(e.Count)
-	d.Unnamed.Note(e)
-	d.Sight.Session(e, now)
-	if d.Config.Weights[e.Kind] > 0 {
-		d.Samples.Add(d.PrefixOf(e.Source), line)
+	p.countLocked(line, e, at.Now)
+	if !p.queryListsLocked(e, at.Now) {
+		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.Stale(e.Time) {
+			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy, and blocks
+		}
+		p.trackSourceLocked(e, at.Now)
+		p.notifyEventLocked(e, at)
 	}
-	d.Refusals.Note(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
-	if d.Lists.queueLocked(e, now) {
-		return true
-	}
-	if v, ok := d.Scorer.Observe(e, now); ok && !d.IsPast(e.Time, now) {
-		d.JudgeLocked(&v, e.Source, now)
-	}
-	d.Desk.Event(e, false, now)
-	d.noteKnownLocked(e, now)
-	d.Parole.Event(e, d.Config.Weights[e.Kind] > 0, now)
-	if p, ok := d.Cluster.Share(e, d.Scorer, now); ok {
-		d.elsewhereLocked(p, now)
-	}
-	for _, n := range d.Scorer.News() {
-		d.Log.Warn(n.Text, "notice", n.Key) // status shows it as long as it is true
-	}
+	p.notifyLocked(func(o Observer) { o.OnLine(p.parser, e, at) })
 	return true
 }
 
-// Traps returns the traps of the config without our own domains, and warns of those.
-func (d *Pipeline) Traps() *maillog.Traps {
-	traps, ours, err := allowlist.SoundTraps(d.Config)
+// countLocked records an event before it is scored: in the counters, the self-check, the sample lines and the mail
+// server's DNSBL rejections.
+func (p *Pipeline) countLocked(line []byte, e *maillog.Event, now time.Time) {
+	p.events[e.MTA][e.Kind] += uint64(e.Count)
+	p.unnamed.Note(e)
+	p.o.SelfCheck.Session(e, now)
+	if p.o.Config.Weights[e.Kind] > 0 {
+		p.samples.Add(p.o.Config.SourceOf(e.Source), line)
+	}
+	p.o.MTARejects.Note(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
+}
+
+// trackSourceLocked passes a scored event to the known senders, the probations and the other nodes.
+func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
+	p.noteKnownLocked(e, now)
+	p.o.Probation.Event(e, p.o.Config.Weights[e.Kind] > 0, now)
+	if source, ok := p.o.Cluster.Share(e, p.scorer, now); ok {
+		p.applyRemoteLocked(source, now)
+	}
+	p.logNoticesLocked()
+}
+
+// logNoticesLocked logs the scorer's new notices. The status shows each for as long as it applies.
+func (p *Pipeline) logNoticesLocked() {
+	for _, n := range p.scorer.News() {
+		p.o.Log.Warn(n.Text, "notice", n.Key)
+	}
+}
+
+// parserKey is the state file key of the parser's open sessions and messages.
+const parserKey = "parser"
+
+// newParserLocked creates the parser, which continues with saved if that is not nil.
+func (p *Pipeline) newParserLocked(saved []byte) {
+	p.parser = maillog.New(p.parsing)
+	if saved != nil {
+		if err := p.parser.Restore(saved); err != nil {
+			p.o.Log.Warn("restore what the parser knew", "error", err)
+		}
+	}
+}
+
+// validTraps returns the spamtraps of cfg without our own domains, and warns about those.
+func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
+	traps, ours, err := allowlist.SoundTraps(cfg)
 	if err != nil {
-		d.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
+		p.o.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
 	}
 	if len(ours) > 0 {
-		d.Alarms.Warn("traps", allowlist.TrapWarning(ours), nil)
+		p.o.Warnings.Warn("traps", allowlist.TrapWarning(ours), nil)
 	}
 	return traps
 }
 
-// ChangeTraps gives the traps of a new config to the parser, which keeps what it knows of sessions and messages.
-func (d *Pipeline) ChangeTraps() {
-	traps := d.Traps() // this asks Postfix, which takes time
-	d.Taking.Lock()
-	defer d.Taking.Unlock()
-	d.Mu.Lock()
-	defer d.Mu.Unlock()
-	d.MakeParser(traps, d.Parser.Pending())
+// SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
+func (p *Pipeline) SetTraps(cfg *config.Config) {
+	traps := p.validTraps(cfg) // runs postconf, so no lock may be held
+	p.batchMu.Lock()
+	defer p.batchMu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.parsing.Traps, p.parsing.Domains = traps, cfg.OwnDomains
+	p.newParserLocked(p.parser.Pending())
+}
+
+// ForgetLogins removes login names from the parser and from its saved state.
+func (p *Pipeline) ForgetLogins(names []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.parser.Forget(names...)
+	p.o.State.Put(parserKey, p.parser.Pending())
 }

@@ -4,26 +4,44 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
-	"github.com/mxshield/mxshield/bpf"
 )
 
-// OpenState opens the state file, and fills the table and the scores from it. It returns the positions in the logs.
-func (d *Pipeline) OpenState() (marks map[string][]byte, err error) {
-	renamed, err := d.Keeper.Open(d.Config.State, d.Node)
-	if err != nil {
-		return nil, err
-	}
+// Loaded is what Load has read from the state file.
+type Loaded struct {
+	Known       *known.Sources
+	Checkpoints map[string][]byte // how far each log was read
+
+	scorer     *score.Scorer
+	began      []byte
+	firstStart bool // see Backfill
+}
+
+// LoadOptions holds the arguments of Load.
+type LoadOptions struct {
+	Config   *config.Config
+	State    *store.Writer
+	Table    *block.Table
+	Warnings *health.Warnings
+	Log      *slog.Logger
+	// Wait reports whether a verdict must wait for the scores of other nodes. It is used only in a cluster.
+	Wait func(source netip.Prefix, now time.Time) bool
+}
+
+// Load fills the block table from the state file, and creates the scorer and the known senders with their saved state.
+func Load(o LoadOptions) (*Loaded, error) {
 	var bad, entries int
 	var firstBad error
 	var records []scoreRecord
@@ -32,9 +50,9 @@ func (d *Pipeline) OpenState() (marks map[string][]byte, err error) {
 			firstBad = err
 		}
 	}
-	marks, err = d.Keeper.Load(store.State{
+	checkpoints, err := o.State.Load(store.State{
 		Entry: func(e block.Entry) {
-			if _, err := d.Table.Load(e); err != nil {
+			if _, err := o.Table.Load(e); err != nil {
 				reject(err)
 			}
 			entries++
@@ -47,32 +65,44 @@ func (d *Pipeline) OpenState() (marks map[string][]byte, err error) {
 		return nil, err
 	}
 	now := time.Now()
-	d.Book.Load()
-	if renamed {
-		d.Keeper.Forget(cluster.ReplicaKey) // it has entries under the old name of this host
+	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), began: o.State.Saved(beganKey)}
+	scores := loadScores(l.scorer, records, reject)
+	if len(l.began) == 8 {
+		l.scorer.Installed(parseBegan(l.began))
+	} else if entries+scores == 0 { // otherwise an older release wrote the state, and its first start is unknown
+		l.scorer.Installed(now)
 	}
-	d.NewScorer()
-	scores := d.loadScores(records, reject)
-	if d.began = d.Keeper.Saved(beganKey); len(d.began) == 8 {
-		d.Scorer.Installed(parseBegan(d.began))
-	} else if entries+scores == 0 { // else an older release has written the state, and nobody knows when it began
-		d.Scorer.Installed(now)
-	}
-	d.Scorer.ResetMany(d.Keeper.Resets())
-	if err := d.openKnown(d.Steady(now)); err != nil {
-		reject(err)
-	}
-	if err := d.Desk.Restore(d.Keeper.Saved, d.Steady(now)); err != nil {
+	l.scorer.ResetMany(o.State.Resets())
+	l.firstStart = o.State.Saved(backfillKey) == nil && len(checkpoints) == 0 && l.scorer.Len() == 0
+	if err := l.loadKnown(o.State, o.Table.Steady(now)); err != nil {
 		reject(err)
 	}
 	if bad > 0 {
-		d.Alarms.Warn("state", hint.Count(bad, "record of the state file was refused", "records of the state file were refused"), firstBad)
+		o.Warnings.Warn("state", hint.Count(bad, "record of the state file was refused", "records of the state file were refused"), firstBad)
 	}
-	if newest := d.Table.Newest(); newest.After(now.Add(time.Minute)) {
-		d.Alarms.Warn("clock", fmt.Sprintf("the clock (%s) is behind the newest entry (%s): nothing expires until it is right", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
+	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
+		o.Warnings.Warn("clock", fmt.Sprintf("the clock (%s) is behind the newest entry (%s): nothing expires until it is right", now.Format(time.RFC3339), newest.Format(time.RFC3339)), nil)
 	}
-	d.Log.Info("read the state file", "path", d.Config.State, "records", entries, "scores", scores)
-	return marks, nil
+	o.Log.Info("read the state file", "path", o.Config.State, "records", entries, "scores", scores)
+	return l, nil
+}
+
+func newScorer(o *LoadOptions) *score.Scorer {
+	c := o.Config.Scoring(liveWeights(o.Config.Weights), o.State.Seed())
+	if o.Config.Cluster != nil {
+		c.Wait = o.Wait
+	}
+	c.Blocked = o.Table.Blocks
+	return score.New(c)
+}
+
+// loadKnown restores the known senders. Earlier releases stored only the credit of each source, in its score.
+func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
+	found, err := l.Known.Restore(state.Saved, now)
+	if !found {
+		l.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) { l.Known.Assume(a, last, messages, now) })
+	}
+	return err
 }
 
 // beganKey has the time from which on the score knows something, in seconds since 1970 (8 bytes, little endian).
@@ -85,11 +115,11 @@ type scoreRecord struct {
 }
 
 // loadScores fills the scorer, and returns how many records it took.
-func (d *Pipeline) loadScores(records []scoreRecord, reject func(error)) (n int) {
+func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error)) (n int) {
 	for _, r := range records {
-		load := d.Scorer.Load
+		load := scorer.Load
 		if r.old {
-			load = d.Scorer.LoadOld
+			load = scorer.LoadOld
 		}
 		if err := load(r.key, r.val); err != nil {
 			reject(err)
@@ -100,52 +130,25 @@ func (d *Pipeline) loadScores(records []scoreRecord, reject func(error)) (n int)
 	return n
 }
 
-// newTable creates the block table, which writes to the kernel.
-func newTable(node string, shield *bpf.Shield) *block.Table {
-	o := block.Options{Origin: node}
-	if shield != nil {
-		o.Sink = shield
-	}
-	return block.New(o)
-}
-
-// NewScorer creates the scorer, which asks the table what is blocked.
-func (d *Pipeline) NewScorer() {
-	c := d.Config.Scoring(liveWeights(d.Config.Weights), d.Keeper.Seed)
-	if d.Config.Cluster != nil {
-		c.Wait = func(source netip.Prefix, now time.Time) bool { return d.Cluster.Wait(source, now) }
-	}
-	c.Blocked = d.Table.Blocks
-	d.Scorer, d.Known = score.New(c), known.New(d.Keeper.Seed)
-}
-
 // changesLocked adds to a batch what has changed since the last batch.
-func (d *Pipeline) changesLocked(b *store.Batch) {
-	b.Entries = append(b.Entries, d.Table.Drain()...)
+func (p *Pipeline) changesLocked(b *store.Batch) {
+	b.Entries = append(b.Entries, p.o.Table.Drain()...)
 	b.Balances, b.Scores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	d.Scorer.Changed(put(b.Balances), put(b.Scores))
-	if at := d.Scorer.Began(); !at.IsZero() {
-		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, d.began) {
+	p.scorer.Changed(put(b.Balances), put(b.Scores))
+	if at := p.scorer.Began(); !at.IsZero() {
+		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.began) {
 			b.Put(beganKey, v)
-			d.began = v
+			p.began = v
 		}
 	}
-	now := d.Steady(time.Now())
-	d.Known.Save(b.Put, now)
-	d.Desk.Save(b.Put, now)
+	now := p.o.Table.Steady(time.Now())
+	p.o.Known.Save(b.Put, now)
 	if len(b.Marks) > 0 {
-		b.Put("parser", d.Parser.Pending())
+		b.Put(parserKey, p.parser.Pending())
 	}
-}
-
-// unsaved returns how many changed scores are in no batch yet.
-func (d *Pipeline) unsaved() int {
-	d.Mu.Lock()
-	defer d.Mu.Unlock()
-	return d.Scorer.Unsaved()
 }
 
 // liveWeights returns the weights for live log lines. Refusals because of a DNS list weigh 0, because only confirmed ones
@@ -153,4 +156,25 @@ func (d *Pipeline) unsaved() int {
 func liveWeights(w [maillog.NumKinds]float64) [maillog.NumKinds]float64 {
 	w[maillog.DNSBLReject] = 0
 	return w
+}
+
+// BetweenBatches implements store.Source.
+func (p *Pipeline) BetweenBatches(f func()) {
+	p.batchMu.Lock()
+	defer p.batchMu.Unlock()
+	f()
+}
+
+// WithChanges implements store.Source.
+func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f(p.changesLocked)
+}
+
+// Unsaved implements store.Source.
+func (p *Pipeline) Unsaved() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.scorer.Unsaved()
 }

@@ -32,9 +32,8 @@ type Rules struct {
 	allow []config.Allow
 	nets  []netip.Prefix // Postfix mynetworks
 	asked bool           // Postfix has answered; until then nets is what the state file has
-	Kick  wake.Bell
-	base  []block.Never // the last result of neverRules
-	next  time.Time     // when to refresh even if nothing seems to have changed
+	base  []block.Never  // the last result of neverRules
+	next  time.Time      // when to refresh even if nothing seems to have changed
 }
 
 const (
@@ -58,11 +57,11 @@ type Options struct {
 
 // New begins with what the state file has.
 func New(o Options) *Rules {
-	return &Rules{o: o, allow: o.Config.Allow, nets: store.ParseNets(o.State.Saved(netsKey)), Kick: o.Kick}
+	return &Rules{o: o, allow: o.Config.Allow, nets: store.ParseNets(o.State.Saved(netsKey))}
 }
 
 // Soon asks for a refresh.
-func (n *Rules) Soon() { n.Kick.Ring() }
+func (n *Rules) Soon() { n.o.Kick.Ring() }
 
 // Refresh collects the rules and gives them to the table if they have changed. If postfix is true, it also runs a command of
 // Postfix to read mynetworks.

@@ -148,7 +148,7 @@ func (b *Tracker) guessed(name string, now uint32) *control.AccountGuess {
 	if t == nil || !t.guess.on(now) {
 		return nil
 	}
-	_, members := b.members.count(b.Mark, name, now)
+	_, members := b.members.count(b.markOf, name, now)
 	return &control.AccountGuess{
 		Since: when(t.guess.Since), Last: when(t.guess.Last), Sources: t.from(now), Failures: int(t.guess.Failures), Members: members,
 	}

@@ -12,8 +12,7 @@ import (
 
 // Tracker is what is known of all accounts. It is safe for concurrent use.
 type Tracker struct {
-	// Mark returns how other members of the cluster know a login. nil: there is no cluster. Set it before the first Note.
-	Mark func(login string) Mark
+	markOf func(login string) Mark // nil without a cluster
 
 	mu      sync.Mutex
 	seed    maphash.Seed
@@ -35,6 +34,13 @@ type Tracker struct {
 func New(keep time.Duration) *Tracker {
 	b := &Tracker{seed: maphash.MakeSeed(), keep: uint32(keep / time.Second)}
 	b.people.init(b.keep)
+	return b
+}
+
+// NewShared is like New, for a node of a cluster. markOf returns the hash by which all nodes know a login.
+func NewShared(keep time.Duration, markOf func(login string) Mark) *Tracker {
+	b := New(keep)
+	b.markOf = markOf
 	return b
 }
 

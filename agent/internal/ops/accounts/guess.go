@@ -156,7 +156,7 @@ func (b *Tracker) failed(t *tally, name string, s source, at uint32) {
 	n, g := t.sources.len(at), &t.guess
 	all := n
 	if n >= ownShare && n < manySources {
-		others, _ := b.members.count(b.Mark, name, at)
+		others, _ := b.members.count(b.markOf, name, at)
 		all += others
 	}
 	networks := t.networks.len(at)

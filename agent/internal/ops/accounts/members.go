@@ -75,7 +75,7 @@ func (b *Tracker) Heard(member string, list []Tried, now time.Time) {
 func (b *Tracker) Tell(now time.Time) (list []Tried) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.Mark == nil {
+	if b.markOf == nil {
 		return nil
 	}
 	type tried struct {
@@ -90,7 +90,7 @@ func (b *Tracker) Tell(now time.Time) (list []Tried) {
 	}
 	slices.SortFunc(all, func(a, b tried) int { return b.sources - a.sources })
 	for _, t := range all[:min(len(all), maxTold)] {
-		list = append(list, Tried{b.Mark(t.name), t.sources})
+		list = append(list, Tried{b.markOf(t.name), t.sources})
 	}
 	return list
 }

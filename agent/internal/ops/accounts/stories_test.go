@@ -477,7 +477,7 @@ func TestMembers(t *testing.T) {
 	var books [3]*story
 	for i := range books {
 		books[i] = begin(t)
-		books[i].book.Mark = func(login string) (m Mark) { copy(m[:], login); return m }
+		books[i].book.markOf = func(login string) (m Mark) { copy(m[:], login); return m }
 		books[i].logsIn("anna", "203.0.113.7")
 	}
 	for i := range 3 * (manySources/3 + 8) {
@@ -495,9 +495,9 @@ func TestMembers(t *testing.T) {
 		}
 	}
 	s := begin(t)
-	s.book.Mark = books[0].book.Mark
+	s.book.markOf = books[0].book.markOf
 	s.logsIn("anna", "203.0.113.7")
-	s.book.Heard("liar", []Tried{{s.book.Mark("anna"), 1 << 30}}, s.now)
+	s.book.Heard("liar", []Tried{{s.book.markOf("anna"), 1 << 30}}, s.now)
 	for i := range manySources/2 - 2 {
 		s.noteAddr(maillog.AuthFailure, "anna", attacker(i))
 	}

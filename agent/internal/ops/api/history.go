@@ -2,13 +2,42 @@ package api
 
 import (
 	"context"
+	"log/slog"
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
+
+// HistoryOptions holds the dependencies of DropHistory.
+type HistoryOptions struct {
+	Log      *slog.Logger
+	State    *store.Writer
+	Table    *block.Table
+	Shield   *bpf.Shield // nil in a dry run
+	Pipeline *pipeline.Pipeline
+}
+
+// DropHistory records the number of drops and blocks for a month.
+type DropHistory struct {
+	o    HistoryOptions
+	past *History
+}
+
+// NewDropHistory returns a handler that uses the components in o.
+func NewDropHistory(o HistoryOptions) *DropHistory {
+	c := &DropHistory{o, NewHistory()}
+	if b := o.State.Saved(historyKey); b != nil {
+		if err := c.past.Decode(b); err != nil {
+			o.Log.Warn("the history of what was dropped begins anew", "error", err)
+		}
+	}
+	return c
+}
 
 const (
 	historyKey   = "history"        // in the state file; release 0.1.0 ignores it
@@ -16,24 +45,8 @@ const (
 	historyEvery = 10 * time.Minute // how often the history is written: a crash loses so much of it at most
 )
 
-// counts remembers for a month how much was dropped and blocked.
-type counts struct {
-	core *dispatch.Office
-	past *History
-}
-
-func NewCounts(core *dispatch.Office) *counts {
-	c := &counts{core, NewHistory()}
-	if b := core.Keeper.Saved(historyKey); b != nil {
-		if err := c.past.Decode(b); err != nil {
-			core.Log.Warn("the history of what was dropped begins anew", "error", err)
-		}
-	}
-	return c
-}
-
 // Run counts until ctx ends.
-func (c *counts) Run(ctx context.Context) {
+func (c *DropHistory) Run(ctx context.Context) {
 	count, store := time.NewTicker(countEvery), time.NewTicker(historyEvery)
 	defer count.Stop()
 	defer store.Stop()
@@ -51,28 +64,24 @@ func (c *counts) Run(ctx context.Context) {
 	}
 }
 
-func (c *counts) Store() { c.core.Keeper.Put(historyKey, c.past.Encode()) }
+func (c *DropHistory) Store() { c.o.State.Put(historyKey, c.past.Encode()) }
 
-func (c *counts) Note(now time.Time) {
+func (c *DropHistory) Note(now time.Time) {
 	drops, err := c.drops()
 	if err != nil {
 		return // status warns of it
 	}
-	t := Totals{Drops: drops, Blocks: c.core.Table.Count(now).Blocks}
-	c.core.Locked(func() {
-		for _, n := range c.core.Made {
-			t.Made += n
-		}
-	})
-	c.past.Note(c.core.Steady(now), t)
+	t := Totals{Drops: drops, Blocks: c.o.Table.Count(now).Blocks}
+	t.Made = c.o.Pipeline.BlocksMade()
+	c.past.Note(c.o.Table.Steady(now), t)
 }
 
 // drops returns how many packets the kernel has dropped.
-func (c *counts) drops() (sum uint64, err error) {
-	if c.core.Shield == nil {
+func (c *DropHistory) drops() (sum uint64, err error) {
+	if c.o.Shield == nil {
 		return 0, nil // a dry run drops nothing
 	}
-	counters, err := c.core.Shield.Counters()
+	counters, err := c.o.Shield.Counters()
 	for r, n := range counters {
 		if strings.HasPrefix(bpf.Reason(r).String(), "drop") {
 			sum += n
@@ -82,4 +91,4 @@ func (c *counts) drops() (sum uint64, err error) {
 }
 
 // History answers `history`.
-func (d *Server) History() control.History { return d.Counts.past.Get(d.Core.Steady(time.Now())) }
+func (c *DropHistory) History() control.History { return c.past.Get(c.o.Table.Steady(time.Now())) }

@@ -2,48 +2,46 @@ package api
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/ops/export"
 )
 
-// This file answers on the sockets of the agent. Each has a server of its own, so that nobody can take the places of others.
-
-// Serve answers on a socket until ctx ends.
-func (d *Server) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
-	s := control.NewServer(d, d.log)
-	s.OnMishap(func(string, any, []byte) { d.Core.Mishaps.Add("request", time.Now()) }) // the server has logged it
-	s.Limit(rights)
-	return s.Run(ctx, l)
+// Sockets serves the control API on Unix sockets. Each socket has its own HTTP server, so that the clients of one
+// cannot use up the connections of another.
+type Sockets struct {
+	agent    control.Agent
+	warnings *health.Warnings
+	panics   *health.Panics
+	log      *slog.Logger
 }
 
-// ServeHelpdesk answers on the helpdesk's socket until ctx ends.
-func (d *Server) ServeHelpdesk(ctx context.Context) {
-	d.keepSocket(ctx, "desk", "the helpdesk's socket", control.DeskSocket(d.Core.Config.Socket))
+// NewSockets returns Sockets that pass requests to agent.
+func NewSockets(agent control.Agent, warnings *health.Warnings, panics *health.Panics, log *slog.Logger) *Sockets {
+	return &Sockets{agent, warnings, panics, log}
 }
 
-// ServeComplaints answers on the socket of scripts that pass on complaints until ctx ends.
-func (d *Server) ServeComplaints(ctx context.Context) {
-	d.keepSocket(ctx, "complain", "the socket for complaints", control.ComplainSocket(d.Core.Config.Socket))
+// Serve answers requests on l until ctx ends. If rights is nil, all requests are allowed.
+func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
+	server := control.NewServer(s.agent, s.log)
+	server.OnMishap(func(string, any, []byte) { s.panics.Add("request", time.Now()) }) // the server has logged it
+	server.Limit(rights)
+	return server.Run(ctx, l)
 }
 
-// ServeSenders answers the page for blocked senders until ctx ends.
-func (d *Server) ServeSenders(ctx context.Context) {
-	if d.Core.Page != nil {
-		d.keepSocket(ctx, "sender", "the socket for blocked senders", control.SenderSocket(d.Core.Config.Socket))
-	}
-}
-
-// keepSocket answers on a socket without which the shield works.
-func (d *Server) keepSocket(ctx context.Context, key, name string, socket control.Socket) {
-	export.Retry(ctx, d.alarms, key, name+" "+socket.Path+" cannot be used", func() error {
+// Keep opens a restricted socket and serves it until ctx ends. While that fails, it warns under key and retries.
+func (s *Sockets) Keep(ctx context.Context, key, name string, socket control.Socket) {
+	export.Retry(ctx, s.warnings, key, name+" "+socket.Path+" cannot be used", func() error {
 		l, err := socket.Listen()
 		if err != nil {
 			return err
 		}
-		d.alarms.Clear(key)
-		return d.Serve(ctx, l, socket.Rights)
+		defer l.Close()
+		s.warnings.Clear(key)
+		return s.Serve(ctx, l, socket.Rights)
 	})
 }

@@ -1,8 +1,3 @@
-// Package talkers finds the sources that send most packets right now, from samples of them or from counts. It keeps a fixed number of sources (see
-// [sketch.Top]), so forged addresses cannot make it grow.
-//
-// The weight of a sample halves each HalfLife. Instead of lowering all weights all the time, newer samples weigh more. That keeps the
-// order. Now and then all weights are scaled down.
 package api
 
 import (
@@ -16,6 +11,12 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
+
+// This file finds the sources that send most packets right now, from samples of them or from counts. It keeps a fixed number of sources (see
+// [sketch.Top]), so forged addresses cannot make it grow.
+//
+// The weight of a sample halves each HalfLife. Instead of lowering all weights all the time, newer samples weigh more. That keeps the
+// order. Now and then all weights are scaled down.
 
 const (
 	// HalfLife is how fast samples are forgotten. Rates are averages of about this time.

@@ -1,7 +1,3 @@
-// Package history remembers how much was dropped and blocked: minute by minute for a day, and hour by hour for a month. Its memory
-// does not grow.
-//
-// Note takes totals. What they have grown since the last call belongs to the minute and to the hour of this call.
 package api
 
 import (
@@ -13,6 +9,11 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 )
+
+// This file remembers how much was dropped and blocked: minute by minute for a day, and hour by hour for a month. Its memory
+// does not grow.
+//
+// Note takes totals. What they have grown since the last call belongs to the minute and to the hour of this call.
 
 // Totals are what is counted.
 type Totals struct {

@@ -5,12 +5,35 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/bpf"
 )
+
+// TopOptions holds the dependencies of TopHandler.
+type TopOptions struct {
+	Warnings *health.Warnings
+	Table    *block.Table
+	Shield   *bpf.Shield // nil in a dry run
+}
+
+// TopHandler reports the sources with the most dropped packets.
+type TopHandler struct {
+	o       TopOptions
+	samples *dropSamples
+	drops   *dropCounts // nil in a dry run
+}
+
+// NewTopHandler returns a handler that uses the components in o.
+func NewTopHandler(o TopOptions) *TopHandler {
+	h := &TopHandler{o: o, samples: newDropSamples(o.Shield, o.Warnings)}
+	if o.Shield != nil {
+		h.drops = newDropCounts(o.Shield)
+	}
+	return h
+}
 
 // maxTalkers is how many sources of dropped packets are counted separately.
 const maxTalkers = 1024
@@ -47,22 +70,22 @@ func (s *dropSamples) top(limit int, now time.Time) ([]Talker, map[string]float6
 }
 
 // Top answers `top`.
-func (d *Server) Top(limit int) (control.Top, error) {
+func (h *TopHandler) Top(limit int) (control.Top, error) {
 	now := time.Now()
 	t := control.Top{Now: now.UTC(), SampleEvery: bpf.SampleEvery, Window: HalfLife.String(), Reasons: map[string]float64{}, Talkers: []control.Talker{}}
-	if d.shield == nil {
+	if h.o.Shield == nil {
 		return t, nil // a dry run drops nothing
 	}
 	var err error
-	if t.Lost, err = d.shield.SamplesLost(); err != nil {
+	if t.Lost, err = h.o.Shield.SamplesLost(); err != nil {
 		return t, err
 	}
-	if err := d.Drops.Look(now); err != nil {
+	if err := h.drops.Look(now); err != nil {
 		return t, err
 	}
-	exact, reasons := d.Drops.Top(limit, now)
+	exact, reasons := h.drops.Top(limit, now)
 	t.Reasons = reasons
-	list, _ := d.Samples.top(limit, now)
+	list, _ := h.samples.top(limit, now)
 	for _, k := range list {
 		row := control.Talker{Source: k.Source, Rate: k.Rate * bpf.SampleEvery, Error: k.Error * bpf.SampleEvery, Reasons: k.Reasons, Ports: k.Ports, Last: k.Last.UTC()}
 		for r := range row.Reasons {
@@ -73,21 +96,15 @@ func (d *Server) Top(limit int) (control.Top, error) {
 	t.Talkers = withExact(t.Talkers, exact, limit)
 	for i := range t.Talkers {
 		row := &t.Talkers[i]
-		if by := d.Core.Table.Decide(row.Source, now).By; by != nil {
-			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropsOf(d.shield, by.Prefix)
+		if by := h.o.Table.Decide(row.Source, now).By; by != nil {
+			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropsOf(h.o.Shield, by.Prefix)
 		}
 	}
 	return t, nil
 }
 
-// limits is what status says of them; nil if there are none.
-func limits(cfg *config.Config) *control.Limits {
-	l := cfg.Limits
-	if l.SYNPerSource == 0 && l.SYNTotal == 0 || cfg.DryRun {
-		return nil
-	}
-	return &control.Limits{
-		SYNPerSource: l.SYNPerSource, SourceBurst: l.SYNPerSource * bpf.SourceBurst,
-		SYNTotal: l.SYNTotal, TotalBurst: l.SYNTotal * bpf.TotalBurst,
-	}
-}
+// RunSamples reads the samples of dropped packets until ctx ends. It must not be called in a dry run.
+func (h *TopHandler) RunSamples(ctx context.Context) { h.samples.Run(ctx) }
+
+// RunCounters polls the drop counters of the blocks until ctx ends. It must not be called in a dry run.
+func (h *TopHandler) RunCounters(ctx context.Context) { h.drops.Run(ctx) }

@@ -21,8 +21,8 @@ const (
 	failureTimeout = time.Minute
 )
 
-// watchers tracks the clients of GET /v1/watch. Each request has a connection of its own, so a watcher is identified by its process.
-type watchers struct {
+// Watchers tracks the clients of GET /v1/watch. Each request has a connection of its own, so a watcher is identified by its process.
+type Watchers struct {
 	running func(pid int) bool
 
 	mu       sync.Mutex
@@ -40,15 +40,16 @@ type hookFailure struct {
 	reason string
 }
 
-func newWatchers() *watchers {
-	return &watchers{running: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
+// NewWatchers returns an empty registry.
+func NewWatchers() *Watchers {
+	return &Watchers{running: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
 }
 
 // processExists also works for the processes of other users, for which kill(2) returns EPERM.
 func processExists(pid int) bool { return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
 // WatchStarted implements control.WatcherRegistry.
-func (t *watchers) WatchStarted(w control.Watcher) (done func()) {
+func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := t.clients[w]
@@ -68,7 +69,7 @@ func (t *watchers) WatchStarted(w control.Watcher) (done func()) {
 }
 
 // WatchFailed implements control.WatcherRegistry.
-func (t *watchers) WatchFailed(w control.Watcher, reason string) {
+func (t *Watchers) WatchFailed(w control.Watcher, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
@@ -78,7 +79,7 @@ func (t *watchers) WatchFailed(w control.Watcher, reason string) {
 	}
 }
 
-func (t *watchers) expireLocked(now time.Time) {
+func (t *Watchers) expireLocked(now time.Time) {
 	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.at) > failureTimeout })
 	maps.DeleteFunc(t.clients, func(w control.Watcher, s *watcherState) bool {
 		switch {
@@ -92,7 +93,7 @@ func (t *watchers) expireLocked(now time.Time) {
 }
 
 // report adds the watchers to the status, and warns of hooks that fail.
-func (t *watchers) report(to *control.Status, warnings map[string]string) {
+func (t *Watchers) report(to *control.Status, warnings map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()

@@ -12,7 +12,7 @@ import (
 func TestWatchersInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		alive := true
-		w := newWatchers()
+		w := NewWatchers()
 		w.running = func(int) bool { return alive }
 		expect := func(when string, listed int, warning string) {
 			t.Helper()

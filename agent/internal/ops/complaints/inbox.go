@@ -182,7 +182,7 @@ func letterOf(c *Complaint) logsearch.Letter {
 
 // numberOf returns the number by which a reporter is remembered. Nobody can tell the name from it without the state file.
 func (c *Inbox) numberOf(name string) uint64 {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), c.o.State.Seed))
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), c.o.State.Seed()))
 	return binary.BigEndian.Uint64(sum[:])
 }
 

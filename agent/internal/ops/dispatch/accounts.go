@@ -1,51 +1,117 @@
 package dispatch
 
 import (
+	"context"
+	"errors"
 	"fmt"
-	"net/netip"
+	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file connects package accounts with the log lines, the judge, the messages and mxshieldctl. accounts_members.go connects it with
-// the other members of the cluster.
+// AccountOptions holds the dependencies of an AccountMonitor.
+type AccountOptions struct {
+	Config    *config.Config
+	Table     *block.Table
+	State     *store.Writer
+	Log       *slog.Logger
+	Logins    *accounts.Tracker
+	Hasher    *LoginHasher // nil without a cluster
+	Anomalies *anomaly.Detector
+	Alerts    *notify.Collector
+	Users     *LocalUsers
 
-// Event takes in who logs in or fails, and stops the sources that guess.
-func (d *Office) Event(e *maillog.Event, old bool, now time.Time) {
-	news := d.Accounts.Note(e, d.Steady(now))
-	if old || d.IsPast(e.Time, now) {
-		return
-	}
-	for _, a := range news.Stop {
-		if d.PrefixOf(a).Contains(e.Source) {
-			a = e.Source
+	RulesChanged func() // asks for a refresh of the allowlist, which includes Exemptions
+}
+
+// An AccountMonitor watches the accounts of our own users for password guessing and for abuse.
+type AccountMonitor struct {
+	o          AccountOptions
+	exemptions loginExemptions
+	sendsBy    atomic.Uint32 // the maillog.MTA that sent our last outgoing message
+}
+
+// NewAccountMonitor returns an AccountMonitor. Call Restore before the first event.
+func NewAccountMonitor(o AccountOptions) *AccountMonitor {
+	m := &AccountMonitor{o: o}
+	o.State.RegisterMany(func(put func(string, []byte)) {
+		o.Logins.Save(put, o.Table.Steady(time.Now()))
+		o.Anomalies.Save(put)
+	})
+	return m
+}
+
+// Restore loads the state that the previous agent saved.
+func (m *AccountMonitor) Restore() error {
+	now := m.o.Table.Steady(time.Now())
+	return errors.Join(m.o.Logins.Restore(m.o.State.Saved, now), m.o.Anomalies.Restore(m.o.State.Saved, now))
+}
+
+// ForceSave makes the next commit include the changes that would otherwise be saved later.
+func (m *AccountMonitor) ForceSave() {
+	m.o.Logins.Hurry()
+	m.o.Anomalies.Hurry()
+}
+
+// Run calls Tick once a minute until ctx ends.
+func (m *AccountMonitor) Run(ctx context.Context) {
+	tick := time.NewTicker(time.Minute)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-tick.C:
+			m.Tick(m.o.Table.Steady(now))
 		}
-		d.stopGuessLocked(a, news.From, now)
-	}
-	for i := range news.Cases {
-		d.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", news.Cases[i].Kind)
-		d.Messenger.Account(&news.Cases[i], now)
 	}
 }
 
-// stopGuessLocked blocks a source that tried the password of an account which is guessed from many addresses.
-func (d *Office) stopGuessLocked(a netip.Addr, from int, now time.Time) {
-	p, scope := d.PrefixOf(a), block.AuthBrute.Scope()
-	if d.Table.Blocks(p, scope, now) {
-		return
+// Tick expires old records and updates the open cases.
+func (m *AccountMonitor) Tick(now time.Time) {
+	m.tickLogins(now)
+	m.tickAnomalies(now)
+}
+
+// Exemptions returns the allowlist rules for networks of our users that other nodes block.
+func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules() }
+
+// observeEvent records a login or a failure, and returns the sources to block for password guessing.
+func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.Guesser) {
+	result := m.o.Logins.Note(e, m.o.Table.Steady(at.Now))
+	if at.Stale(e.Time) {
+		return nil
 	}
-	if d.Guests.dismiss(p) {
-		d.Never.Soon()
-		return // that rule still holds; the next failure leads to the block
+	for _, a := range result.Stop {
+		source := m.o.Config.SourceOf(a)
+		if source.Contains(e.Source) {
+			a = e.Source
+		}
+		switch {
+		case m.o.Table.Blocks(source, block.AuthBrute.Scope(), at.Now):
+		case m.exemptions.revoke(source):
+			m.o.RulesChanged() // the rule applies until the refresh; the next failure leads to the block
+		default:
+			guessers = append(guessers, pipeline.Guesser{Addr: a, Sources: result.From, Until: at.Now.Add(accounts.Pause)})
+		}
 	}
-	v := d.Scorer.Guesser(p, a, from, now.Add(accounts.Pause), now)
-	d.JudgeLocked(&v, a, now)
+	for i := range result.Cases {
+		m.o.Log.Warn("an account needs somebody: `mxshieldctl accounts` names it", "case", result.Cases[i].Kind)
+		m.o.Alerts.Account(&result.Cases[i], at.Now)
+	}
+	return guessers
 }
 
 const (
@@ -53,27 +119,28 @@ const (
 	loginAlarm = 24 * time.Hour // how long status warns of a login from a new network
 )
 
-// AccountStatus warns of guessed accounts.
-func (d *Office) AccountStatus(_ *control.Status, warnings map[string]string) {
-	now := d.Steady(time.Now())
+// Status warns about guessed and compromised accounts.
+func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
+	m.warnCompromised(warnings)
+	now := m.o.Table.Steady(time.Now())
 	var guessed, logins, entered []string
-	for _, a := range d.Accounts.Guessed(now) {
+	for _, a := range m.o.Logins.Guessed(now) {
 		logins = append(logins, a.Login)
 		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
 	}
-	for _, c := range d.Accounts.Cases(control.CaseNewNetwork, now.Add(-loginAlarm)) {
+	for _, c := range m.o.Logins.Cases(control.CaseNewNetwork, now.Add(-loginAlarm)) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "somebody guesses the password of " + Some(guessed) + "; each of these addresses gets one try an hour: `" + AccountsCommand(logins) + "`"
+		warnings["accounts guessed"] = "somebody guesses the password of " + Some(guessed) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + Some(entered) + "; ask the owner, `" + AccountsCommand(entered) + "` has the network"
+		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + Some(entered) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
 	}
 }
 
-// AccountsCommand is the command that tells more of these accounts, ready to be pasted into a shell.
-func AccountsCommand(logins []string) string {
+// accountsCommand is the command that tells more of these accounts, ready to be pasted into a shell.
+func accountsCommand(logins []string) string {
 	if len(logins) != 1 || strings.Trim(strings.ToLower(logins[0]), "abcdefghijklmnopqrstuvwxyz0123456789-_.+@") != "" || strings.HasPrefix(logins[0], "-") {
 		return "mxshieldctl accounts"
 	}

@@ -84,5 +84,5 @@ var topicOf = []struct {
 	{"blind silent", logsTopic}, {"blind unread ", logsTopic}, {"unread ", logsTopic}, {"ended ", logsTopic}, {"input", logsTopic},
 	{"blind ", packetsTopic}, {"attach", packetsTopic}, {"kernel", packetsTopic}, {"unenforced", packetsTopic},
 	{"flood few ", fullTopic}, {"open relay", relayTopic}, {"list ", dnsListTopic}, {"feed ", feedTopic},
-	{"config on disk", nil}, {"config", agentTopic}, {"unsaved", agentTopic}, // that a change waits for a restart is no news
+	{"config on disk", nil}, {"config", agentTopic}, {"unsaved", agentTopic}, {"task ", agentTopic}, // that a change waits for a restart is no news
 }

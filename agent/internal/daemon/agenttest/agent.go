@@ -1,0 +1,145 @@
+// Package agenttest constructs agents for tests, with the same wiring as the daemon. By default an Agent has no BPF
+// program, no sockets and no running tasks, so a test decides when lines are processed and the state is saved.
+package agenttest
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// An Agent gives a test access to the components and to the options that they were constructed with.
+type Agent struct {
+	wiring.Options
+	*wiring.Core
+	*wiring.Ops
+
+	options []Option
+}
+
+// An Option changes the config or the dependencies before the components are constructed.
+type Option func(*wiring.Options)
+
+// Config returns an Option that calls edit with the config.
+func Config(edit func(*config.Config)) Option { return func(o *wiring.Options) { edit(o.Config) } }
+
+// Resolver returns an Option that sends all DNS queries to r.
+func Resolver(r *resolve.Resolver) Option { return func(o *wiring.Options) { o.Resolver = r } }
+
+// New returns an agent named "test" with an empty state file and an empty log in a temporary directory. It has no
+// allow rules by name, and its resolver reaches no server.
+func New(t testing.TB, options ...Option) *Agent {
+	t.Helper()
+	return Open(t, nil, options...)
+}
+
+// Open is like New, with state as the content of the state file.
+func Open(t testing.TB, state []byte, options ...Option) *Agent {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
+	cfg.Senders, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
+	must(os.WriteFile(cfg.Logs[0].File, nil, 0o600))
+	o := wiring.Options{Config: cfg, Node: "test", Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log)}
+	for _, apply := range options {
+		apply(&o)
+	}
+	if state != nil {
+		must(os.WriteFile(o.Config.State, state, 0o600))
+	}
+	var err error
+	if o.Resolver == nil {
+		o.Resolver, err = resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+		must(err)
+		t.Cleanup(o.Resolver.Close)
+	}
+	if o.Querier == nil {
+		o.Querier = o.Resolver
+	}
+	a := &Agent{Options: o, options: options}
+	a.Core, err = wiring.NewCore(t.Context(), o)
+	must(err)
+	t.Cleanup(func() { a.State.Close() })
+	a.Ops, err = wiring.NewOps(a.Core)
+	must(err)
+	a.Pipeline.Resume()
+	return a
+}
+
+// Commit writes all changes to the state file.
+func (a *Agent) Commit(t testing.TB) {
+	t.Helper()
+	if err := a.State.Commit(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Restart returns a new agent with a copy of the current state file, as after SIGKILL. It has the options of a,
+// followed by more.
+func (a *Agent) Restart(t testing.TB, more ...Option) *Agent {
+	t.Helper()
+	state, err := os.ReadFile(a.Config.State)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Open(t, state, slices.Concat(a.options, more)...)
+}
+
+// Drops reports whether the block table drops packets from the address addr.
+func (a *Agent) Drops(addr string) bool {
+	return a.Table.Decide(block.SourceOf(netip.MustParseAddr(addr), 128), time.Now()).Drop
+}
+
+// RunLookups starts the tasks that query the DNS and refresh the allowlist.
+func (a *Agent) RunLookups(t testing.TB) (stop func()) {
+	return Go(t, a.Names.Run, a.Pipeline.RunLookups, func(ctx context.Context) { _ = a.Lists.Run(ctx) }, func(ctx context.Context) {
+		for {
+			select {
+			case <-a.RulesChanged:
+				a.Rules.Refresh(ctx, false)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+}
+
+// Go runs tasks until the test ends or stop is called. stop waits for them.
+func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var all sync.WaitGroup
+	for _, run := range tasks {
+		all.Go(func() { run(ctx) })
+	}
+	stop = sync.OnceFunc(func() { cancel(); all.Wait() })
+	t.Cleanup(stop)
+	return stop
+}
+
+// Eventually waits until ok reports true. what completes the sentence "timed out waiting until".
+func Eventually(t testing.TB, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}

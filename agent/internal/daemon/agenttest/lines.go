@@ -1,0 +1,71 @@
+package agenttest
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Trap is an Option that makes trap@example.org a spamtrap, as AttackLines needs it.
+func Trap(o *wiring.Options) {
+	o.Config.Traps = new(maillog.Traps)
+	if err := o.Config.Traps.Add("trap@example.org"); err != nil {
+		panic(err)
+	}
+}
+
+// Allow returns an Option that adds allow rules by name, such as "domain:example.org".
+func Allow(rules ...string) Option {
+	return func(o *wiring.Options) {
+		for _, rule := range rules {
+			s, err := dnsallow.Parse(rule)
+			if err != nil {
+				panic(err)
+			}
+			o.Config.Senders = append(o.Config.Senders, s)
+		}
+	}
+}
+
+// Attacker returns the address of source number i in AttackLines. Each is in another /24.
+func Attacker(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60 % 251), byte(i / 60 / 251 % 251), byte(i / 60 / 251 / 251)})
+}
+
+// AttackLines returns one spamtrap hit for each of n sources, beginning with number from. One hit causes a block.
+func AttackLines(from, n int) (lines [][]byte) {
+	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")
+	for i := from; i < from+n; i++ {
+		lines = append(lines, fmt.Appendf(nil, "%s mx1 postfix/smtpd[9]: %s", now, rejectedRecipient(Attacker(i).String(), "trap")))
+	}
+	return lines
+}
+
+// UnknownRecipient returns the message that smtpd logs when client names a recipient that does not exist.
+func UnknownRecipient(client string) string { return rejectedRecipient(client, "x") }
+
+func rejectedRecipient(client, user string) string {
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: "+
+		"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<h>", client, user)
+}
+
+// SMTPD processes messages of Postfix's smtpd as one batch of log lines with the current time.
+func (a *Agent) SMTPD(messages ...string) {
+	b := &tail.Batch{Input: "file:test", Read: time.Now()}
+	for _, m := range messages {
+		b.Lines = append(b.Lines, []byte(b.Read.Format(time.Stamp)+" mx postfix/smtpd[7]: "+m))
+	}
+	a.Pipeline.Process(b)
+}
+
+// GuessRecipients processes n lines in which client names an unknown recipient.
+func (a *Agent) GuessRecipients(client string, n int) {
+	for range n {
+		a.SMTPD(UnknownRecipient(client))
+	}
+}

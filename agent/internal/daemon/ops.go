@@ -1,0 +1,58 @@
+package daemon
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/ops/check"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
+	"github.com/mxshield/mxshield/agent/internal/ops/replay"
+)
+
+// This file is the only one of the package that uses the operator features. The agent builds and blocks without it.
+
+func init() {
+	operations = operatorFeatures{
+		commands: operatorCommands, rewriteArgs: replay.AloneAgainst, addresses: export.Addresses,
+		open: func(c *wiring.Core) (features, error) { return wiring.NewOps(c) },
+	}
+}
+
+func operatorCommands(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command {
+	return []*cli.Command{
+		{Name: "check", Usage: "explain the config and what would be used, and change nothing", OnUsageError: onUsage, Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "config-only", Usage: "only read the config, and say nothing if it is good"},
+			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"},
+		}, Action: func(x *cli.Context) error { return runCheck(x, stdout) }},
+		replay.Command(stdout, terminal, onUsage),
+	}
+}
+
+// runCheck implements the command check.
+func runCheck(x *cli.Context, stdout io.Writer) error {
+	text := stdout
+	switch format := x.String("output"); {
+	case x.NArg() > 0:
+		return noCommand(x)
+	case format == "json":
+		text = io.Discard
+	case format != "table":
+		return cmdline.UsageError{Err: fmt.Errorf("-o %.20q: table or json", format)}
+	}
+	var report check.Report
+	cfg, err := config.Read(x.String("config"), x.IsSet("config"))
+	if err == nil && !x.Bool("config-only") {
+		report, err = check.Run(x.Context, cfg, x.String("config"), text)
+	}
+	if x.String("output") == "json" {
+		if werr := report.WriteJSON(stdout, err); werr != nil {
+			return werr
+		}
+	}
+	return err
+}

@@ -1,0 +1,275 @@
+// Package wiring constructs the agent's components and connects them. core.go builds what reads logs, blocks and
+// shares blocks. ops.go adds the operator features; Core works without that file.
+//
+// Each component receives only what it uses, and none of them sees a Core or an Ops. Where two components need each
+// other, the first one gets a function that calls the second, and does not call it during its own construction.
+package wiring
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+// Options holds what the process provides to the components.
+type Options struct {
+	Config   *config.Config
+	Node     string
+	Log      *slog.Logger
+	Warnings *health.Warnings
+	Panics   *health.Panics
+	Shield   *bpf.Shield      // nil in a dry run
+	Off      *control.Marker  // set if the previous agent was switched off
+	Sockets  *fdstore.Sockets // may be nil
+	Resolver *resolve.Resolver
+	Querier  dnslist.Resolver // sends the DNSBL queries; usually Resolver
+}
+
+// Core holds the components that read logs, block and share blocks.
+type Core struct {
+	Table      *block.Table
+	State      *store.Writer
+	Inputs     *inputs.Logs
+	Pipeline   *pipeline.Pipeline
+	Known      *known.Sources
+	Lists      *pipeline.DNSLists
+	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	Rules      *allowlist.Rules
+	Registry   *allowlist.Registry
+	Names      *allowlist.Names
+	MXs        *allowlist.OwnMXs
+	Attachment *datapath.Attachment
+	Ports      *datapath.Ports
+	SelfCheck  *datapath.SelfCheck
+	Preaccept  *preaccept.Checker // nil without dns.before_accept
+	Floods     flood.PortGroups   // nil without limits.flood
+	Probation  *probation.Tracker // nil in a dry run
+	Cluster    *cluster.Cluster
+
+	Started      time.Time
+	RulesChanged wake.Bell // signals that Rules needs a refresh
+
+	o          Options
+	loaded     *pipeline.Loaded
+	hooks      hooks
+	backfilled chan struct{} // closed when the rotated logs have been read
+}
+
+// hooks are the calls from the core to operator features, apart from the pipeline's observers. Each may be nil.
+type hooks struct {
+	responding         func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
+	exemptions         func() []block.Never
+	loginFailures      func() []replica.Guessed
+	mergeLoginFailures func(node string, list []replica.Guessed)
+	respond            cluster.Responder
+	readFiles          pipeline.FileReader
+}
+
+// NewCore reads the state file, opens the logs and constructs the core. Nothing runs until its Tasks are started.
+func NewCore(ctx context.Context, o Options) (*Core, error) {
+	c := &Core{o: o, Started: time.Now(), RulesChanged: wake.New(), backfilled: make(chan struct{})}
+	table := block.Options{Origin: o.Node}
+	if o.Shield != nil {
+		table.Sink = o.Shield
+	}
+	c.Table = block.New(table)
+	var renamed bool
+	var err error
+	c.State, renamed, err = store.OpenWriter(store.WriterOptions{
+		Path: o.Config.State, Node: o.Node, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics, Table: c.Table,
+		Source: func() store.Source { return c.Pipeline }, Publish: func() { c.Cluster.PublishSoon() },
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err = c.loadState(renamed); err == nil {
+		err = c.newCluster()
+	}
+	if err != nil {
+		c.State.Close()
+		return nil, err
+	}
+	newLines := wake.New()
+	c.newAllowlist()
+	c.newDNSBL()
+	c.newEnforcement(newLines)
+	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
+	c.Inputs.Open(ctx, c.loaded.Checkpoints, c.loaded.JournalSpan())
+	c.Pipeline = pipeline.New(pipeline.Options{
+		Config: o.Config, Node: o.Node, Started: c.Started, Log: o.Log, Warnings: o.Warnings, Panics: o.Panics,
+		State: c.State, Loaded: c.loaded, Inputs: c.Inputs, Known: c.Known, Lists: c.Lists, MTARejects: c.MTARejects,
+		Resolver: o.Resolver, Names: c.Names, Registry: c.Registry, Table: c.Table, Ports: c.Ports,
+		SelfCheck: c.SelfCheck, Probation: c.Probation, Cluster: c.Cluster,
+		OnLines: newLines.Ring, RulesChanged: c.RulesChanged.Ring,
+	})
+	return c, nil
+}
+
+func (c *Core) loadState(renamed bool) (err error) {
+	o := &c.o
+	c.loaded, err = pipeline.Load(pipeline.LoadOptions{
+		Config: o.Config, State: c.State, Table: c.Table, Warnings: o.Warnings, Log: o.Log,
+		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.Wait(source, now) },
+	})
+	if err != nil {
+		return err
+	}
+	c.Known = c.loaded.Known
+	if renamed {
+		c.State.Forget(cluster.ReplicaKey) // it has entries under the old name of this host
+	}
+	return nil
+}
+
+func (c *Core) newCluster() (err error) {
+	o := &c.o
+	c.Cluster, err = cluster.New(cluster.Options{
+		Config: o.Config, Node: o.Node, Sockets: o.Sockets, Table: c.Table, State: c.State, Known: c.Known,
+		Warnings: o.Warnings, Log: o.Log, Score: c.withScores, NewRules: c.RulesChanged.Ring,
+		Accepted: func(p netip.Prefix) replica.Standing { return c.Pipeline.AcceptedMail(p) },
+		Senders:  func() int { return c.Pipeline.SenderCount() },
+		Learned:  func(list []block.Entry) { c.Pipeline.OnRemoteEntries(list) },
+		Judge:    func(p netip.Prefix) { c.Pipeline.ApplyRemote(p) },
+		Reset:    func() { c.Pipeline.ResetAll() },
+		Blocked:  func() { c.Ports.BlockedAny() },
+		Guessed: func() (list []replica.Guessed) {
+			c.callHook(c.hooks.loginFailures != nil, func() { list = c.hooks.loginFailures() })
+			return list
+		},
+		HeardGuessed: func(node string, list []replica.Guessed) {
+			c.callHook(c.hooks.mergeLoginFailures != nil, func() { c.hooks.mergeLoginFailures(node, list) })
+		},
+	})
+	return err
+}
+
+func (c *Core) newAllowlist() {
+	o := &c.o
+	c.Registry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
+	c.Registry.Load()
+	c.Names = allowlist.NewNames(o.Config.Senders, c.Registry, o.Resolver, c.State, c.RulesChanged.Ring, o.Log)
+	c.MXs = allowlist.NewOwnMXs(o.Config.OwnDomains, o.Resolver, c.State, c.RulesChanged.Ring, o.Log)
+	shared := func() []block.Never { return c.Pipeline.SharedSourceRules() }
+	exemptions := func() (list []block.Never) {
+		c.callHook(c.hooks.exemptions != nil, func() { list = c.hooks.exemptions() })
+		return list
+	}
+	c.Rules = allowlist.New(allowlist.Options{
+		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Names: c.Names, Kick: c.RulesChanged,
+		Changed: func(own, mxs []netip.Addr) { c.Pipeline.SetOwn(own, mxs) },
+		Others:  []func() []block.Never{c.Cluster.PeerRules, c.MXs.Rules, c.Names.Rules, shared, exemptions},
+	})
+}
+
+// MTARejectsKey is the state file key of what is known about the mail server's own DNSBLs.
+const MTARejectsKey = "refusals"
+
+func (c *Core) newDNSBL() {
+	o, cfg := &c.o, c.o.Config
+	c.Lists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
+		Config: cfg, State: c.State, Log: o.Log, Warnings: o.Warnings, Resolver: o.Resolver, Querier: o.Querier,
+		Names: c.Names.ByName(),
+		Found: func(f dnslist.Finding) { c.Pipeline.OnFinding(f) },
+		Known: func(a netip.Addr) bool { return c.Pipeline.HasAcceptedMail(a) },
+		Skip:  func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) },
+	})
+	if !cfg.DNS.FindLists || cfg.Weights[maillog.DNSBLReject] == 0 {
+		c.Table.SetRefusing(nil, time.Now())
+		return
+	}
+	own := ""
+	if cfg.DNS.Publish != nil {
+		own = cfg.DNS.Publish.Zone
+	}
+	c.MTARejects = mtareject.New(mtareject.Options{
+		Resolver: o.Querier, Private: cfg.Block.Private, Published: dnszone.TestEntry, Own: own,
+		Saved: c.State.Saved(MTARejectsKey), Log: o.Log, Settings: mtareject.AskPostfix,
+		Known:     func(a netip.Addr) bool { return c.Pipeline.HasHistory(a) },
+		Confirmed: func(r mtareject.Refusal) { c.Pipeline.OnMTAReject(r) },
+		Enforce: func(zones []string) {
+			var numbers []uint16
+			for _, z := range zones {
+				numbers = append(numbers, dnslist.ListNumber(z))
+			}
+			c.Table.SetRefusing(numbers, time.Now())
+		},
+	})
+	c.State.Register(MTARejectsKey, c.MTARejects.Save)
+}
+
+func (c *Core) newEnforcement(newLines wake.Bell) {
+	o := &c.o
+	responding := func(a netip.Addr) (yes bool) {
+		c.callHook(c.hooks.responding != nil, func() { yes = c.hooks.responding(a) })
+		return yes
+	}
+	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
+		Config: o.Config, Shield: o.Shield, Off: o.Off, Table: c.Table, State: c.State, Warnings: o.Warnings,
+		Log: o.Log, Talks: responding,
+		Events: func() uint64 { return c.Pipeline.Events().Total() },
+		Resync: func() error { return c.Resync(false) },
+	})
+	c.Preaccept = preaccept.New(preaccept.Options{
+		Config: o.Config, Shield: o.Shield, Lists: c.Lists.Engine(), Resolver: o.Resolver, Names: c.Names,
+		Table: c.Table, State: c.State, Warnings: o.Warnings, Log: o.Log,
+		Off: c.off, Blocked: c.Ports.Blocked, Score: c.withScores,
+		Spared:      func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) || c.Pipeline.HasAcceptedMail(a) },
+		HoldsOwn:    func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
+		LookUpAgain: func(a netip.Addr) { c.Pipeline.LookUpLater(a) },
+	})
+	c.Floods = flood.New(flood.Options{
+		Config: o.Config, Shield: o.Shield, Table: c.Table, Known: c.Known, Warnings: o.Warnings, Log: o.Log,
+		Off: c.off, Talks: responding, Score: c.withScores, News: newLines,
+	})
+	if o.Shield == nil {
+		return
+	}
+	c.Probation = probation.New(probation.Options{
+		Kernel: o.Shield, Log: o.Log, Flooded: c.Floods.On, End: c.Ports.Blocked,
+		Prove:   func(p netip.Prefix, now time.Time) { c.Pipeline.EndProbationLocked(p, now) },
+		Days:    func(a netip.Addr, now time.Time) int { return c.Known.EarlierDays(a, c.Table.Steady(now)) },
+		Blocked: func(p netip.Prefix, now time.Time) (*block.Entry, bool) { return c.Pipeline.ProbationBlock(p, now) },
+		Blocks: func(a netip.Addr, now time.Time) int {
+			acc, _ := c.Pipeline.Lookup(a, now)
+			return acc.Repeat
+		},
+	})
+}
+
+func (c *Core) withScores(f func(*score.Scorer)) { c.Pipeline.WithScores(f) }
+
+func (c *Core) off() bool { return c.Attachment.Off() != nil }
+
+// callHook calls f if its hook is set. A panic in f does not reach the core.
+func (c *Core) callHook(set bool, f func()) {
+	if set {
+		c.o.Panics.Guard("call of an operator feature", f)
+	}
+}

@@ -1,0 +1,102 @@
+package wiring
+
+import (
+	"context"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// A Task is a goroutine of the agent. Run returns when ctx ends; an error before that stops the agent.
+type Task struct {
+	Name string
+	Run  func(ctx context.Context) error
+}
+
+// NewTask returns a Task for a function that cannot fail.
+func NewTask(name string, run func(context.Context)) Task {
+	return Task{name, func(ctx context.Context) error { run(ctx); return nil }}
+}
+
+// Resume continues where the previous agent stopped, and builds the allowlist. Call it once, after NewOps.
+func (c *Core) Resume(ctx context.Context) {
+	c.Pipeline.Resume()
+	c.Ports.ResumeMailboxes()
+	c.Rules.Refresh(ctx, true)
+}
+
+// Resync updates the BPF maps to match the block table; see datapath.Resync.
+func (c *Core) Resync(orphans bool) error {
+	return datapath.Resync(c.o.Shield, c.Table, orphans, c.o.Log)
+}
+
+// Attach fills the BPF maps and attaches the program to the interfaces.
+func (c *Core) Attach() error {
+	if err := c.Resync(false); err != nil {
+		c.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+	}
+	return c.Attachment.Attach()
+}
+
+// Tasks returns the goroutines of the core. They are not supervised: a panic ends the process, and systemd starts a new
+// one. The watchdog sends on probe to check that lines are being read.
+func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
+	lines := make(chan tail.Batch, 4)
+	for _, in := range c.Inputs.All {
+		tasks = append(tasks, Task{in.ID(), func(ctx context.Context) error {
+			return in.Run(ctx, c.loaded.Checkpoints[in.ID()], lines)
+		}})
+	}
+	if c.o.Shield != nil {
+		tasks = append(tasks,
+			Task{"ports", c.Ports.Run},
+			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.o.Log, c.Attachment.Follow) }),
+		)
+	}
+	if c.MTARejects != nil {
+		tasks = append(tasks, NewTask("mail server's DNSBLs", c.MTARejects.Run))
+	}
+	return append(tasks,
+		NewTask("pipeline", func(ctx context.Context) {
+			c.callHook(c.hooks.readFiles != nil, func() { c.Pipeline.Backfill(ctx, c.hooks.readFiles) })
+			close(c.backfilled)
+			c.Pipeline.Run(ctx, lines, probe)
+		}),
+		NewTask("reverse lookups", c.Pipeline.RunLookups),
+		NewTask("state file", c.State.Run),
+		Task{"DNSBL queries", func(ctx context.Context) error { defer c.o.Resolver.Close(); return c.Lists.Run(ctx) }},
+		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.KeepMember(ctx, c.hooks.respond) }},
+		NewTask("replication", c.Cluster.Beat),
+		NewTask("cluster verdicts", c.Cluster.JudgeWaiting),
+		NewTask("allowlist by name", c.Names.Run),
+		NewTask("own MX hosts", c.MXs.Run),
+		NewTask("pre-accept check", c.Preaccept.Run),
+		NewTask("flood control", c.Floods.Run),
+		NewTask("probation", c.Probation.Run),
+	)
+}
+
+// statusSections returns what the components of the core add to the status.
+func (c *Core) statusSections() []func(*control.Status, map[string]string) {
+	return []func(*control.Status, map[string]string){
+		c.State.Status,
+		c.Ports.Status,
+		c.Inputs.Status,
+		c.Cluster.Status,
+		c.Names.Status,
+		c.Lists.Status,
+		c.Pipeline.MTARejectStatus,
+		c.Preaccept.Status,
+		c.Floods.Status,
+		c.Pipeline.Status,
+	}
+}
+
+// Save writes the last changes to the state file. Call it after the tasks have stopped.
+func (c *Core) Save() error {
+	c.Names.Stop()
+	c.Known.Hurry()
+	return c.State.Commit()
+}

@@ -1,0 +1,201 @@
+package wiring
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/geoip"
+	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/complaints"
+	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
+	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/ops/replay"
+	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// Ops holds the operator features. The core calls them only through functions that recover a panic.
+type Ops struct {
+	Server     *api.Server
+	Orders     *api.OfflineOrders
+	Logins     *accounts.Tracker
+	Accounts   *dispatch.AccountMonitor
+	Alerts     *notify.Collector
+	Reporter   *abusereport.Reporter
+	Reputation *reputation.Monitor
+	Inbox      *complaints.Inbox
+	Feeds      *feeds.Store
+	GeoIP      *geoip.DB
+	Responder  *responder.Responder // nil without tell_blocked
+	Page       *responder.Page      // nil without blocked_page
+	Publisher  *export.Publisher
+	Metrics    *export.Scrapes
+
+	core *Core
+}
+
+// NewOps constructs the operator features and connects them to c, whose tasks must not be running yet.
+func NewOps(c *Core) (*Ops, error) {
+	o := &c.o
+	x := &Ops{core: c, GeoIP: geoip.New(o.Config.GeoIP)}
+	users, complained, readers := new(dispatch.LocalUsers), complaints.NewCounter(), new(complaints.Readers)
+	x.newAccounts(users)
+	x.newResponder()
+	if err := x.newReports(); err != nil {
+		return nil, err
+	}
+	x.Inbox = complaints.NewInbox(complaints.InboxOptions{
+		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Accounts: x.Logins, Book: complained,
+		Readers: readers, Warnings: o.Warnings, Log: o.Log, Logs: c.Inputs.Following,
+		Score: c.Pipeline.WithScores, Judge: c.Pipeline.EvaluateLocked,
+		UserName: func(logged string) string { return string(users.Name([]byte(logged))) },
+	})
+	x.Feeds = feeds.NewStore(feeds.StoreOptions{
+		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log,
+		Shield: o.Shield, Score: c.Pipeline.WithScores,
+	})
+	passes := func() bool { return o.Config.DryRun || c.off() }
+	x.Publisher = export.NewPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.Known, passes, o.Sockets, o.Log, o.Warnings)
+	x.Metrics = export.NewScrapes(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.Figures() }, o.Log, o.Warnings)
+	x.newServer()
+	x.Orders = api.NewOfflineOrders(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
+
+	c.Pipeline.Subscribe(dispatch.New(dispatch.Options{
+		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.Reporter, Complaints: complained, Readers: readers,
+		Page: x.Page, OwnMail: x.Reputation.MailCounter(),
+	}))
+	c.hooks = hooks{
+		responding: x.Responder.TalksTo, exemptions: x.Accounts.Exemptions, readFiles: replay.ReadOld,
+		loginFailures: x.Accounts.LoginFailures, mergeLoginFailures: x.Accounts.MergeLoginFailures,
+		respond: func(ctx context.Context, peer string, request []byte) (response []byte) {
+			o.Panics.Guard("request", func() { response = x.Server.RespondToPeer(ctx, peer, request) })
+			return response
+		},
+	}
+	return x, nil
+}
+
+func (x *Ops) newAccounts(users *dispatch.LocalUsers) {
+	c, o := x.core, &x.core.o
+	keep := o.Config.Privacy.Keep
+	var hasher *dispatch.LoginHasher
+	if o.Config.Cluster == nil {
+		x.Logins = accounts.New(keep)
+	} else {
+		hasher = dispatch.NewLoginHasher(o.Config.Cluster.KeyFile)
+		x.Logins = accounts.NewShared(keep, hasher.Hash)
+	}
+	x.Alerts = notify.NewCollector(notify.CollectorOptions{
+		Config: o.Config, Node: o.Node, State: c.State, Table: c.Table, Accounts: x.Logins, Log: o.Log,
+		Status:  func() (control.Status, map[string]string) { return x.Server.Collect() },
+		Listed:  func() []reputation.Own { return x.Reputation.Listed() },
+		Members: func() *gossip.Cluster { g, _ := c.Cluster.Gossip(); return g },
+	})
+	x.Accounts = dispatch.NewAccountMonitor(dispatch.AccountOptions{
+		Config: o.Config, Table: c.Table, State: c.State, Log: o.Log, Logins: x.Logins, Hasher: hasher,
+		Anomalies: anomaly.New(anomaly.Options{Seed: c.State.Seed(), Keep: keep}), Alerts: x.Alerts, Users: users,
+		RulesChanged: c.RulesChanged.Ring,
+	})
+	o.Panics.Guard("state record", func() {
+		if err := x.Accounts.Restore(); err != nil {
+			o.Warnings.Warn("state", "1 record of the state file was refused", err)
+		}
+	})
+}
+
+func (x *Ops) newResponder() {
+	c, o := x.core, &x.core.o
+	x.Page = responder.NewPage(responder.PageOptions{
+		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Warnings: o.Warnings, Off: c.off,
+	})
+	x.Responder = responder.New(responder.Options{
+		Config: o.Config, Node: o.Node, Shield: o.Shield, Table: c.Table, Resolver: o.Resolver, MXs: c.MXs,
+		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.off, Flooded: c.Floods.On,
+		Peers: c.Cluster.PeerRules, Own: c.Pipeline.OwnAddrs, Link: x.Page.Link, Known: c.Pipeline.MayBeKnown,
+		Rules: func(e *block.Entry, a netip.Addr) string {
+			if g := c.Pipeline.Grounds(e, a); g != nil {
+				return g.Reason
+			}
+			return ""
+		},
+	})
+}
+
+func (x *Ops) newReports() (err error) {
+	c, o := x.core, &x.core.o
+	now := func() time.Time { return c.Table.Steady(time.Now()) }
+	x.Reporter, err = abusereport.New(abusereport.Options{
+		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: c.Table, State: c.State, Warnings: o.Warnings,
+		Off: c.off, Evidence: c.Pipeline.EvidenceAbout,
+		Known: func(a netip.Addr) bool { return c.Known.Of(a, now()).Here() || c.Pipeline.HasAcceptedMail(a) },
+	})
+	if err != nil {
+		return err
+	}
+	x.Reputation, err = reputation.NewMonitor(o.Config, c.Lists.Engine(), o.Resolver, c.MXs, c.State, now, x.Alerts.CallOwnHook, o.Log)
+	return err
+}
+
+// Resume loads the feeds, and applies the commands that were given while no agent ran. Call it after Core.Resume.
+func (x *Ops) Resume() {
+	x.core.o.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
+	x.core.o.Panics.Guard("state record", x.Orders.CarryOut)
+}
+
+// Tasks returns the goroutines of the operator features, which must run under a health.Supervisor. admin is the
+// listener of the control socket.
+func (x *Ops) Tasks(admin net.Listener) []Task {
+	o := &x.core.o
+	sockets := api.NewSockets(x.Server, o.Warnings, o.Panics, o.Log)
+	socket := func(key, name string, s control.Socket) Task {
+		return NewTask(key+" socket", func(ctx context.Context) { sockets.Keep(ctx, key, name, s) })
+	}
+	tasks := []Task{
+		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
+		socket("desk", "the helpdesk's socket", control.DeskSocket(o.Config.Socket)),
+		socket("complain", "the socket for complaints", control.ComplainSocket(o.Config.Socket)),
+		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
+		{"metrics", x.Metrics.Run},
+		NewTask("feeds", func(ctx context.Context) {
+			<-x.core.backfilled // a feed is checked against the senders that the old logs have shown
+			x.Feeds.Run(ctx)
+		}),
+		NewTask("offline commands", x.Orders.Run),
+		NewTask("SMTP responder", x.Responder.Run),
+		NewTask("reputation", x.Reputation.Run),
+		NewTask("abuse reports", x.Reporter.Run),
+		NewTask("complaints", x.Inbox.Run),
+		NewTask("accounts", x.Accounts.Run),
+		NewTask("history", x.Server.DropHistory.Run),
+		NewTask("geoip", x.Server.Networks.Run),
+		NewTask("DNSBL zone", x.Publisher.Run),
+		NewTask("notifications", x.Alerts.Run),
+	}
+	if x.Page != nil {
+		tasks = append(tasks, socket("sender", "the socket for blocked senders", control.SenderSocket(o.Config.Socket)))
+	}
+	if o.Shield != nil {
+		tasks = append(tasks, NewTask("drop samples", x.Server.RunSamples), NewTask("drop counters", x.Server.RunCounters))
+	}
+	return tasks
+}
+
+// Reload applies a reloaded config.
+func (x *Ops) Reload(cfg *config.Config) {
+	x.core.o.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetched.Configure(cfg.Feeds) })
+}
+
+// Flush makes the next commit include the changes that would otherwise be saved later.
+func (x *Ops) Flush() { x.core.o.Panics.Guard("state record", x.Accounts.ForceSave) }

@@ -1,0 +1,26 @@
+package datapath
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Resync updates the BPF maps to match the block table. If orphans is set, it also removes map entries that the table
+// does not have. shield is nil in a dry run.
+func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logger) error {
+	if shield == nil {
+		return nil
+	}
+	n, err := table.ResyncEach(func(yield func(block.Enforced) bool) error {
+		return shield.Each(func(r bpf.Rule) bool {
+			return yield(block.Enforced{Prefix: r.Prefix, Scope: r.Scope, Until: r.Until})
+		})
+	}, time.Now(), orphans)
+	if n > 0 {
+		log.Info("brought the kernel in line with the table", "changed", n)
+	}
+	return err
+}

@@ -1,0 +1,35 @@
+package api
+
+import (
+	"context"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+)
+
+// ClusterHandler serves the requests about the cluster.
+type ClusterHandler struct{ cluster *cluster.Cluster }
+
+// NewClusterHandler returns a handler for c.
+func NewClusterHandler(c *cluster.Cluster) *ClusterHandler { return &ClusterHandler{c} }
+
+// Peers implements control.ClusterAgent.
+func (h *ClusterHandler) Peers() control.Peers { return h.cluster.Peers() }
+
+// Keys implements control.ClusterAgent.
+func (h *ClusterHandler) Keys() ([]control.Key, error) { return h.cluster.Keys() }
+
+// ChangeKey implements control.ClusterAgent.
+func (h *ClusterHandler) ChangeKey(who string, r control.KeyRequest) (string, error) {
+	return h.cluster.ChangeKey(who, r)
+}
+
+// ChangeOrigin implements control.ClusterAgent.
+func (h *ClusterHandler) ChangeOrigin(who string, r control.OriginRequest) (string, error) {
+	return h.cluster.ChangeOrigin(who, r)
+}
+
+// Confirm implements control.ConfirmAgent.
+func (h *ClusterHandler) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
+	return h.cluster.Confirm(ctx, change)
+}

@@ -1,0 +1,252 @@
+// Package check implements `mxshield-agent check`. It prints what the agent would do with a config, and what is wrong
+// with it. It changes nothing.
+package check
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
+	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/export"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// Run prints what the agent would do with this config and why, and the warnings of the running agent. It returns the same as a Report, and
+// the errors that it has found. It changes nothing.
+func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
+	c := checkup{cfg: cfg, path: path}
+	c.print = func(name, format string, a ...any) {
+		line := fmt.Sprintf(format, a...)
+		c.report.add(name, line)
+		fmt.Fprintf(out, "%-12s %s\n", name, line)
+	}
+	running, runningErr := askAgent(ctx, cfg)
+	c.running = running
+	c.shield()
+	c.kernel()
+	if cfg.Limits.Flood {
+		c.flood(ctx)
+	}
+	c.faults = append(c.faults, checkInputs(ctx, cfg, c.print))
+	c.score()
+	c.spared(ctx)
+	c.lists(ctx)
+	c.others()
+	c.faults = append(c.faults, notify.Check(ctx, c.cfg, c.path, c.print)...)
+	c.feeds(ctx)
+	c.firstLook()
+	if cfg.TellBlocked.On {
+		c.print("told", "%s", responder.AnswerPlan(ctx, cfg))
+	}
+	c.places()
+	c.fail2ban(ctx)
+	printRunning(running, runningErr, cfg, c.print)
+	c.faults = slices.DeleteFunc(c.faults, func(err error) bool { return err == nil })
+	switch n := len(c.faults); {
+	case n > 0: // the program ends with them
+		c.print("result", "%s to fix:", hint.Count(n, "fault", "faults"))
+	case c.cannotLoad:
+		c.print("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
+	default:
+		c.report.CanStart = true
+		c.print("result", "good: the agent can start with this config")
+	}
+	return c.report, errors.Join(c.faults...)
+}
+
+// A checkup prints what the agent would do, part by part, and collects what is wrong.
+type checkup struct {
+	cfg    *config.Config
+	path   string
+	print  func(name, format string, a ...any)
+	faults []error // nil ones count for nothing
+
+	running    *control.Status // of the running agent; nil: none answers
+	report     Report
+	cannotLoad bool // this process could not load the BPF program
+}
+
+// shield prints the config file, and which packets are checked.
+func (c *checkup) shield() {
+	if _, err := os.Stat(c.path); errors.Is(err, os.ErrNotExist) {
+		c.print("config", "%s does not exist: all defaults", c.path)
+	} else {
+		c.print("config", "%s", c.path)
+	}
+	if c.cfg.DryRun {
+		c.print("mode", "dry run: nothing will be dropped")
+	}
+	plans, err := bpf.Plans(c.cfg.Interfaces, bpf.Mode(c.cfg.Attach))
+	c.faults = append(c.faults, err)
+	for _, plan := range plans {
+		c.print("interface", "%s", planWords(plan))
+	}
+	c.ports()
+	if len(c.cfg.Exempt) > 0 {
+		c.print("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
+	}
+	for _, l := range []struct {
+		what      string
+		n, atOnce int
+	}{
+		{"from one source (IPv4 address, IPv6 /64)", c.cfg.Limits.SYNPerSource, bpf.SourceBurst * c.cfg.Limits.SYNPerSource},
+		{"from all sources together", c.cfg.Limits.SYNTotal, bpf.TotalBurst * c.cfg.Limits.SYNTotal},
+	} {
+		if l.n > 0 {
+			c.print("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.atOnce)
+		}
+	}
+}
+
+// spared prints who is never blocked.
+func (c *checkup) spared(ctx context.Context) {
+	nets, notes, err := tail.MyNetworks(ctx, tail.DiscoverOptions{})
+	if err != nil {
+		notes = append(notes, err.Error())
+	}
+	never, more := allowlist.RulesOf(c.cfg, c.cfg.Allow, nets)
+	c.print("never block", "%s:", hint.Count(len(never), "rule", "rules"))
+	for _, n := range never {
+		c.print("", "%-24s %s", n.Prefix, n.Rule)
+	}
+	for _, n := range append(notes, more...) {
+		c.print("", "note: %s", n)
+	}
+	if open := tail.OpenRelay(ctx, tail.DiscoverOptions{}); open != "" {
+		c.print("relay", "WARNING: %s", open)
+	}
+	domains, notes, err := allowlist.Domains(ctx, c.cfg.OwnDomains)
+	if err != nil {
+		notes = append(notes, err.Error())
+	}
+	_, found := c.cfg.Traps.Without(domains)
+	for _, domain := range found {
+		c.faults = append(c.faults, &config.Error{File: c.path, Text: allowlist.OwnTrap(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
+	}
+	c.print("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
+	for _, n := range notes {
+		c.print("", "note: %s", n)
+	}
+}
+
+// lists prints which DNS lists are asked.
+func (c *checkup) lists(ctx context.Context) {
+	if c.cfg.DNS.FindLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
+		s, err := mtareject.AskPostfix(ctx)
+		if err != nil {
+			c.print("", "note: %v", err)
+		}
+		var names []string
+		for _, x := range s.Sites {
+			names = append(names, dnslist.Zone(x.Name))
+		}
+		slices.Sort(names)
+		c.print("lists", "those by which the mail server refuses: %s", cmp.Or(strings.Join(slices.Compact(names), ", "), "none in its settings; its log may name some"))
+	}
+	for _, l := range c.cfg.DNS.Lists {
+		c.print("list", "%s, at most %s a day", l.Name, hint.Count(l.Daily, "query", "queries"))
+		c.faults = append(c.faults, l.LoadKey())
+	}
+}
+
+// others prints who gets data from the agent: the cluster, DNS clients and Prometheus.
+func (c *checkup) others() {
+	if cl := c.cfg.Cluster; cl != nil {
+		key := "no key, loopback only"
+		if cl.KeyFile != "" {
+			key = "key " + cl.KeyFile
+			c.faults = append(c.faults, gossip.CheckKeyFile(cl.KeyFile))
+		}
+		c.print("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
+	}
+	if z := c.cfg.DNS.Publish; z != nil {
+		c.print("publish", "%s on %s, for %s", strings.Trim(z.Zone+", "+z.Known, ", "), z.Listen, cmp.Or(strings.Trim(fmt.Sprint(z.Clients), "[]"), "this host"))
+	}
+	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
+		_, err := privsep.ReadKeyFile(a.KeyFile)
+		c.faults = append(c.faults, err)
+		c.print("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
+	}
+	if c.cfg.Metrics.IsValid() {
+		c.faults = append(c.faults, export.CheckMetrics(c.cfg.Metrics, control.Answers(c.cfg.Socket), c.print))
+	}
+}
+
+// firstLook prints what happens before a connection is accepted.
+func (c *checkup) firstLook() {
+	if c.cfg.DNS.BeforeAccept {
+		c.print("before", "%s", preaccept.Words(c.cfg.DNS.BeforePoints(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
+		if c.cfg.DryRun {
+			c.print("", "note: off in a dry run, because it would make senders wait")
+		}
+	}
+}
+
+// places prints where the agent stores its data, and whether the shield is switched off.
+func (c *checkup) places() {
+	c.print("state", "%s", c.cfg.State)
+	c.print("socket", "%s", c.cfg.Socket)
+	c.print("pins", "%s", c.cfg.Pins)
+	if m, err := control.ReadMarker(filepath.Dir(c.cfg.State)); err == nil && m != nil {
+		c.print("OFF", "since %s by %s: the agent would stay detached until `mxshieldctl on`", control.LocalTime(m.Since), m.By)
+	}
+}
+
+// planWords describes how an interface would be shielded: "eth0: native XDP, else tcx".
+func planWords(plan bpf.Plan) string {
+	var ways []string
+	if plan.Under != "" {
+		ways = append(ways, "native XDP on "+plan.Under+" under it")
+	}
+	for _, way := range plan.Ways {
+		if way == bpf.Native && plan.Under != "" {
+			continue // a VLAN device has none
+		}
+		ways = append(ways, map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}[way])
+		if ways[len(ways)-1] == "" {
+			ways[len(ways)-1] = string(way)
+		}
+	}
+	text := plan.Interface + ": " + strings.Join(ways, ", else ")
+	if plan.Why != "" {
+		text += " (" + plan.Why + ")"
+	}
+	if plan.Under != "" || plan.Ways[0] == bpf.Native {
+		text += "; on some drivers a first native attach takes the link down for a moment"
+	}
+	return text
+}
+
+// flood prints what limits.flood does, and whether it can.
+func (c *checkup) flood(ctx context.Context) {
+	c.print("flood", "%s", flood.Plan(os.ReadFile))
+	room, err := tail.RoomAt(ctx, c.cfg.MXPorts, tail.DiscoverOptions{})
+	if err != nil {
+		c.print("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
+	}
+	if why := flood.Unseen(c.cfg.MXPorts, room); why != "" {
+		c.print("", "WARNING: %s", why)
+	} else if room.Limit > 0 {
+		c.print("", "%s serves %s at a time", room.Server, hint.Count(room.Limit, "client", "clients"))
+	}
+}

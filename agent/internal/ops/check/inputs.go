@@ -1,0 +1,84 @@
+package check
+
+import (
+	"context"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// checkInputs prints which logs would be read and why, and which logs were found but would not be read.
+func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format string, a ...any)) error {
+	if cfg.NoLogs {
+		p("input", "none: blocks come from the cluster, from DNS lists and by hand")
+		return nil
+	}
+	var named []string
+	var opened []tail.Input
+	for _, l := range append(inputs.FormatLogs(cfg), cfg.Logs...) {
+		in := inputs.OpenOne(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
+		p("input", "%s", in.ID())
+		checkInput(in, p)
+		checkHome(ctx, l.File, p)
+		named, opened = append(named, in.ID()), append(opened, in)
+	}
+	found, err := tail.Discover(ctx, inputs.Where(cfg))
+	if err != nil {
+		return err
+	}
+	if len(cfg.Logs) > 0 {
+		for _, f := range found.Unread(named) {
+			p("", "not read: %s (%s): logs: in the config does not name it", f.Name(), f.Why)
+		}
+		inputs.CheckNames(ctx, opened, p)
+		inputs.CheckFormats(ctx, cfg, opened, p)
+		return nil
+	}
+	automatic := found.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{})
+	opened = append(opened, automatic...)
+	for i, in := range automatic {
+		p("input", "%s (%s)", in.ID(), found.Inputs[i].Why)
+		checkInput(in, p)
+		checkHome(ctx, found.Inputs[i].File, p)
+	}
+	inputs.CheckNames(ctx, opened, p)
+	inputs.CheckFormats(ctx, cfg, opened, p)
+	for _, l := range found.Left {
+		p("", "not read: %s: %s", l.What, l.Why)
+	}
+	for _, n := range append(found.Warnings, found.Notes...) {
+		p("", "note: %s", n)
+	}
+	return nil
+}
+
+func checkInput(in tail.Input, p func(name, format string, a ...any)) {
+	if c, ok := in.(interface{ Check() error }); ok {
+		if err := c.Check(); err != nil {
+			p("", "WARNING: %s; the agent would wait for it", hint.OneLine(err))
+		}
+	}
+}
+
+// checkHome warns of a log that the service cannot read, although the person who runs check can.
+func checkHome(ctx context.Context, path string, p func(name, format string, a ...any)) {
+	home := tail.HomeOf(path)
+	if path == "" || home == "" {
+		return
+	}
+	out, err := privsep.Command(ctx, "systemctl", "show", "--property=ProtectHome", "mxshield-agent.service").Output()
+	if set := strings.TrimSpace(string(out)); err == nil && (set == "ProtectHome=no" && installed(ctx) || set == "ProtectHome=read-only") {
+		return
+	}
+	p("", "note: %s", tail.HomeHint(home))
+}
+
+// installed reports whether systemd knows the unit. For unknown units systemd shows the defaults.
+func installed(ctx context.Context) bool {
+	out, err := privsep.Command(ctx, "systemctl", "show", "--property=LoadState", "mxshield-agent.service").Output()
+	return err == nil && strings.TrimSpace(string(out)) == "LoadState=loaded"
+}

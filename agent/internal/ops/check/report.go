@@ -1,0 +1,54 @@
+package check
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// Report is the output of `check -o json`.
+type Report struct {
+	OK       bool              `json:"ok"`        // there are no errors
+	CanStart bool              `json:"can_start"` // OK, and this user could load the BPF program; false with --config-only
+	Errors   []control.Error   `json:"errors"`
+	Warnings []string          `json:"warnings"`
+	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
+	Ports    *control.Ports    `json:"ports,omitempty"`
+	Sections []Section         `json:"sections"` // the lines of the text output
+}
+
+// A Section is one name of the text output with its lines.
+type Section struct {
+	Name  string   `json:"name"`
+	Lines []string `json:"lines"`
+}
+
+// add appends a line. An empty name continues the last section.
+func (r *Report) add(name, line string) {
+	if name != "" || len(r.Sections) == 0 {
+		r.Sections = append(r.Sections, Section{Name: name})
+	}
+	last := &r.Sections[len(r.Sections)-1]
+	last.Lines = append(last.Lines, line)
+	if warning, ok := strings.CutPrefix(line, "WARNING: "); ok {
+		r.Warnings = append(r.Warnings, warning)
+	}
+}
+
+// WriteJSON writes the report, with the errors that are joined in err.
+func (r Report) WriteJSON(w io.Writer, err error) error {
+	r.OK, r.Errors = err == nil, []control.Error{}
+	for _, e := range control.SplitErrors(err) {
+		r.Errors = append(r.Errors, control.Error{Text: e.Error(), Hint: hint.Of(e)})
+	}
+	r.Warnings, r.Sections = append([]string{}, r.Warnings...), append([]Section{}, r.Sections...)
+	b, err := json.MarshalIndent(r, "", "  ")
+	if err == nil {
+		_, err = fmt.Fprintf(w, "%s\n", b)
+	}
+	return err
+}

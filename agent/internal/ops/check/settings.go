@@ -1,0 +1,43 @@
+package check
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+)
+
+// score prints when and for how long a source is blocked.
+func (c *checkup) score() {
+	s := c.cfg.Settings()
+	c.report.Settings = &s
+	c.print("block", "%s", &s)
+	now := time.Now()
+	switch _, err := os.Stat(c.cfg.State); {
+	case c.running != nil && c.running.Settings != nil:
+		s.NewInstallation = c.running.Settings.NewInstallation
+	case errors.Is(err, fs.ErrNotExist):
+		s.NewInstallation = pipeline.NewInstallation(now, now)
+	default:
+		installed, err := pipeline.InstallTime(c.cfg.State)
+		if err != nil {
+			c.print("", "note: the state file cannot be read to find out whether this is a new installation, whose blocks last at most %s: %s", control.Brief(score.NewInstallFor), hint.OneLine(err))
+		}
+		s.NewInstallation = pipeline.NewInstallation(installed, now)
+	}
+	if s.NewInstallation != nil {
+		c.print("", "note: %s; old logs that it reads at its first start bring that date forward", s.NewInstallation)
+	}
+	c.print("points", "%s", s.PointList(nil))
+	if len(s.Changed) > 0 {
+		c.print("", "changed by the config: %s", s.PointList(s.Changed))
+	}
+	if n := c.cfg.Traps.Len(); n > 0 {
+		c.print("traps", "%s; one hit weighs %g of %g", hint.Count(n, "recipient or domain", "recipients and domains"), s.Points["trap"], s.Threshold)
+	}
+}

@@ -1,0 +1,79 @@
+package dispatch
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+// A LoginHasher computes the keyed hashes by which the nodes of a cluster refer to a login name.
+type LoginHasher struct {
+	keyFile string
+	key     atomic.Pointer[[]byte]
+}
+
+// NewLoginHasher returns a LoginHasher for the cluster key in keyFile, which may be empty.
+func NewLoginHasher(keyFile string) *LoginHasher {
+	m := &LoginHasher{keyFile: keyFile}
+	m.refresh()
+	return m
+}
+
+// refresh reads the cluster's key, which may have changed.
+func (m *LoginHasher) refresh() {
+	if m == nil {
+		return
+	}
+	var key []byte // a cluster without a key stays on this host
+	if file := m.keyFile; file != "" {
+		keys, err := gossip.DeriveKeys(file, "login names")
+		if err != nil {
+			return // the last one still is as good as any
+		}
+		key = keys[0]
+	}
+	m.key.Store(&key)
+}
+
+// Hash returns the hash of a login name.
+func (m *LoginHasher) Hash(login string) (mark accounts.Mark) {
+	key := m.key.Load()
+	if key == nil {
+		return mark
+	}
+	h := hmac.New(sha256.New, *key)
+	h.Write([]byte(login))
+	copy(mark[:], h.Sum(nil))
+	return mark
+}
+
+// LoginFailures returns, for the other nodes, the logins that are tried from many addresses.
+func (m *AccountMonitor) LoginFailures() (list []replica.Guessed) {
+	for _, t := range m.o.Logins.Tell(m.o.Table.Steady(time.Now())) {
+		list = append(list, replica.Guessed{Mark: t.Mark, Sources: t.Sources})
+	}
+	return list
+}
+
+// MergeLoginFailures receives the LoginFailures of another node.
+func (m *AccountMonitor) MergeLoginFailures(member string, list []replica.Guessed) {
+	tried := make([]accounts.Tried, 0, len(list))
+	for _, g := range list {
+		tried = append(tried, accounts.Tried{Mark: g.Mark, Sources: g.Sources})
+	}
+	m.o.Logins.Heard(member, tried, m.o.Table.Steady(time.Now()))
+}
+
+// tickLogins is called once a minute.
+func (m *AccountMonitor) tickLogins(now time.Time) {
+	m.o.Hasher.refresh()
+	for _, name := range m.o.Table.Suspended() {
+		m.o.Logins.Heard(name, nil, now)
+	}
+	m.o.Logins.Tick(now)
+}

@@ -1,0 +1,74 @@
+// Package dispatch passes the pipeline's events to the operator features. Dispatcher is the pipeline's observer.
+// AccountMonitor joins the login tracker (accounts.go), the detector of compromised accounts (accounts_anomaly.go) and
+// the other nodes (accounts_cluster.go), and raises alerts about accounts.
+package dispatch
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/internal/ops/complaints"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+)
+
+// Options lists the receivers of a Dispatcher.
+type Options struct {
+	Accounts   *AccountMonitor
+	Alerts     *notify.Collector
+	Reporter   *abusereport.Reporter
+	Complaints *complaints.Counter
+	Readers    *complaints.Readers
+	Page       *responder.Page      // nil without blocked_page
+	OwnMail    func(*maillog.Event) // counts what our own addresses send; nil without dns.own
+}
+
+// A Dispatcher implements pipeline.Observer.
+type Dispatcher struct{ o Options }
+
+// New returns a Dispatcher.
+func New(o Options) *Dispatcher { return &Dispatcher{o} }
+
+// OnLine counts the local recipients and our own outgoing mail, and looks for compromised accounts.
+func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
+	if e != nil && e.Kind == maillog.Recipient {
+		d.o.Readers.Got(e.User, e.Time)
+	}
+	d.o.Accounts.observeLine(parser, e, at)
+	if e != nil && !at.Backfill && d.o.OwnMail != nil {
+		d.o.OwnMail(e)
+	}
+}
+
+// OnEvent tracks logins.
+func (d *Dispatcher) OnEvent(e *maillog.Event, at pipeline.Clock) []pipeline.Guesser {
+	return d.o.Accounts.observeEvent(e, at)
+}
+
+// OnBlock passes a block to the alerts and the abuse reports.
+func (d *Dispatcher) OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
+	if !res.Already {
+		d.o.Alerts.Blocked(v, &res.Entry, now)
+	}
+	d.o.Reporter.Blocked(v, source, res, now)
+}
+
+// OnExempt counts an exempt source for the weekly summary.
+func (d *Dispatcher) OnExempt() { d.o.Alerts.Spared() }
+
+// OnReset discards the complaints about unblocked sources.
+func (d *Dispatcher) OnReset(list []netip.Prefix) { d.o.Complaints.Forget(list) }
+
+// OnRemote records a self-service unblock, or exempts the network of our own users from another node's login block.
+func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
+	if e.Kind == block.Clear {
+		d.o.Page.RecordRemote(e)
+		return false
+	}
+	return d.o.Accounts.exemptions.add(e, d.o.Accounts.o.Logins)
+}

@@ -1,0 +1,81 @@
+package pipeline
+
+import (
+	"context"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+const (
+	pastBytes = 512 << 20        // how much text of them is read; this takes some seconds
+	pastLimit = 30 * time.Second // how long reading may take if the disk is slow
+	ongoing   = 10 * time.Minute // a source that attacked in this time before the first start is probably still attacking
+)
+
+// backfillKey is the state file key that marks the backfill as done.
+const backfillKey = "past"
+
+// A FileReader reads log files in the order of time until ctx ends. It calls event for each event and line for each
+// line, in two different goroutines.
+type FileReader func(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error)
+
+// JournalSpan returns how far back to read a journal that has no checkpoint. Zero means the default.
+func (l *Loaded) JournalSpan() time.Duration {
+	if !l.firstStart {
+		return 0
+	}
+	return tail.JournalPast(tail.JournalFolders, inputs.PastSpan, pastBytes)
+}
+
+// Backfill reads the rotated logs at the agent's first start; the inputs read the current logs from their beginning. A
+// new agent would otherwise treat senders of many years as unknown clients. The old logs cause no blocks, but their
+// offences count if the attacker returns. Call it before Run.
+func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
+	if !p.o.Loaded.firstStart {
+		return
+	}
+	p.o.State.Put(backfillKey, []byte{1}) // stored first, because a second pass would count everything twice
+	files := tail.Rotated(p.o.Inputs.Following(), p.o.Started.Add(-inputs.PastSpan), pastBytes)
+	if len(files) == 0 {
+		return
+	}
+	ctx, stop := context.WithTimeout(ctx, pastLimit)
+	defer stop()
+	p.mu.Lock()
+	parsing, observers := p.parsing, p.observers
+	p.mu.Unlock()
+	parsing.Several = len(files) > 1
+	lines, err := read(ctx, files, p.o.Config, maillog.New(parsing), p.backfillEvent, func(parser *maillog.Parser, e *maillog.Event, parsed bool) {
+		if !parsed {
+			e = nil
+		}
+		p.notify(observers, func(o Observer) { o.OnLine(parser, e, Clock{Now: time.Now(), Backfill: true}) })
+	})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.scorer.News() // discards notices about the past
+	if err != nil {
+		p.o.Log.Warn("an older log could not be read to its end", "error", err)
+	}
+	p.o.Log.Info("read older logs for what speaks for senders", "files", len(files), "lines", lines, "senders", p.scorer.Senders())
+}
+
+// backfillEvent scores an event of a rotated log.
+func (p *Pipeline) backfillEvent(e *maillog.Event) {
+	if e.Time.IsZero() {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now() // not the start time: the clock may have been set since
+	var v score.Verdict
+	p.scorer.ObserveInto(e, e.Time, &v)
+	p.noteKnownLocked(e, now)
+	p.o.MTARejects.Note(e, false, e.Time, now)
+	p.notifyLocked(func(o Observer) { o.OnEvent(e, Clock{Now: now, Backfill: true}) })
+}

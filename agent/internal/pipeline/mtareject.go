@@ -1,0 +1,44 @@
+package pipeline
+
+import (
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// OnMTAReject passes a source to the judge that the mail server refuses by a DNS list, if the list confirms it.
+func (p *Pipeline) OnMTAReject(r mtareject.Refusal) {
+	defer p.o.Panics.Recover("DNS answer", nil)
+	now := time.Now()
+	prefix := p.o.Config.SourceOf(r.Source)
+	v := score.Verdict{Prefix: prefix, Source: prefix, Cause: block.DNSBL, Scope: block.ScopeMX, Since: now, Until: now.Add(mtareject.Lasts), List: dnslist.ListNumber(r.List)}
+	v.Evidence = score.Evidence{Lists: r.Words, First: r.First, Last: r.Last}
+	v.Evidence.Counts[maillog.DNSBLReject] = uint32(r.Sessions)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.EvaluateLocked(&v, r.Source, now)
+}
+
+// MTARejectStatus adds the lists by which the mail server refuses.
+func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string) {
+	if p.o.MTARejects == nil {
+		return
+	}
+	if s.DNS == nil {
+		s.DNS = &control.DNS{Lists: []control.DNSList{}}
+	}
+	for _, l := range p.o.MTARejects.Status() {
+		x := listStatus(&l.ZoneStatus)
+		x.Refuses, x.Blocks, x.Reason = true, l.Blocks, l.Why
+		if l.Trouble != "" {
+			x.Reason, x.Hint = l.Trouble, l.Cure
+			warnings["refusals "+l.Zone] = "the mail server refuses clients by the DNS list " + l.Zone + ", and mxshield blocks nobody more for it, because " + l.Trouble + control.InBrackets(l.Cure)
+		}
+		s.DNS.Lists = append(s.DNS.Lists, x)
+	}
+}

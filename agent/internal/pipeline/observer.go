@@ -1,0 +1,85 @@
+package pipeline
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// An Observer is notified after the pipeline has done its own work. A panic in an observer is counted and has no other
+// effect. The methods may be called with the pipeline's lock held, so they must be fast and must not call the Pipeline.
+type Observer interface {
+	// OnLine receives each log line that parser has just parsed. e is nil if the line is not an event. Lines of the
+	// backfill come from another goroutine than their events.
+	OnLine(parser *maillog.Parser, e *maillog.Event, at Clock)
+	// OnEvent receives each scored event, and returns sources that take part in distributed password guessing.
+	OnEvent(e *maillog.Event, at Clock) []Guesser
+	// OnBlock receives each block that a verdict has led to.
+	OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time)
+	// OnExempt reports that the policy has rejected a verdict, at most once an hour for each source.
+	OnExempt()
+	// OnReset receives prefixes whose scores were reset by an unblock.
+	OnReset(list []netip.Prefix)
+	// OnRemote receives the blocks and self-service unblocks of other nodes. It reports whether it has added an
+	// allowlist rule that exempts the source from such a block on this host.
+	OnRemote(e *block.Entry) (exempt bool)
+}
+
+// A Clock tells an observer when a line is processed, and whether it is recent enough to act on.
+type Clock struct {
+	Now      time.Time
+	Backfill bool // the line is from a rotated log that is read at the first start
+
+	firstStart time.Time // zero unless this is the agent's first start
+}
+
+// Stale reports whether t is so long before the agent's first start that it must cause no block and no alert. It
+// compares ages, because the wall clock may have been wrong at the start, while Now.Sub(firstStart) is monotonic.
+func (c Clock) Stale(t time.Time) bool {
+	return c.Backfill || !c.firstStart.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStart)+ongoing
+}
+
+func (p *Pipeline) clock(now time.Time) Clock {
+	if p.o.Loaded.firstStart {
+		return Clock{Now: now, firstStart: p.o.Started}
+	}
+	return Clock{Now: now}
+}
+
+// A Guesser is a source that failed to log in to an account whose password is guessed from many addresses.
+type Guesser struct {
+	Addr    netip.Addr
+	Sources int       // how many addresses guess that password
+	Until   time.Time // the end of the block
+}
+
+// Subscribe adds an observer.
+func (p *Pipeline) Subscribe(o Observer) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.observers = append(p.observers, o)
+}
+
+// notifyLocked calls f for each observer.
+func (p *Pipeline) notifyLocked(f func(Observer)) { p.notify(p.observers, f) }
+
+func (p *Pipeline) notify(observers []Observer, f func(Observer)) {
+	for _, o := range observers {
+		p.o.Panics.Guard("notification", func() { f(o) })
+	}
+}
+
+// notifyEventLocked passes an event to the observers, and blocks the password guessers that they find.
+func (p *Pipeline) notifyEventLocked(e *maillog.Event, at Clock) {
+	var guessers []Guesser
+	p.notifyLocked(func(o Observer) { guessers = append(guessers, o.OnEvent(e, at)...) })
+	for _, g := range guessers {
+		if source := p.o.Config.SourceOf(g.Addr); !p.o.Table.Blocks(source, block.AuthBrute.Scope(), at.Now) {
+			v := p.scorer.Guesser(source, g.Addr, g.Sources, g.Until, at.Now)
+			p.EvaluateLocked(&v, g.Addr, at.Now)
+		}
+	}
+}

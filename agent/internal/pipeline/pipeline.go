@@ -1,0 +1,129 @@
+// Package pipeline turns log lines into blocks. It parses each line, scores the event, applies the policy to the
+// verdict, records the block, and then notifies its observers. It owns the parser and the scorer, and the lock that
+// guards them.
+//
+//	lines.go      the path of a log line
+//	policy.go     verdicts to blocks; pending.go holds those that wait for a reverse DNS lookup
+//	dnsresults.go scores the results of the queries in dnslists.go; mtareject.go has the mail server's own rejections
+//	remote.go     entries and scores from other nodes of the cluster
+//	probation.go  ends the block of a known sender whose mail is accepted
+//	backfill.go   reads the rotated logs at the first start
+//	state.go      loads and saves the scores
+//	observer.go   the interface for operator features
+//	query.go      read-only access; evidence.go explains blocks
+//
+// Locks are taken in this order, and some may be skipped: that of datapath.Attachment; the write locks of store.Writer;
+// Pipeline.batchMu; those of package replica; Pipeline.mu; the batch lock of store.Writer; those of other components;
+// those of package health.
+package pipeline
+
+import (
+	"log/slog"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/internal/enforce/probation"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// Options holds the dependencies of a Pipeline.
+type Options struct {
+	Config   *config.Config
+	Node     string
+	Started  time.Time
+	Log      *slog.Logger
+	Warnings *health.Warnings
+	Panics   *health.Panics
+	State    *store.Writer
+	Loaded   *Loaded // the result of Load
+
+	Inputs     *inputs.Logs
+	Known      *known.Sources
+	Lists      *DNSLists
+	MTARejects *mtareject.Tracker // nil if dns.lists is set
+	Resolver   *resolve.Resolver  // if nil, no verdict waits for a lookup
+	Names      *allowlist.Names
+	Registry   *allowlist.Registry
+	Table      *block.Table
+	Ports      *datapath.Ports
+	SelfCheck  *datapath.SelfCheck
+	Probation  *probation.Tracker // nil in a dry run
+	Cluster    *cluster.Cluster
+
+	OnLines      func() // called for each batch of lines
+	RulesChanged func() // asks for a refresh of the allowlist
+}
+
+// A Pipeline turns log lines into blocks. It is safe for concurrent use.
+type Pipeline struct {
+	o       Options
+	pending *pending
+
+	batchMu sync.Mutex // held while a batch of lines is processed, and while the state writer collects the results
+
+	mu          sync.Mutex // guards the fields below
+	parser      *maillog.Parser
+	parsing     maillog.Options // of parser
+	scorer      *score.Scorer
+	policy      *policy.Policy
+	observers   []Observer
+	samples     score.Samples
+	unnamed     inputs.LoginNames
+	began       []byte         // the value of beganKey that was saved last
+	own         []netip.Addr   // own addresses and gateways
+	cleared     []netip.Prefix // wide prefixes that other nodes unblocked, and whose scores must be reset
+	remoteAt    int64          // the second that remoteCount counts
+	remoteCount int
+	events      EventCounts
+	made        [block.Manual + 1]uint64 // blocks made, by cause
+}
+
+// New returns a Pipeline that continues with the loaded state. The inputs must be open.
+func New(o Options) *Pipeline {
+	p := &Pipeline{o: o, scorer: o.Loaded.scorer, began: o.Loaded.began}
+	p.pending = newPending(p)
+	p.policy = p.newPolicy()
+	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
+	p.parsing = maillog.Options{
+		Seed: o.State.Seed(), Several: o.Inputs.Several(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
+		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, Reporter: o.Config.Report.From,
+	}
+	p.newParserLocked(o.State.Saved(parserKey))
+	return p
+}
+
+// Resume continues the work that the previous agent left: probations, and verdicts that waited for a lookup. Call it
+// once, after the observers have subscribed.
+func (p *Pipeline) Resume() {
+	p.resumeProbations()
+	p.pending.resume()
+}
+
+// WithScores calls f with exclusive access to the scorer. f must not call the Pipeline, except for EvaluateLocked.
+func (p *Pipeline) WithScores(f func(*score.Scorer)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f(p.scorer)
+}
+
+// SetOwn sets the addresses and gateways of this host, and the addresses of our other MX hosts.
+func (p *Pipeline) SetOwn(own, mxs []netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.own = own
+	p.scorer.SetOwnMX(mxs)
+}

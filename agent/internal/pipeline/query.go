@@ -1,0 +1,139 @@
+package pipeline
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// EventCounts holds the number of events by mail server and kind.
+type EventCounts [maillog.NumMTAs][maillog.NumKinds]uint64
+
+// Events returns the number of events since the start.
+func (p *Pipeline) Events() EventCounts {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.events
+}
+
+// Total returns the sum of all counts.
+func (c EventCounts) Total() (n uint64) {
+	for _, kinds := range c {
+		for _, k := range kinds {
+			n += k
+		}
+	}
+	return n
+}
+
+// BlocksMade returns the number of automatic blocks since the start.
+func (p *Pipeline) BlocksMade() (n uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, k := range p.made {
+		n += k
+	}
+	return n
+}
+
+// Lookup returns the score of the source that contains a.
+func (p *Pipeline) Lookup(a netip.Addr, now time.Time) (score.Account, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.scorer.Lookup(a, now)
+}
+
+// SampleLines returns recent log lines with offences of the source that contains a.
+func (p *Pipeline) SampleLines(a netip.Addr) []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.samples.Get(p.o.Config.SourceOf(a))
+}
+
+// Installed returns the time at which the scorer's knowledge begins, or the zero time if that is unknown.
+func (p *Pipeline) Installed() time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.scorer.Began()
+}
+
+// HasAcceptedMail reports whether the scorer has seen accepted mail from a.
+func (p *Pipeline) HasAcceptedMail(a netip.Addr) bool {
+	acc, ok := p.Lookup(a, time.Now())
+	return ok && acc.Evidence.Accepted > 0
+}
+
+// HasHistory reports whether a is a known sender, or has had mail accepted or a login succeed.
+func (p *Pipeline) HasHistory(a netip.Addr) bool {
+	now := time.Now()
+	if p.o.Known.Of(a, p.o.Table.Steady(now)).Known() {
+		return true
+	}
+	acc, ok := p.Lookup(a, now)
+	return ok && (acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0)
+}
+
+// Allowlisted reports whether a can never be blocked, so that a DNSBL query for it would be useless.
+func (p *Pipeline) Allowlisted(a netip.Addr) bool {
+	switch p.o.Table.Decide(p.o.Config.SourceOf(a), time.Now()).Rule {
+	case block.RuleNever, block.RuleConfig, block.RuleManualAllow:
+		return true
+	}
+	return false
+}
+
+// OwnAddrs returns the addresses and gateways of this host.
+func (p *Pipeline) OwnAddrs() []netip.Addr {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.own)
+}
+
+// Status adds the counters, and the warnings of the parser and the scorer.
+func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, n := range p.scorer.Notices(time.Now()) {
+		warnings["verdict "+n.Key] = n.Text
+	}
+	for i, text := range p.unnamed.Warnings() {
+		warnings[fmt.Sprintf("unnamed %d", i)] = text
+	}
+	for _, name := range p.parser.Misfits() {
+		warnings["format "+name] = "the format " + name + ": most lines begin like one of its patterns and do not fit: the program may have another version (`mxshieldctl manual formats`)"
+	}
+	s.Events, s.EventsByMTA, s.Made = map[string]uint64{}, map[string]map[string]uint64{}, map[string]uint64{}
+	for m, kinds := range p.events {
+		by := map[string]uint64{}
+		for k, n := range kinds {
+			if n > 0 {
+				by[maillog.Kind(k).String()] = n
+				s.Events[maillog.Kind(k).String()] += n
+			}
+		}
+		if len(by) > 0 {
+			s.EventsByMTA[maillog.MTA(m).String()] = by
+		}
+	}
+	for c, n := range p.made {
+		if n > 0 {
+			s.Made[block.Cause(c).String()] = n
+		}
+	}
+	s.Sources, s.KnownSenders = p.scorer.Len(), p.scorer.Senders()
+}
+
+// MayBeKnown reports whether mail from a may have been accepted before, by this host or by another node.
+func (p *Pipeline) MayBeKnown(a netip.Addr) bool {
+	if p.o.Config.Cluster != nil || p.HasAcceptedMail(a) || p.o.Known.Of(a, p.o.Table.Steady(time.Now())).Known() {
+		return true
+	}
+	e := p.StoredEvidence(p.o.Config.SourceOf(a))
+	return e != nil && e.Accepted > 0
+}
