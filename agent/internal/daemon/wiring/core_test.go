@@ -1,0 +1,145 @@
+package wiring
+
+import (
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("timed out waiting until " + what)
+		}
+	}
+}
+
+// newCore returns a cluster node in dry-run mode that reads mail.log in its own directory.
+func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
+	t.Helper()
+	dir, log, cfg := t.TempDir(), slog.New(slog.DiscardHandler), config.Default()
+	cfg.Senders, cfg.State, cfg.Socket = nil, filepath.Join(dir, "state.db"), filepath.Join(dir, "sock")
+	cfg.Logs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
+	cfg.Cluster = &config.Cluster{Name: name, Bind: "127.0.0.71:0", KeyFile: filepath.Join(dir, "key")}
+	must(t, os.WriteFile(cfg.Logs[0].File, nil, 0o600))
+	must(t, os.WriteFile(cfg.Cluster.KeyFile, []byte("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=\n"), 0o600))
+	edit(cfg)
+	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	must(t, err)
+	c, err := NewCore(t.Context(), Options{
+		Config: cfg, Node: name, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Resolver: r, Querier: r,
+	})
+	must(t, err)
+	t.Cleanup(func() { c.State.Close() })
+	return c
+}
+
+// start runs tasks until the test ends.
+func start(t *testing.T, tasks []Task) {
+	var all sync.WaitGroup
+	for _, task := range tasks {
+		all.Go(func() {
+			if err := task.Run(t.Context()); err != nil && t.Context().Err() == nil {
+				t.Errorf("task %s: %v", task.Name, err)
+			}
+		})
+	}
+	t.Cleanup(all.Wait)
+}
+
+// attack appends a dictionary attack from addr to the log of c.
+func attack(t *testing.T, c *Core, addr string) {
+	f, err := os.OpenFile(c.o.Config.Logs[0].File, os.O_APPEND|os.O_WRONLY, 0)
+	must(t, err)
+	for i := range 30 {
+		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+
+			"Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%[3]d@example.org> proto=ESMTP helo=<h>\n",
+			time.Now().UTC().Format("2006-01-02T15:04:05.000000Z"), addr, i)
+	}
+	must(t, f.Close())
+}
+
+func awaitBlock(t *testing.T, c *Core, addr string) {
+	t.Helper()
+	eventually(t, c.o.Node+" blocks "+addr, func() bool { return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop })
+}
+
+// startPeer starts a second node without operator features, which joins first.
+func startPeer(t *testing.T, first *Core) *Core {
+	var g *gossip.Cluster
+	eventually(t, "the first node is up", func() bool { g, _ = first.Cluster.Gossip(); return g != nil })
+	c := newCore(t, "mx2", func(cfg *config.Config) {
+		cfg.Cluster.Bind, cfg.Cluster.Peers = "127.0.0.72:0", []string{g.Addr().String()}
+	})
+	c.Resume(t.Context())
+	start(t, c.Tasks(nil))
+	return c
+}
+
+func TestCoreBlocksAndGossipsWithoutOps(t *testing.T) {
+	t.Parallel()
+	first := newCore(t, "mx1", func(*config.Config) {})
+	first.Resume(t.Context())
+	start(t, first.Tasks(nil))
+	second := startPeer(t, first)
+	attack(t, first, "198.18.0.1")
+	awaitBlock(t, first, "198.18.0.1")
+	awaitBlock(t, second, "198.18.0.1")
+}
+
+// A panickingObserver has a nil Observer, so each of its methods panics.
+type panickingObserver struct{ pipeline.Observer }
+
+func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
+	t.Parallel()
+	c := newCore(t, "mx1", func(*config.Config) {})
+	c.Pipeline.Subscribe(panickingObserver{})
+	c.hooks = hooks{
+		exemptions:         func() []block.Never { panic("injected") },
+		loginFailures:      func() []replica.Guessed { panic("injected") },
+		mergeLoginFailures: func(string, []replica.Guessed) { panic("injected") },
+	}
+	c.State.Register("a", func() ([]byte, bool) { panic("injected") })
+	c.State.RegisterUnlocked("b", func() ([]byte, bool) { panic("injected") })
+	c.State.RegisterMany(func(func(string, []byte)) { panic("injected") })
+	c.Resume(t.Context())
+	start(t, c.Tasks(nil))
+	peer := startPeer(t, c)
+	attack(t, c, "198.18.0.1")
+	attack(t, peer, "198.18.1.1")
+	awaitBlock(t, peer, "198.18.0.1")
+	awaitBlock(t, c, "198.18.1.1")
+	must(t, c.State.Commit())
+
+	state, err := os.ReadFile(c.o.Config.State)
+	must(t, err)
+	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.State, state, 0o600)) })
+	if n := next.Table.Count(time.Now()).Blocks; n != 2 {
+		t.Errorf("the state file has %d blocks, want 2", n)
+	}
+	counts := c.o.Panics.Counts()
+	if counts["notification"] < 60 || counts["state record"] < 3 || counts["call of an operator feature"] == 0 || counts["log line"] != 0 {
+		t.Errorf("recovered panics: %v", counts)
+	}
+}
