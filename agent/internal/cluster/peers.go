@@ -188,7 +188,7 @@ func portsOf(members []control.Peer) string {
 	return "port " + control.Few(slices.Compact(ports))
 }
 
-// Status adds the cluster to the status. It must be called without the core's lock.
+// Status adds the cluster to the status. It must be called without the pipeline's lock.
 func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	if c.replica == nil {
 		return

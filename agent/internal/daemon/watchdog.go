@@ -11,7 +11,7 @@ import (
 )
 
 // watchdog tells systemd that the agent works, if WatchdogSec= is set in its unit. Each time it first waits until both main
-// loops have responded: the one that reads log lines, and the housekeeper. If one of them hangs, systemd ends the agent and
+// loops have responded: the one that reads log lines, and the maintenance loop. If one of them hangs, systemd ends the agent and
 // starts another. The last log lines show where every goroutine was. Blocked sources stay blocked.
 //
 // The bad case: a disk that hangs for longer than WatchdogSec looks the same, because the reader waits for it.

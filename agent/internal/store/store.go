@@ -9,7 +9,7 @@
 //	meta      version -> "1"; node -> the name of the node that wrote the file
 //	entries   sequence number, 8 bytes big-endian -> block.Entry in binary. New records are appended, because random keys
 //	          would rewrite a page for each block. When a prefix gets a newer record, Compact removes the older one.
-//	balances  source key -> what the score knows of a source (package verdict)
+//	balances  source key -> what the score knows of a source (package score)
 //	scores    the same as 0.1.0 wrote it
 //	marks     input ID -> position in the log (package tail)
 //	evidence  prefix -> JSON

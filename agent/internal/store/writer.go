@@ -40,7 +40,7 @@ type Writer struct {
 	kick   wake.Bell // asks for a write soon
 	room   wake.Bell // signals that the queue has become shorter
 
-	renewAt time.Time // when the file is copied again; only the housekeeper uses it
+	renewAt time.Time // when the file is copied again; only the maintenance loop uses it
 
 	commitMu sync.Mutex    // held by the one goroutine that writes the queue
 	pace     time.Duration // how long a record takes to write; guarded by commitMu

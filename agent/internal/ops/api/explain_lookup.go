@@ -43,7 +43,7 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 		}
 	}
 	lookups.Wait()
-	// If the lookup has just shown that the address is allowed, wait until the housekeeper has added the allow to the table.
+	// If the lookup has just shown that the address is allowed, wait until the maintenance loop has added the allow to the table.
 	// Then the answer shows it.
 	for end := time.Now().Add(tellTime); news && h.o.Table.Decide(p, time.Now()).Never == nil && time.Now().Before(end) && ctx.Err() == nil; {
 		time.Sleep(10 * time.Millisecond)
