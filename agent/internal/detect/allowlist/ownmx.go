@@ -19,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -180,7 +181,7 @@ func (o *OwnMXs) Refresh(ctx context.Context) (whole bool) {
 func LookUpMXs(ctx context.Context, r Asker, domains []string, was map[string][]netip.Addr) (now map[string][]netip.Addr, hosts []string, whole bool) {
 	now, whole = map[string][]netip.Addr{}, true
 	var mu sync.Mutex
-	var all sync.WaitGroup
+	var all task.Group
 	slots := make(chan struct{}, ownMXAtOnce)
 	for _, name := range domains {
 		slots <- struct{}{}

@@ -5,9 +5,10 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Says is what a list says of an address, in one word.
@@ -44,7 +45,7 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	}
 	zones := *e.zones.Load()
 	list := make([]Answer, len(zones))
-	var all sync.WaitGroup
+	var all task.Group
 	for i, z := range zones {
 		all.Go(func() { list[i] = z.report(ctx, a) })
 	}

@@ -32,6 +32,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Listing is what the table says of a listed address.
@@ -173,17 +174,24 @@ func (s *Server) Stats() Stats {
 	return Stats{Queries: s.queries.Load(), Listed: s.listed.Load(), Refused: s.refused.Load()}
 }
 
-// Run serves until ctx ends. It returns an error only if a socket fails before that.
+// Run serves until ctx ends. It returns an error only if a socket fails before that. After a panic in a callback it
+// closes the sockets and repeats the panic.
 func (s *Server) Run(ctx context.Context) error {
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
+	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		defer g.Recover() // the library starts a goroutine for each query
+		s.ServeDNS(w, q)
+	})
 	servers := []*dns.Server{
-		{PacketConn: s.packets, Handler: s, ReadTimeout: idleTimeout, UDPSize: 1232},
-		{Listener: door.Listen(s.conns, door.New(maxConns), s.who), Handler: s, ReadTimeout: idleTimeout, WriteTimeout: idleTimeout, MaxTCPQueries: maxQueries, IdleTimeout: func() time.Duration { return idleTimeout }},
+		{PacketConn: s.packets, Handler: handler, ReadTimeout: idleTimeout, UDPSize: 1232},
+		{Listener: door.Listen(s.conns, door.New(maxConns), s.who), Handler: handler, ReadTimeout: idleTimeout, WriteTimeout: idleTimeout, MaxTCPQueries: maxQueries, IdleTimeout: func() time.Duration { return idleTimeout }},
 	}
 	failed := make(chan error, len(servers))
 	for _, srv := range servers {
 		started := make(chan struct{})
 		srv.NotifyStartedFunc = func() { close(started) }
-		go func() { failed <- srv.ActivateAndServe() }()
+		g.Go(func() { failed <- srv.ActivateAndServe() })
 		select {
 		case <-started: // only what has started can be shut down
 		case err := <-failed:
@@ -191,20 +199,15 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 	}
 	var err error
-	left := len(servers)
 	select {
 	case <-ctx.Done():
 	case err = <-failed:
-		left--
 	}
 	for _, srv := range servers {
 		_ = srv.Shutdown() // it says so if it was not running
 	}
 	s.packets.Close()
 	s.conns.Close()
-	for range left {
-		<-failed
-	}
 	if ctx.Err() == nil {
 		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.o.Zone, s.o.Known), err)
 	}

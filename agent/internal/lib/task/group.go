@@ -36,22 +36,26 @@ func (p *Panic) Error() string { return fmt.Sprintf("%v\n%s", p.Value, p.Stack) 
 // Go calls f in a new goroutine.
 func (g *Group) Go(f func()) {
 	g.wg.Go(func() {
-		defer func() {
-			v := recover()
-			if v == nil {
-				return
-			}
-			p, nested := v.(*Panic)
-			if !nested {
-				p = &Panic{v, debug.Stack()}
-			}
-			g.first.CompareAndSwap(nil, p)
-			if g.cancel != nil {
-				g.cancel()
-			}
-		}()
+		defer g.Recover()
 		f()
 	})
+}
+
+// Recover passes a panic of the calling goroutine to Wait. Defer it in a callback that a library runs in a goroutine of
+// its own. Wait does not wait for that goroutine.
+func (g *Group) Recover() {
+	v := recover()
+	if v == nil {
+		return
+	}
+	p, nested := v.(*Panic)
+	if !nested {
+		p = &Panic{v, debug.Stack()}
+	}
+	g.first.CompareAndSwap(nil, p)
+	if g.cancel != nil {
+		g.cancel()
+	}
 }
 
 // Wait blocks until all goroutines have returned. If one of them panicked, Wait panics with a *Panic.

@@ -37,3 +37,18 @@ func TestPanicCancelsSiblingsAndReachesWait(t *testing.T) {
 	}()
 	g.Wait()
 }
+
+func TestRecoverPassesPanicOfForeignGoroutine(t *testing.T) {
+	g, ctx := WithContext(t.Context())
+	go func() {
+		defer g.Recover()
+		explode()
+	}()
+	<-ctx.Done()
+	defer func() {
+		if p, ok := recover().(*Panic); !ok || p.Value != "injected" {
+			t.Errorf("Wait panicked with %v, want the original value", p)
+		}
+	}()
+	g.Wait()
+}

@@ -8,10 +8,10 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -101,7 +101,7 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	request, _ := json.Marshal(peerRequest{q.Domain}) // cannot fail
 	names := peers.PeerNames()
 	results := make([]PeerResult, len(names))
-	var all sync.WaitGroup
+	var all task.Group
 	for i, name := range names {
 		all.Go(func() {
 			r := &results[i]

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 )
 
@@ -67,18 +68,11 @@ func (r *Reporter) Run(ctx context.Context) {
 		return
 	}
 	const pace = 5 * time.Second
-	t := time.NewTicker(pace)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-			if r.Outbox.Step(ctx, time.Now()) {
-				r.o.State.ScheduleCommit()
-			}
+	task.Every(ctx, pace, func(time.Time) {
+		if r.Outbox.Step(ctx, time.Now()) {
+			r.o.State.ScheduleCommit()
 		}
-	}
+	})
 }
 
 // Status adds how the reports fare.

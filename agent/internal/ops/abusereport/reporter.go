@@ -314,16 +314,23 @@ func (r *Reporter) remember(a netip.Addr, spam bool, l *Letter) string {
 	return name
 }
 
-// Send sends a mail that write has shown.
-func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x control.AbuseReport, err error) {
+// findDraft returns the named draft unless it has expired.
+func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.name == name && now.Sub(d.letter.Time) < draftFor })
 	if i < 0 {
-		r.mu.Unlock()
+		return draft{}, false
+	}
+	return r.drafts[i], true
+}
+
+// Send sends a mail that write has shown.
+func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x control.AbuseReport, err error) {
+	d, ok := r.findDraft(name, now)
+	if !ok {
 		return x, refuseReport("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
 	}
-	d := r.drafts[i]
-	r.mu.Unlock()
 	if err := r.mayReport(d.source, d.spam, now); err != nil { // it may have been unblocked since
 		return x, err
 	}

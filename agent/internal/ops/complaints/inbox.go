@@ -220,8 +220,9 @@ func (c *Inbox) withdrawWaiting(source netip.Prefix, reporter uint64) (any bool)
 
 // readOtherwise looks a report up again, with its other meaning.
 func (c *Inbox) readOtherwise(a *accusation) error {
+	letter := letterOf(a.Other)
 	c.mu.Lock()
-	a.Complaint, a.letter = a.Other, letterOf(a.Other)
+	a.Complaint, a.letter = a.Other, letter
 	c.mu.Unlock()
 	return c.enqueue(a)
 }
@@ -256,8 +257,9 @@ func (c *Inbox) refused(err error) error {
 	return &control.Error{Status: status, Text: "the complaint does not count: " + r.Text, Hint: r.Hint}
 }
 
-// Run checks complaints until ctx ends.
+// Run checks complaints until ctx ends. It may be called again after a panic.
 func (c *Inbox) Run(ctx context.Context) {
+	c.kick.Ring() // an earlier Run may have left complaints in the queue
 	save := time.NewTicker(complaintsSave)
 	defer save.Stop()
 	defer c.save()
@@ -311,6 +313,13 @@ func (c *Inbox) next() []*accusation {
 
 // check searches the log for the messages of some complaints, and counts those that it finds.
 func (c *Inbox) check(ctx context.Context, list []*accusation) {
+	handled := 0
+	defer func() { // after a panic, fail the rest of the batch: a retry might panic again
+		for _, a := range list[handled:] {
+			a.err = errInternal
+			close(a.done)
+		}
+	}()
 	letters := make([]logsearch.Letter, len(list))
 	for i, a := range list {
 		letters[i] = a.letter
@@ -321,6 +330,7 @@ func (c *Inbox) check(ctx context.Context, list []*accusation) {
 		switch {
 		case !proof.Found && a.Other != nil:
 			if err = c.readOtherwise(a); err == nil {
+				handled++
 				continue
 			}
 		case !proof.Found:
@@ -341,7 +351,13 @@ func (c *Inbox) check(ctx context.Context, list []*accusation) {
 			a.err = c.refused(err)
 		}
 		close(a.done)
+		handled++
 	}
+}
+
+var errInternal = &control.Error{
+	Status: http.StatusInternalServerError, Text: "the complaint was not checked because of an internal error",
+	Hint: "try again; the agent's log has the details",
 }
 
 // notFound says why the log does not prove a complaint.

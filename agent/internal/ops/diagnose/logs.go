@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
@@ -14,18 +15,18 @@ func (c *inquiry) search(q logsearch.Query) []logsearch.Source {
 		c.note("The logs were not searched: this takes an agent that runs.")
 		return nil
 	}
-	remote := make(chan []logsearch.PeerResult, 1)
+	var remote []logsearch.PeerResult
+	var g task.Group
 	if c.Peers != nil && q.Domain != "" {
-		go func() { remote <- logsearch.SearchPeers(c.ctx, c.Peers, q) }()
-	} else {
-		remote <- nil
+		g.Go(func() { remote = logsearch.SearchPeers(c.ctx, c.Peers, q) })
 	}
 	found := c.Search(c.ctx, q)
 	c.out.Logs = &control.LogsLookedAt{Since: found.Since, Bytes: found.Bytes, Whole: found.Whole}
 	for _, id := range found.Unread {
 		c.note("The log " + id + " cannot be searched, because it is not kept where the agent can read it.")
 	}
-	c.mergePeers(&found, <-remote, q.Mailbox != "")
+	g.Wait()
+	c.mergePeers(&found, remote, q.Mailbox != "")
 	if c.whose = "its last mail"; found.Others {
 		c.whose = "the last mail of " + q.Domain
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // How a sender is known.
@@ -48,7 +49,7 @@ type Senders struct {
 // FindSenders asks the DNS who sends for a name. It returns when ctx ends at the latest, with what is known then.
 func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders {
 	f := finder{ctx: ctx, r: r}
-	var all sync.WaitGroup
+	var all task.Group
 	all.Go(func() { f.host(name, ByName) })
 	all.Go(func() { f.mx(name) })
 	all.Go(func() { f.spf(name) })
@@ -118,7 +119,7 @@ func (f *finder) mx(name string) {
 	f.mu.Lock()
 	f.found.Unknown = !exists
 	f.mu.Unlock()
-	var all sync.WaitGroup
+	var all task.Group
 	defer all.Wait()
 	for _, h := range hosts {
 		all.Go(func() { f.host(h, ByMX) })

@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Scrapes serves the metrics to Prometheus.
@@ -34,21 +35,35 @@ func NewScrapes(at netip.AddrPort, sockets *fdstore.Sockets, figures func() cont
 }
 
 // registry creates the registry of the endpoint: the agent's metrics, and those of Go and of the process.
-func (s *Scrapes) registry() (*prometheus.Registry, error) {
+func (s *Scrapes) registry(g *task.Group) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
-		Register(reg, s.figures),
+		reg.Register(guardedCollector{&collector{s.figures}, g}),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)
 }
 
-// Run serves metrics until ctx ends.
+// guardedCollector passes a panic in Collect to a group. The registry calls Collect in goroutines of its own.
+type guardedCollector struct {
+	prometheus.Collector
+	group *task.Group
+}
+
+func (c guardedCollector) Collect(to chan<- prometheus.Metric) {
+	defer c.group.Recover()
+	c.Collector.Collect(to)
+}
+
+// Run serves metrics until ctx ends. After a panic during a scrape it closes the listener and repeats the panic. It may
+// then be called again.
 func (s *Scrapes) Run(ctx context.Context) error {
 	if !s.at.IsValid() {
 		return nil
 	}
-	reg, err := s.registry()
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
+	reg, err := s.registry(g)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Limits for clients.
@@ -39,8 +40,10 @@ func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status
 		MaxHeaderBytes:    maxHeader,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
 	done := make(chan error, 1)
-	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), nil)) }()
+	g.Go(func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), nil)) })
 	select {
 	case err := <-done:
 		return err
@@ -51,7 +54,6 @@ func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status
 	if srv.Shutdown(end) != nil {
 		srv.Close()
 	}
-	<-done
 	return nil
 }
 

@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Table is where lists are in force.
@@ -110,8 +111,10 @@ func (f *Feeds) watched() []*watch {
 	return slices.Clone(f.list)
 }
 
-// Run asks for the lists until ctx ends.
+// Run asks for the lists until ctx ends. It may be called again after a panic.
 func (f *Feeds) Run(ctx context.Context) {
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
 	running := map[*watch]func(){}
 	defer func() {
 		for _, stop := range running {
@@ -129,7 +132,7 @@ func (f *Feeds) Run(ctx context.Context) {
 		f.Tidy(time.Now())
 		for _, w := range list {
 			if running[w] == nil {
-				running[w] = start(ctx, w.run)
+				running[w] = start(ctx, g, w.run)
 			}
 		}
 		select {
@@ -141,10 +144,10 @@ func (f *Feeds) Run(ctx context.Context) {
 }
 
 // start runs a function, and returns one that ends it.
-func start(ctx context.Context, run func(context.Context)) (stop func()) {
+func start(ctx context.Context, g *task.Group, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	go func() { defer close(done); run(ctx) }()
+	g.Go(func() { defer close(done); run(ctx) })
 	return func() { cancel(); <-done }
 }
 
@@ -205,10 +208,7 @@ func (w *watch) update(change func(r *record)) error {
 	r := w.record()
 	was := r
 	change(&r)
-	f.mu.Lock()
-	f.records[w.Source()] = &r
-	b, err := json.Marshal(f.records)
-	f.mu.Unlock()
+	b, err := f.setRecord(w.Source(), &r)
 	was.Checked = r.Checked
 	if w.URL == "" {
 		was.Asked, was.Tries, was.Tried, was.Put = r.Asked, r.Tries, r.Tried, r.Put
@@ -217,6 +217,14 @@ func (w *watch) update(change func(r *record)) error {
 		return err
 	}
 	return f.o.Save(b)
+}
+
+// setRecord replaces the record of a source and returns the encoding of all records.
+func (f *Feeds) setRecord(source string, r *record) ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.records[source] = r
+	return json.Marshal(f.records)
 }
 
 // survive makes an error of a panic over what somebody else has written.

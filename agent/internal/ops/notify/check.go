@@ -4,17 +4,17 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"sync"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Check prints who would get messages, and asks whether they would arrive. It sends none. path is the config's.
 func Check(ctx context.Context, cfg *config.Config, path string, print func(name, format string, a ...any)) (wrong []error) {
 	ways := waysOf(cfg, "localhost")
 	faults := make([]error, len(ways))
-	var all sync.WaitGroup
+	var all task.Group
 	for i := range ways { // at once: a server that hangs takes its time for each
 		all.Go(func() { faults[i] = ways[i].Check(ctx) })
 	}

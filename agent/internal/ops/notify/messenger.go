@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
@@ -120,11 +121,16 @@ func letterSender(cfg *config.Config, host, to string) string {
 // because it takes half an hour until something is over.
 var hurry = "1"
 
-// Run looks for news and delivers messages until ctx ends.
+// Run looks for news and delivers messages until ctx ends. It may be called again after a panic.
 func (m *Collector) Run(ctx context.Context) {
-	done := make(chan struct{})
-	go func() { defer close(done); m.Notifier.Run(ctx) }()
-	defer func() { <-done }()
+	all, ctx := task.WithContext(ctx)
+	all.Go(func() { m.Notifier.Run(ctx) })
+	all.Go(func() { m.poll(ctx) })
+	all.Wait()
+}
+
+// poll calls Look periodically until ctx ends.
+func (m *Collector) poll(ctx context.Context) {
 	if !m.Notifier.Speaks() {
 		return
 	}
@@ -132,23 +138,16 @@ func (m *Collector) Run(ctx context.Context) {
 	if err != nil {
 		times = 1
 	}
-	began := time.Now()
-	t := time.NewTicker(lookEvery / time.Duration(times))
-	defer t.Stop()
-	for looks := false; ; looks = true {
-		select {
-		case <-ctx.Done():
+	began, first := time.Now(), true
+	task.Every(ctx, lookEvery/time.Duration(times), func(now time.Time) {
+		if first { // after a restart of all members each would take itself for the only one that speaks
+			first = false
+			m.tellMembers()
 			return
-		case now := <-t.C:
-			if !looks { // after a restart of all members each would take itself for the only one that speaks
-				m.tellMembers()
-				continue
-			}
-
-			// Not began.Add(...): that would not see when the clock is set, or the time that the host slept.
-			m.Look(now.Add(now.Sub(began) * time.Duration(times-1)))
 		}
-	}
+		// Not began.Add(...): that would not see when the clock is set, or the time that the host slept.
+		m.Look(now.Add(now.Sub(began) * time.Duration(times-1)))
+	})
 }
 
 // Look passes on what is wrong now.

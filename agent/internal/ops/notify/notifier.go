@@ -19,6 +19,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Way is how messages get to somebody. [Mail], [Webhook], [Command] and [Hook] return one.
@@ -271,17 +273,19 @@ func (n *Notifier) Save() ([]byte, bool) {
 	return b, true
 }
 
-// Run delivers messages until ctx ends.
+// Run delivers messages until ctx ends. It may be called again after a panic.
 func (n *Notifier) Run(ctx context.Context) {
-	var all sync.WaitGroup
+	defer func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.dirty = true // so that the last counts are stored
+	}()
+	all, ctx := task.WithContext(ctx)
 	for _, b := range n.boxes {
 		all.Go(func() { n.deliver(ctx, b) })
 	}
 	<-ctx.Done()
 	all.Wait()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.dirty = true // so that the last counts are stored
 }
 
 // Answer is what came of a test message.
@@ -303,7 +307,7 @@ func (n *Notifier) Test(ctx context.Context, now time.Time) []Answer {
 			list = append(list, Answer{Kind: b.way.Kind, To: b.way.To})
 		}
 	}
-	var all sync.WaitGroup
+	var all task.Group
 	i := 0
 	for _, b := range n.boxes {
 		if b.way.hook {

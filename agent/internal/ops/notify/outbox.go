@@ -93,9 +93,7 @@ func (n *Notifier) deliver(ctx context.Context, b *outbox) {
 			t.Stop()
 			continue
 		}
-		one, cancel := context.WithTimeout(ctx, cmp.Or(b.way.patience, patience))
-		_, err := b.way.send(one, m)
-		cancel()
+		err := n.send(ctx, b, m)
 		if ctx.Err() != nil && err != nil {
 			return // it is tried again after the start
 		}
@@ -103,6 +101,22 @@ func (n *Notifier) deliver(ctx context.Context, b *outbox) {
 			n.o.Sent()
 		}
 	}
+}
+
+// send makes one delivery attempt. A message that causes a panic is discarded, so that it does not block the queue
+// after the restart.
+func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.way.patience, patience))
+	defer cancel()
+	returned := false
+	defer func() {
+		if !returned {
+			n.tried(b, m, final{errors.New("internal error")}, time.Now())
+		}
+	}()
+	_, err := b.way.send(ctx, m)
+	returned = true
+	return err
 }
 
 // first returns the message that is next, and how long to wait for its time. Without a message, that is until there may be one.

@@ -5,12 +5,12 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -66,7 +66,7 @@ func (r *Monitor) AboutOne(ctx context.Context, a netip.Addr) (control.AboutOwn,
 		about.Mail = append(about.Mail, control.YearMail{Year: year, Messages: n})
 	}
 	slices.SortFunc(about.Mail, func(a, b control.YearMail) int { return b.Year - a.Year })
-	var all sync.WaitGroup
+	var all task.Group
 	all.Go(func() {
 		names := r.Host.Resolver.FCrDNS(ctx, a)
 		about.RDNS = names.State.String()
@@ -103,7 +103,7 @@ func (h *MailHost) heloOf(ctx context.Context, a netip.Addr) *control.OwnHelo {
 func (h *MailHost) spfOf(ctx context.Context, a netip.Addr) []control.OwnSPF {
 	domains := h.Domains()
 	list := make([]control.OwnSPF, min(len(domains), maxOwnSPF))
-	var all sync.WaitGroup
+	var all task.Group
 	slots := make(chan struct{}, spfAtOnce)
 	for i := range list {
 		slots <- struct{}{}

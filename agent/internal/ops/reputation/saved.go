@@ -177,16 +177,24 @@ func (w *Checker) tooSoon(since time.Duration) bool {
 
 // SavePast returns the past, to be kept over a restart, if it has changed since the last call.
 func (w *Checker) SavePast() ([]byte, bool) {
+	lines, changed := w.pastToSave()
+	if !changed {
+		return nil, false
+	}
+	b, err := encode(lines)
+	return b, err == nil
+}
+
+// pastToSave returns a copy of the history if it is due to be saved.
+func (w *Checker) pastToSave() ([]line, bool) {
 	w.mu.Lock()
+	defer w.mu.Unlock()
 	now := w.o.Now()
 	since := now.Sub(w.kept)
 	if w.tooSoon(since) || !w.past.changed && since >= 0 && since < pastEvery {
-		w.mu.Unlock()
 		return nil, false
 	}
 	lines := w.past.content()
 	w.past.changed, w.kept = false, now
-	w.mu.Unlock()
-	b, err := encode(lines)
-	return b, err == nil
+	return lines, true
 }

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Options of a Server.
@@ -86,7 +87,7 @@ func selfSigned(name string) (tls.Certificate, error) {
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
-	var all sync.WaitGroup
+	var all task.Group
 	defer all.Wait()
 	for {
 		conn, err := l.Accept()

@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -47,7 +48,7 @@ type Responder struct {
 	o      Options
 	log    *slog.Logger
 	alarms *health.Warnings
-	shield *bpf.Shield
+	shield kernel // nil in a dry run
 
 	mu     sync.Mutex // guards what follows
 	name   string     // of this host, as MX
@@ -56,6 +57,18 @@ type Responder struct {
 	server *Server
 	passed uint64 // packets of invited connections that the kernel had let pass before
 	stats  control.Told
+}
+
+// kernel is the part of [bpf.Shield] that a Responder uses.
+type kernel interface {
+	AnswerAt(v4, v6 *net.TCPListener) error
+	Answering(until time.Time) error
+	Knocks(ctx context.Context, f func(peer netip.AddrPort)) error
+	Invite(peer netip.AddrPort, d time.Duration) error
+	Prolong(peer netip.AddrPort, d, quiet time.Duration) error
+	Ignore(source netip.Addr, d time.Duration) error
+	Steered() (bool, error)
+	Counters() (bpf.Counters, error)
 }
 
 // Options of New.
@@ -86,35 +99,39 @@ func New(o Options) *Responder {
 	if o.Config.DryRun {
 		begin = tellsNobodyDry
 	}
-	return &Responder{
-		o: o, log: o.Log, alarms: o.Warnings, shield: o.Shield,
-		name: o.Node, harm: begin, stats: control.Told{Why: begin},
+	t := &Responder{o: o, log: o.Log, alarms: o.Warnings, name: o.Node, harm: begin, stats: control.Told{Why: begin}}
+	if o.Shield != nil {
+		t.shield = o.Shield
 	}
+	return t
 }
 
 // Run answers until ctx ends. If it cannot, blocked sources hear nothing, and the rest of the agent continues.
+// It may be called again after a panic.
 func (t *Responder) Run(ctx context.Context) {
 	if t == nil || t.shield == nil { // a dry run has no shield
 		return
 	}
-	var all sync.WaitGroup
-	defer all.Wait()
+	defer t.reset()
+	all, ctx := task.WithContext(ctx)
 	all.Go(func() { t.watchHarm(ctx) })
-	tick := time.NewTicker(answerBeat)
-	defer tick.Stop()
-	for {
-		t.beat(ctx, &all)
-		select {
-		case <-ctx.Done():
-			_ = t.shield.Answering(time.Time{}) // without this call it would end after answerLease
-			return
-		case <-tick.C:
-		}
-	}
+	all.Go(func() {
+		defer func() { _ = t.shield.Answering(time.Time{}) }() // without this call it would end after answerLease
+		t.beat(ctx, all)
+		task.Every(ctx, answerBeat, func(time.Time) { t.beat(ctx, all) })
+	})
+	all.Wait()
+}
+
+// reset discards the server, whose listeners are closed, so that the next Run opens new ones.
+func (t *Responder) reset() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.server, t.broken = nil, ""
 }
 
 // beat renews the time for which the kernel reports blocked sources and lets the invited ones pass.
-func (t *Responder) beat(ctx context.Context, all *sync.WaitGroup) {
+func (t *Responder) beat(ctx context.Context, all *task.Group) {
 	why := t.whyNot()
 	if why == "" {
 		why = t.open(ctx, all)
@@ -174,7 +191,7 @@ func (t *Responder) lostLocked() bool {
 }
 
 // open starts to listen, when it is first called. It returns why that is impossible, or "".
-func (t *Responder) open(ctx context.Context, all *sync.WaitGroup) (why string) {
+func (t *Responder) open(ctx context.Context, all *task.Group) (why string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.server != nil {

@@ -1,0 +1,81 @@
+// Package tasktest has helpers for tests of functions that run under a supervisor.
+package tasktest
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+// timeout ends a test that would otherwise hang.
+const timeout = 2 * time.Minute
+
+const injected = "injected panic"
+
+// A Fault injects a panic into a callback. The zero value is disarmed.
+type Fault struct{ armed atomic.Bool }
+
+// Arm makes the next call of Check panic.
+func (f *Fault) Arm() { f.armed.Store(true) }
+
+// Check panics once after each call of Arm.
+func (f *Fault) Check() {
+	if f.armed.CompareAndSwap(true, false) {
+		panic(injected)
+	}
+}
+
+// A Task is a function that runs in its own goroutine.
+type Task struct {
+	t     testing.TB
+	done  chan struct{}
+	panic any // valid once done is closed; nil after WantPanic
+}
+
+// Start calls run in a new goroutine and stops it when the test ends. The test fails if run panics and WantPanic is not
+// called.
+func Start(t testing.TB, run func(context.Context)) *Task {
+	x := &Task{t: t, done: make(chan struct{})}
+	go func() {
+		defer close(x.done)
+		defer func() { x.panic = recover() }()
+		run(t.Context())
+	}()
+	t.Cleanup(func() {
+		if <-x.done; x.panic != nil {
+			t.Errorf("unexpected panic: %v", x.panic)
+		}
+	})
+	return x
+}
+
+// WantPanic waits until the function has ended with the panic of a Fault.
+func (x *Task) WantPanic() {
+	x.t.Helper()
+	select {
+	case <-x.done:
+	case <-time.After(timeout):
+		x.t.Fatal("the task did not end")
+	}
+	v := x.panic
+	x.panic = nil
+	if p, ok := v.(*task.Panic); ok && p.Value == injected {
+		return
+	}
+	if v != injected {
+		x.t.Fatalf("the task ended with %v, want the injected panic", v)
+	}
+}
+
+// Await polls until ok returns true.
+func Await(t testing.TB, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(timeout); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timeout while waiting for %s", what)
+		}
+	}
+}

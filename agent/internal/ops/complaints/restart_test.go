@@ -1,0 +1,58 @@
+package complaints
+
+import (
+	"errors"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+func TestRunRestartsAfterPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var fault tasktest.Fault
+		log := slog.New(slog.DiscardHandler)
+		inbox := NewInbox(InboxOptions{
+			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: store.New(store.WriterOptions{Log: log}),
+			Book: NewCounter(), Readers: new(Readers), Warnings: health.NewWarnings(log), Log: log,
+			Score: func(func(*score.Scorer)) {},
+			Logs:  func() []tail.Input { fault.Check(); return nil },
+		})
+		complain := func(later bool) error {
+			_, err := inbox.Complain(t.Context(), "joe", control.Complaint{Address: netip.MustParseAddr("45.9.20.7"), Later: later})
+			return err
+		}
+
+		fault.Arm()
+		run := tasktest.Start(t, inbox.Run)
+		if err := complain(false); !errors.Is(err, errInternal) {
+			t.Errorf("the complaint that caused the panic returned %v", err)
+		}
+		run.WantPanic()
+
+		// This complaint is queued, but its wake-up signal is lost, as when Run panics after receiving it.
+		if err := complain(true); err != nil {
+			t.Fatal(err)
+		}
+		<-inbox.kick
+		tasktest.Start(t, inbox.Run)
+		synctest.Wait()
+		var s control.Status
+		if inbox.Status(&s, nil); s.Complaints == nil || s.Complaints.Waiting != 0 {
+			t.Errorf("the queue was not processed after the restart: %+v", s.Complaints)
+		}
+		if err := complain(false); err == nil || !strings.Contains(err.Error(), "there is no log") {
+			t.Errorf("a complaint after the restart returned %v, want the result of the search", err)
+		}
+	})
+}

@@ -1,0 +1,47 @@
+package feeds
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+)
+
+// faultyTable panics in Put, which the goroutine of a feed calls.
+type faultyTable struct {
+	*book
+	fault tasktest.Fault
+}
+
+func (t *faultyTable) Put(l block.FeedList, store bool) (bool, error) {
+	t.fault.Check()
+	return t.book.Put(l, store)
+}
+
+func TestRunRestartsAfterPanic(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "list.txt")
+	if err := os.WriteFile(path, []byte("45.9.20.0/24\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		table := &faultyTable{book: &book{lists: map[string]block.FeedList{}}}
+		f := New(Options{
+			Feeds: []Feed{{Name: "local", File: path}}, Table: table, Save: func([]byte) error { return nil },
+			Log: slog.New(slog.DiscardHandler),
+		})
+
+		table.fault.Arm()
+		tasktest.Start(t, f.Run).WantPanic()
+
+		tasktest.Start(t, f.Run)
+		time.Sleep(2 * time.Minute)
+		if lists := table.Lists(); len(lists) != 1 || lists[0].List.Len() != 1 {
+			t.Errorf("lists after the restart: %+v, states: %+v", lists, f.States())
+		}
+	})
+}

@@ -1,0 +1,77 @@
+package notify
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// recordingWay returns a way that passes each message to a channel.
+func recordingWay(fault *tasktest.Fault) (Way, chan *Message) {
+	sent := make(chan *Message, 10)
+	return Way{Kind: "test", send: func(_ context.Context, m *Message) (string, error) {
+		fault.Check()
+		sent <- m
+		return "", nil
+	}}, sent
+}
+
+func TestCollectorRestartsAfterPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var fault tasktest.Fault
+		log, cfg := slog.New(slog.DiscardHandler), config.Default()
+		cfg.Notify.Command = "/nonexistent"
+		c := NewCollector(CollectorOptions{
+			Config: cfg, Node: "mx1", State: store.New(store.WriterOptions{Log: log}), Log: log,
+			Table: block.New(block.Options{Origin: "mx1"}), Accounts: accounts.New(day),
+			Members: func() *gossip.Cluster { return nil },
+			Status: func() (control.Status, map[string]string) {
+				fault.Check()
+				return control.Status{Off: &control.Off{By: "root"}}, nil
+			},
+		})
+		way, sent := recordingWay(new(tasktest.Fault))
+		c.Notifier.boxes[0].way.send = way.send
+
+		fault.Arm()
+		tasktest.Start(t, c.Run).WantPanic()
+
+		tasktest.Start(t, c.Run)
+		time.Sleep(offTopic.After + 3*lookEvery)
+		synctest.Wait()
+		if len(sent) != 1 || (<-sent).Event != offTopic.Name {
+			t.Errorf("no message about the disabled shield after the restart: %+v", c.Notifier.States())
+		}
+	})
+}
+
+func TestMessageThatPanicsDoesNotBlockQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var fault tasktest.Fault
+		way, sent := recordingWay(&fault)
+		idle, _ := recordingWay(new(tasktest.Fault))
+		n := New(Options{Ways: []Way{way, idle}, Log: slog.New(slog.DiscardHandler)})
+		for _, id := range []string{"first", "second"} {
+			n.boxes[0].addLocked(&Message{ID: id, Time: time.Now()})
+		}
+
+		fault.Arm()
+		tasktest.Start(t, n.Run).WantPanic()
+
+		tasktest.Start(t, n.Run)
+		synctest.Wait()
+		if s := n.States()[0]; s.Sent != 1 || s.Failed != 1 || s.Waiting != 0 || (<-sent).ID != "second" {
+			t.Errorf("state %+v, want the first message discarded and the second sent", s)
+		}
+	})
+}

@@ -1,0 +1,61 @@
+package reputation
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+)
+
+type faultyLists struct {
+	*fake
+	fault tasktest.Fault
+}
+
+func (l *faultyLists) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
+	l.fault.Check()
+	return l.fake.Report(ctx, a)
+}
+
+func TestRunRestartsAfterPanic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lists := &faultyLists{fake: &fake{says: map[string]dnslist.Answer{}, lists: []string{"bl.example"}}}
+		lists.set("198.51.100.25 bl.example", dnslist.Listed, "127.0.0.2")
+		c, err := NewChecker(Options{Own: prefixes("198.51.100.25/32"), Lists: lists, Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		lists.fault.Arm()
+		tasktest.Start(t, c.Run).WantPanic()
+
+		tasktest.Start(t, c.Run)
+		time.Sleep(2 * time.Minute)
+		if _, _, listed := c.Listed(); len(listed) != 1 {
+			t.Errorf("listed after the restart: %v", listed)
+		}
+	})
+}
+
+type faultyResolver struct {
+	Resolver
+	fault tasktest.Fault
+}
+
+func (r *faultyResolver) Lookup(context.Context, string, uint16) (resolve.Answer, error) {
+	r.fault.Check()
+	return resolve.Answer{NXDomain: true}, nil
+}
+
+func TestPanicInSPFCheckReachesCaller(t *testing.T) {
+	r := new(faultyResolver)
+	h := MailHost{Resolver: r, Domains: func() []string { return []string{"example.org", "example.net"} }}
+	r.fault.Arm()
+	tasktest.Start(t, func(ctx context.Context) { h.spfOf(ctx, netip.MustParseAddr("198.51.100.25")) }).WantPanic()
+}

@@ -1,0 +1,82 @@
+package responder
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// fakeKernel records the listener and the lease, and reports one SYN in each call of Knocks.
+type fakeKernel struct {
+	kernel
+	listener  atomic.Pointer[net.TCPListener]
+	answering atomic.Bool
+	fault     tasktest.Fault
+}
+
+func (k *fakeKernel) AnswerAt(v4, _ *net.TCPListener) error { k.listener.Store(v4); return nil }
+func (k *fakeKernel) Answering(until time.Time) error       { k.answering.Store(!until.IsZero()); return nil }
+func (k *fakeKernel) Counters() (c bpf.Counters, err error) { return c, nil }
+
+func (k *fakeKernel) Knocks(ctx context.Context, f func(netip.AddrPort)) error {
+	k.fault.Check()
+	f(netip.MustParseAddrPort("198.51.100.7:40000"))
+	<-ctx.Done()
+	return nil
+}
+
+func TestRunRestartsAfterPanic(t *testing.T) {
+	t.Parallel()
+	mta, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { mta.Close() })
+	names, resolver, _ := resolvetest.Serve(t)
+	names.Set("example.org.", "MX", "10 mx.example.org.")
+	names.Set("mx.example.org.", "A", "192.0.2.25")
+	log, cfg := slog.New(slog.DiscardHandler), config.Default()
+	cfg.TellBlocked.On, cfg.MXPorts = true, []uint16{mta.Addr().(*net.TCPAddr).AddrPort().Port()}
+	no := func() bool { return false }
+	r := New(Options{
+		Config: cfg, Node: "mx1", Table: block.New(block.Options{Origin: "mx1"}), Resolver: resolver,
+		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, resolver, store.New(store.WriterOptions{Log: log}), func() {}, log),
+		Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, Off: no, Flooded: no,
+		Own:   func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
+		Peers: func() []block.Never { return nil },
+	})
+	k := new(fakeKernel)
+	r.shield = k
+	if _, harm := r.findHarm(t.Context()); harm != "" {
+		t.Skip("the responder cannot be enabled on this host:", harm)
+	}
+
+	k.fault.Arm()
+	tasktest.Start(t, r.Run).WantPanic()
+	old := k.listener.Load()
+	if old.SetDeadline(time.Now()) == nil || k.answering.Load() {
+		t.Fatal("the listener is still open, or the kernel still passes connections to it")
+	}
+
+	tasktest.Start(t, r.Run)
+	tasktest.Await(t, "the first SYN", func() bool {
+		var s control.Status
+		r.Status(&s, nil)
+		return s.Told.Knocks == 1 && k.answering.Load()
+	})
+	if l := k.listener.Load(); l == old || l.SetDeadline(time.Time{}) != nil {
+		t.Error("no new listener is open")
+	}
+}
