@@ -101,9 +101,9 @@ func TestRepeatedNameWithFullFilter(t *testing.T) {
 	x.site.rejected.turn(unix(t0))
 	g := &x.site.rejected.gens[0]
 	for range recentLayers {
-		g.layers = append(g.layers, make([]uint64, 1))
+		g.Layers = append(g.Layers, make([]uint64, 1))
 	}
-	g.keys = 64
+	g.Keys = 64
 	x.each(200, 5*time.Minute, func(int) { x.login(1, false) })
 	if !x.site.rejected.full() || len(x.blocks) > 0 {
 		t.Errorf("full: %v; %s", x.site.rejected.full(), x.account())

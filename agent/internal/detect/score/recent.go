@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/bits"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
 // recent remembers what was seen in the last two to four weeks. It is a Bloom filter for the present span of two weeks and one for the span
@@ -18,9 +20,8 @@ type recent struct {
 
 // A generation is what was seen in one span: filters, each twice as large as the one before. A new one begins when the last is full.
 type generation struct {
-	span    uint32 // its number since 1970
-	layers  [][]uint64
-	keys    int        // in the last layer
+	span uint32 // its number since 1970
+	sketch.Bloom
 	changed changedSet // chunks, numbered through all layers
 }
 
@@ -31,24 +32,12 @@ const (
 	recentBits   = 12         // of the filter, for each key
 )
 
-// filterBits returns the word of a layer in which a key has its bits, and these four bits.
-func filterBits(x uint32, words int) (word int, mask uint64) {
-	h := (uint64(x) + 1) * 0x9e3779b97f4a7c15
-	h ^= h >> 29
-	h *= 0xbf58476d1ce4e5b9
-	hi, lo := bits.Mul64(h, uint64(words))
-	lo = (lo ^ lo>>31) * 0x94d049bb133111eb
-	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
+var recentFilter = sketch.BloomParams{
+	FirstWords: recentChunk, MaxLayers: recentLayers, KeyBits: recentBits,
+	WordShift: 29, WordMul: 0xbf58476d1ce4e5b9, MaskShift: 31, MaskMul: 0x94d049bb133111eb,
 }
 
-func (g *generation) has(x uint32) bool {
-	for i := len(g.layers) - 1; i >= 0; i-- {
-		if w, m := filterBits(x, len(g.layers[i])); g.layers[i][w]&m == m {
-			return true
-		}
-	}
-	return false
-}
+func (g *generation) has(x uint32) bool { return g.Has(&recentFilter, x) }
 
 func (t *recent) has(x uint32) bool {
 	return t.gens[0].has(x) || t.gens[1].span+1 >= t.gens[0].span && t.gens[1].has(x)
@@ -58,37 +47,18 @@ func (t *recent) has(x uint32) bool {
 func (t *recent) add(x uint32, at uint32) {
 	t.turn(at)
 	g := &t.gens[0]
-	if g.has(x) {
-		return
-	}
-	if t.full() {
-		return
-	}
-	n := len(g.layers)
-	if n == 0 || g.lastLayerFull() {
-		g.layers, g.keys = append(g.layers, make([]uint64, recentChunk<<n)), 0
-		n++
+	if layer, word, ok := g.Add(&recentFilter, x); ok {
 		g.growChanged()
+		g.changed.add(1<<layer - 1 + word/recentChunk)
 	}
-	w, m := filterBits(x, len(g.layers[n-1]))
-	g.layers[n-1][w] |= m
-	g.keys++
-	chunk := 1<<(n-1) - 1 + w/recentChunk
-	g.changed.add(chunk)
 }
 
 // full reports whether add ignores new keys until the next span begins.
-func (t *recent) full() bool {
-	return len(t.gens[0].layers) == recentLayers && t.gens[0].lastLayerFull()
-}
-
-func (g *generation) lastLayerFull() bool {
-	return g.keys >= len(g.layers[len(g.layers)-1])*64/recentBits
-}
+func (t *recent) full() bool { return t.gens[0].Full(&recentFilter) }
 
 // growChanged makes room for the chunks of all layers.
 func (g *generation) growChanged() {
-	for chunks := 1<<len(g.layers) - 1; len(g.changed)*64 < chunks; {
+	for chunks := 1<<len(g.Layers) - 1; len(g.changed)*64 < chunks; {
 		g.changed = append(g.changed, 0)
 	}
 }
@@ -97,7 +67,7 @@ func (g *generation) growChanged() {
 // on.
 func (t *recent) turn(at uint32) {
 	span := at / recentSpan
-	if old := t.gens[1]; span+1 < t.gens[0].span && old.span <= span && len(old.layers) > 0 {
+	if old := t.gens[1]; span+1 < t.gens[0].span && old.span <= span && len(old.Layers) > 0 {
 		t.forget(&t.gens[0])
 		t.gens[0], t.gens[1] = old, generation{}
 	}
@@ -114,7 +84,7 @@ func (t *recent) roll(span uint32) {
 }
 
 func (t *recent) forget(g *generation) {
-	for i := range g.layers {
+	for i := range g.Layers {
 		for c := range 1 << i {
 			t.gone = append(t.gone, t.key(g.span, i, c))
 		}
@@ -139,7 +109,7 @@ func (t *recent) save(fn func(key, val []byte)) {
 			layer := bits.Len(uint(n+1)) - 1
 			chunk := n + 1 - 1<<layer
 			b := make([]byte, 0, 8*recentChunk)
-			for _, v := range g.layers[layer][chunk*recentChunk:][:recentChunk] {
+			for _, v := range g.Layers[layer][chunk*recentChunk:][:recentChunk] {
 				b = binary.LittleEndian.AppendUint64(b, v)
 			}
 			fn(t.key(g.span, layer, chunk), b)
@@ -157,7 +127,7 @@ func (t *recent) load(k, b []byte) error {
 		return fmt.Errorf("%w: what was seen lately", errRecord)
 	}
 	switch g := &t.gens[0]; {
-	case span > g.span && len(g.layers) == 0:
+	case span > g.span && len(g.Layers) == 0:
 		g.span = span
 	case span > g.span:
 		t.roll(span)
@@ -171,21 +141,21 @@ func (t *recent) load(k, b []byte) error {
 		t.gone = append(t.gone, t.key(span, layer, chunk))
 		return nil
 	}
-	for len(g.layers) <= layer {
-		g.layers = append(g.layers, make([]uint64, recentChunk<<len(g.layers)))
+	for len(g.Layers) <= layer {
+		g.Layers = append(g.Layers, make([]uint64, recentChunk<<len(g.Layers)))
 	}
 	g.growChanged()
 	set := 0
 	for i := range recentChunk {
 		v := binary.LittleEndian.Uint64(b[8*i:])
-		g.layers[layer][chunk*recentChunk+i] = v
+		g.Layers[layer][chunk*recentChunk+i] = v
 		set += bits.OnesCount64(v)
 	}
-	if layer == len(g.layers)-1 {
+	if layer == len(g.Layers)-1 {
 		if chunk == 0 {
-			g.keys = 0
+			g.Keys = 0
 		}
-		g.keys += set / 4 // each key has four bits
+		g.Keys += set / 4 // each key has four bits
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func TestForget(t *testing.T) {
 		t.Error("berta is still known")
 	}
 	for i := range x.b.written.spans {
-		if len(x.b.written.spans[i].layers) > 0 && i != int(x.b.written.period%periods) {
+		if len(x.b.written.spans[i].Layers) > 0 && i != int(x.b.written.period%periods) {
 			t.Error("recipients are still known")
 		}
 	}

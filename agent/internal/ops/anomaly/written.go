@@ -1,6 +1,6 @@
 package anomaly
 
-import "math/bits"
+import "github.com/mxshield/mxshield/agent/internal/lib/sketch"
 
 // written remembers to whom mail went out. It is a Bloom filter for each period, so one stranger in some twenty passes for a known
 // recipient. A recipient is known from the next day on: otherwise accounts that are hacked on the same day would vouch for each other's
@@ -16,8 +16,7 @@ type written struct {
 // filters are who was written to in one period. Each is twice as large as the one before. A new one begins when the last is full.
 type filters struct {
 	period uint32
-	layers [][]uint64
-	keys   int // in the last layer
+	sketch.Bloom
 }
 
 const (
@@ -27,48 +26,15 @@ const (
 	maxToday   = 1 << 21
 )
 
-// place returns the word of a layer in which a recipient has its bits, and these four bits.
-func place(x uint32, words int) (word int, mask uint64) {
-	h := (uint64(x) + 1) * 0x9e3779b97f4a7c15
-	h ^= h >> 32
-	h *= 0xd6e8feb86659fd93
-	hi, lo := bits.Mul64(h, uint64(words))
-	lo = (lo ^ lo>>29) * 0x9e3779b97f4a7c15
-	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
-}
-
-func (s *filters) has(x uint32) bool {
-	for i := len(s.layers) - 1; i >= 0; i-- {
-		if w, m := place(x, len(s.layers[i])); s.layers[i][w]&m == m {
-			return true
-		}
-	}
-	return false
-}
-
-// add adds a recipient, and returns the layer and the word that have changed. The layer is -1 if none has.
-func (s *filters) add(x uint32) (layer, word int) {
-	if s.has(x) {
-		return -1, 0
-	}
-	n := len(s.layers)
-	if n == 0 || s.keys >= len(s.layers[n-1])*64/keyBits {
-		if n == maxLayers {
-			return -1, 0
-		}
-		s.layers, s.keys = append(s.layers, make([]uint64, firstLayer<<n)), 0
-		n++
-	}
-	w, m := place(x, len(s.layers[n-1]))
-	s.layers[n-1][w] |= m
-	s.keys++
-	return n - 1, w
+var writtenFilter = sketch.BloomParams{
+	FirstWords: firstLayer, MaxLayers: maxLayers, KeyBits: keyBits,
+	WordShift: 32, WordMul: 0xd6e8feb86659fd93, MaskShift: 29, MaskMul: 0x9e3779b97f4a7c15,
 }
 
 // known reports whether somebody here wrote to a recipient before today.
 func (w *written) known(x uint32) bool {
 	for i := range w.spans {
-		if w.spans[i].has(x) {
+		if w.spans[i].Has(&writtenFilter, x) {
 			return true
 		}
 	}
@@ -82,7 +48,7 @@ func (w *written) add(x uint32, on uint16) {
 		w.learn(x)
 		return
 	}
-	if len(w.today) < maxToday && !w.spans[w.period%periods].has(x) {
+	if len(w.today) < maxToday && !w.spans[w.period%periods].Has(&writtenFilter, x) {
 		w.touch(chunk{span: todaySpan, n: uint16(len(w.today) / (2 * chunkWords))})
 		w.today = append(w.today, x)
 	}
@@ -92,7 +58,7 @@ func (w *written) add(x uint32, on uint16) {
 func (w *written) learn(x uint32) {
 	i := w.period % periods
 	w.spans[i].period = w.period
-	if layer, word := w.spans[i].add(x); layer >= 0 {
+	if layer, word, ok := w.spans[i].Add(&writtenFilter, x); ok {
 		w.touch(chunk{uint8(i), uint8(layer), uint16(word / chunkWords)})
 	}
 }
@@ -121,7 +87,7 @@ func (w *written) turn(now, span uint32) {
 
 // forget empties a span.
 func (w *written) forget(i int) {
-	for layer := range w.spans[i].layers {
+	for layer := range w.spans[i].Layers {
 		for n := range 1 << layer {
 			w.touch(chunk{uint8(i), uint8(layer), uint16(n)})
 		}

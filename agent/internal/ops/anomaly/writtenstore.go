@@ -56,10 +56,10 @@ func (w *written) pack(c chunk) []byte {
 		return pack(order.AppendUint32(nil, uint32(w.day)), w.today[from:min(from+2*chunkWords, len(w.today))])
 	}
 	s := &w.spans[c.span]
-	if int(c.layer) >= len(s.layers) {
+	if int(c.layer) >= len(s.Layers) {
 		return nil
 	}
-	return pack(order.AppendUint32(nil, s.period), s.layers[c.layer][int(c.n)*chunkWords:][:chunkWords])
+	return pack(order.AppendUint32(nil, s.period), s.Layers[c.layer][int(c.n)*chunkWords:][:chunkWords])
 }
 
 // restore takes in what save gave to put, and reports whether all was sound. It forgets what is too old. The day stays the one that was
@@ -117,16 +117,16 @@ func (w *written) take(c chunk, v []byte, present uint32) bool {
 	w.period = max(w.period, period)
 	s := &w.spans[c.span]
 	s.period = period
-	for len(s.layers) <= int(c.layer) {
-		s.layers, s.keys = append(s.layers, make([]uint64, firstLayer<<len(s.layers))), 0
+	for len(s.Layers) <= int(c.layer) {
+		s.Layers, s.Keys = append(s.Layers, make([]uint64, firstLayer<<len(s.Layers))), 0
 	}
-	words := s.layers[c.layer][int(c.n)*chunkWords:][:chunkWords]
+	words := s.Layers[c.layer][int(c.n)*chunkWords:][:chunkWords]
 	if !takeAll(v[4:], words) {
 		return false
 	}
-	if int(c.layer) == len(s.layers)-1 {
+	if int(c.layer) == len(s.Layers)-1 {
 		for _, x := range words {
-			s.keys += bits.OnesCount64(x) / 4 // each recipient has four bits
+			s.Keys += bits.OnesCount64(x) / 4 // each recipient has four bits
 		}
 	}
 	return true

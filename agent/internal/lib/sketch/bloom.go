@@ -1,0 +1,62 @@
+package sketch
+
+import "math/bits"
+
+// A Bloom is a scalable Bloom filter of 32-bit keys. When its last layer is full, it adds one of twice the size. A key
+// sets four bits in one word, so each Add changes at most one word. The fields are exported for callers that store the
+// filter. The zero value is empty.
+type Bloom struct {
+	Layers [][]uint64
+	Keys   int // in the last layer
+}
+
+// BloomParams are the sizes and the hash function of a Bloom. They are part of the format of a stored filter.
+type BloomParams struct {
+	FirstWords int // size of the first layer
+	MaxLayers  int
+	KeyBits    int // bits of a layer for each key
+
+	WordShift, MaskShift uint
+	WordMul, MaskMul     uint64
+}
+
+// locate returns the word of a layer that holds the bits of a key, and these bits.
+func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
+	h := (uint64(key) + 1) * 0x9e3779b97f4a7c15
+	h = (h ^ h>>p.WordShift) * p.WordMul
+	hi, lo := bits.Mul64(h, uint64(words))
+	lo = (lo ^ lo>>p.MaskShift) * p.MaskMul
+	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
+}
+
+// Has reports whether the key was added. It may return a false positive.
+func (b *Bloom) Has(p *BloomParams, key uint32) bool {
+	for i := len(b.Layers) - 1; i >= 0; i-- {
+		if w, m := p.locate(key, len(b.Layers[i])); b.Layers[i][w]&m == m {
+			return true
+		}
+	}
+	return false
+}
+
+// Add adds a key and returns the layer and the word that changed. ok is false if the filter has the key or is full.
+func (b *Bloom) Add(p *BloomParams, key uint32) (layer, word int, ok bool) {
+	if b.Has(p, key) || b.Full(p) {
+		return 0, 0, false
+	}
+	if n := len(b.Layers); n == 0 || b.lastLayerFull(p) {
+		b.Layers, b.Keys = append(b.Layers, make([]uint64, p.FirstWords<<n)), 0
+	}
+	layer = len(b.Layers) - 1
+	word, mask := p.locate(key, len(b.Layers[layer]))
+	b.Layers[layer][word] |= mask
+	b.Keys++
+	return layer, word, true
+}
+
+// Full reports whether Add ignores new keys.
+func (b *Bloom) Full(p *BloomParams) bool { return len(b.Layers) == p.MaxLayers && b.lastLayerFull(p) }
+
+func (b *Bloom) lastLayerFull(p *BloomParams) bool {
+	return b.Keys >= len(b.Layers[len(b.Layers)-1])*64/p.KeyBits
+}
