@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	hints "github.com/mxshield/mxshield/agent/hint"
 )
 
 const (
@@ -274,7 +276,7 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 			}
 		}
 		if len(not) > 0 {
-			return hint(fmt.Errorf("key %s is not known to be held by %s", id, few(not)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
+			return hint(fmt.Errorf("key %s is not known to be held by %s", id, hints.Few(not, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 	}
 	if i == 0 {
@@ -311,7 +313,7 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 			}
 		}
 		if len(not) > 0 {
-			return hint(fmt.Errorf("key %s may still be used by %s", id, few(not)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
+			return hint(fmt.Errorf("key %s may still be used by %s", id, hints.Few(not, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 		if wait > 0 {
 			return hint(fmt.Errorf("key %s was in use until a moment ago", id), fmt.Sprintf("messages sealed with it may be on their way: try again in %s", wait.Round(time.Second)+time.Second))
@@ -354,12 +356,4 @@ func (c *Cluster) installLocked(keys [][]byte) error {
 	c.table.setSelf(c.selfMeta())
 	c.announce()
 	return nil
-}
-
-// few joins at most five names, and counts the rest.
-func few(names []string) string {
-	if len(names) > 5 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)
-	}
-	return strings.Join(names, ", ")
 }

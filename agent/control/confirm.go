@@ -3,7 +3,8 @@ package control
 import (
 	"context"
 	"fmt"
-	"strings"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // A ConfirmAgent is an [Agent] that finds out which peers have received a change.
@@ -28,13 +29,7 @@ func (c *Confirmation) String() string {
 }
 
 // Few joins the first five names and counts the others.
-func Few(names []string) string {
-	const shown = 5
-	if more := len(names) - shown; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), more)
-	}
-	return strings.Join(names, ", ")
-}
+func Few(names []string) string { return hint.Few(names, 5) }
 
 // confirm calls change and, if the agent supports it, waits for the peers.
 func (s *Server) confirm(ctx context.Context, change func() error) (*Confirmation, error) {
