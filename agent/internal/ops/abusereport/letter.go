@@ -1,19 +1,17 @@
 package abusereport
 
 import (
-	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"mime"
 	"mime/multipart"
-	"mime/quotedprintable"
 	"net/mail"
 	"net/netip"
 	"net/textproto"
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -135,32 +133,21 @@ func (e *Evidence) withPort() (last *maillog.Excerpt) {
 
 // Mail returns the letter as RFC 5322 and RFC 2045 want it.
 func (l *Letter) Mail() []byte {
-	var b bytes.Buffer
-	_, domain, _ := strings.Cut(l.From.Address, "@")
-	head := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
-	head("Date", l.Time.UTC().Format(time.RFC1123Z))
-	head("From", (&mail.Address{Name: l.From.Name, Address: l.From.Address}).String())
-	head("To", "<"+l.To+">")
-	head("Subject", mime.QEncoding.Encode("utf-8", l.Subject))
-	head("Message-ID", fmt.Sprintf("<%s@%s>", NewName(), domain))
-	head("MIME-Version", "1.0")
+	b := notify.NewComposer(l.Time.UTC(), mail.Address{Name: l.From.Name, Address: l.From.Address}, l.To, l.Subject, NewName())
 	if len(l.XARF) == 0 {
-		head("Content-Type", textType)
-		head("Content-Transfer-Encoding", "quoted-printable")
-		b.WriteString("\r\n")
-		quote(&b, l.Text)
-		return b.Bytes()
+		return b.Text(l.Text)
 	}
-	parts := multipart.NewWriter(&b)
-	head("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
+	parts := multipart.NewWriter(b)
+	b.Header("MIME-Version", "1.0")
+	b.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
 	b.WriteString("\r\n")
-	for _, p := range []struct{ kind, name, text string }{{textType, "", l.Text}, {"application/json", "xarf.json", string(l.XARF)}} {
+	for _, p := range []struct{ kind, name, text string }{{notify.TextType, "", l.Text}, {"application/json", "xarf.json", string(l.XARF)}} {
 		h := textproto.MIMEHeader{"Content-Type": {p.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
 		if p.name != "" {
 			h.Set("Content-Disposition", "attachment; filename="+p.name)
 		}
 		w, _ := parts.CreatePart(h) // a bytes.Buffer takes all
-		quote(w, p.text)
+		notify.WriteQuoted(w, p.text)
 	}
 	_ = parts.Close()
 	return b.Bytes()
@@ -168,15 +155,6 @@ func (l *Letter) Mail() []byte {
 
 // NewName returns a random name for a mail.
 func NewName() string { return strings.ToLower(rand.Text()) }
-
-const textType = "text/plain; charset=utf-8"
-
-// quote writes a text in lines that every mail server takes.
-func quote(to interface{ Write([]byte) (int, error) }, text string) {
-	q := quotedprintable.NewWriter(to)
-	_, _ = q.Write([]byte(strings.ReplaceAll(text, "\n", "\r\n")))
-	_ = q.Close()
-}
 
 // IsMailAddress says whether s is a plain mail address, and nothing that could change the header of a mail or the dialogue with a mail
 // server.

@@ -5,13 +5,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"mime"
-	"mime/quotedprintable"
 	"net"
 	"net/mail"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/emersion/go-smtp"
 )
@@ -33,27 +30,14 @@ func Mail(server, node, from, to string) Way {
 
 // compose writes a mail as RFC 5322 and RFC 2045 want it. The only texts in the header are ours, and clean ones.
 func (l *letters) compose(m *Message) []byte {
-	var b strings.Builder
-	_, domain, _ := strings.Cut(l.from, "@")
-	head := func(name, value string) { fmt.Fprintf(&b, "%s: %s\r\n", name, value) }
-	head("Date", m.Time.Local().Format(time.RFC1123Z))
-	head("From", (&mail.Address{Name: "mxshield on " + Clean(l.node, 64), Address: l.from}).String())
-	head("To", "<"+l.to+">")
-	head("Subject", mime.QEncoding.Encode("utf-8", subjectOf(l.node, m)))
-	head("Message-ID", fmt.Sprintf("<%s@%s>", m.ID, domain))
+	from := mail.Address{Name: "mxshield on " + Clean(l.node, 64), Address: l.from}
+	c := NewComposer(m.Time.Local(), from, l.to, subjectOf(l.node, m), m.ID)
 	if m.Follows != "" {
-		head("In-Reply-To", fmt.Sprintf("<%s@%s>", m.Follows, domain))
-		head("References", fmt.Sprintf("<%s@%s>", m.Follows, domain))
+		c.Header("In-Reply-To", c.messageID(m.Follows))
+		c.Header("References", c.messageID(m.Follows))
 	}
-	head("Auto-Submitted", "auto-generated") // RFC 3834, section 5: so no absence note answers it
-	head("MIME-Version", "1.0")
-	head("Content-Type", "text/plain; charset=utf-8")
-	head("Content-Transfer-Encoding", "quoted-printable")
-	b.WriteString("\r\n")
-	q := quotedprintable.NewWriter(&b)
-	_, _ = q.Write([]byte(strings.ReplaceAll(m.Text(), "\n", "\r\n"))) // a strings.Builder takes all
-	_ = q.Close()
-	return []byte(b.String())
+	c.Header("Auto-Submitted", "auto-generated") // RFC 3834, section 5: so no absence note answers it
+	return c.Text(m.Text())
 }
 
 func (l *letters) send(ctx context.Context, m *Message) (answer string, err error) {
