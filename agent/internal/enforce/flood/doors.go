@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -58,22 +59,19 @@ func (doors PortGroups) Run(ctx context.Context) {
 		f.learn(ctx)
 	}
 	all.Go(func() { doors.watch(ctx) })
-	tick := time.NewTicker(learnSoon)
-	defer tick.Stop()
-	for learned := time.Now(); len(doors) > 0; {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-tick.C:
-			if now.Sub(learned) < learnEvery && !slices.ContainsFunc(doors, (*floods).on) {
-				continue
-			}
-			for _, f := range doors {
-				f.learn(ctx)
-			}
-			learned = now
-		}
+	if len(doors) == 0 {
+		return
 	}
+	learned := time.Now()
+	task.Every(ctx, learnSoon, func(now time.Time) {
+		if now.Sub(learned) < learnEvery && !slices.ContainsFunc(doors, (*floods).on) {
+			return
+		}
+		for _, f := range doors {
+			f.learn(ctx)
+		}
+		learned = now
+	})
 }
 
 // watch looks at the mail server's sessions until ctx ends. One timer is for all doors, because to wake up costs more than to look.

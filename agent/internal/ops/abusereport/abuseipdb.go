@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// API is where AbuseIPDB answers (https://docs.abuseipdb.com/api/v2).
-const API = "https://api.abuseipdb.com/api/v2"
+// AbuseIPDBURL is where AbuseIPDB answers (https://docs.abuseipdb.com/api/v2). Tests replace it.
+var AbuseIPDBURL = "https://api.abuseipdb.com/api/v2"
 
 // AbuseIPDB asks the service of that name, and reports to it. Its methods may be called at the same time.
 type AbuseIPDB struct {
@@ -26,7 +26,7 @@ type AbuseIPDB struct {
 	limit    atomic.Pointer[fetch.Later] // of Check
 }
 
-// NewAbuseIPDB returns a client. api is usually [API].
+// NewAbuseIPDB returns a client. api is usually [AbuseIPDBURL].
 func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
 	return &AbuseIPDB{api: api, key: key, client: fetch.New(fetch.Options{Agent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
 }

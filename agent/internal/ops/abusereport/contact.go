@@ -63,10 +63,10 @@ const (
 	maxKept     = 2000
 )
 
-// Registries is where IANA says which registry has which addresses (RFC 9224).
-const Registries = bootstrap.DefaultBaseURL
+// RegistryURLs is where IANA says which registry has which addresses (RFC 9224). Tests replace it.
+var RegistryURLs = bootstrap.DefaultBaseURL
 
-// NewContacts returns a finder. registries is usually [Registries]. saved is what Save returned before the restart.
+// NewContacts returns a finder. registries is usually [RegistryURLs]. saved is what Save returned before the restart.
 func NewContacts(txt TXT, agent, registries string, saved []byte) (*Contacts, error) {
 	base, err := url.Parse(registries)
 	if err != nil {

@@ -58,7 +58,7 @@ func TestClockWasWrong(t *testing.T) {
 		t.Errorf("%d reports went out, not 3", sent)
 	}
 
-	c, err := NewContacts(func(context.Context, string) ([]string, error) { return nil, errors.New("no answer") }, "mxshield", Registries, nil)
+	c, err := NewContacts(func(context.Context, string) ([]string, error) { return nil, errors.New("no answer") }, "mxshield", RegistryURLs, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -55,12 +55,6 @@ const (
 	outboxKey   = "report outbox"
 )
 
-// registries and abuseIPDB are asked over the Internet. Tests have their own.
-var (
-	RegistryURLs = Registries
-	AbuseIPDBURL = API
-)
-
 // Options of New.
 type Options struct {
 	Config   *config.Config

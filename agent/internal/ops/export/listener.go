@@ -38,7 +38,7 @@ func NewScrapes(at netip.AddrPort, sockets *fdstore.Sockets, figures func() cont
 func (s *Scrapes) registry(g *task.Group) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
-		reg.Register(guardedCollector{&collector{s.figures}, g}),
+		reg.Register(guardedCollector{newCollector(s.figures), g}),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)

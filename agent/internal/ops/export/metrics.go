@@ -21,10 +21,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Register adds the figures of the status to a registry. status is called at each scrape, and must be safe for concurrent use.
-func Register(reg prometheus.Registerer, status func() control.Status) error {
-	return reg.Register(&collector{status})
-}
+// newCollector returns a collector for the figures of the status. status is called at each scrape, and must be safe for
+// concurrent use.
+func newCollector(status func() control.Status) prometheus.Collector { return &collector{status} }
 
 type collector struct{ status func() control.Status }
 

@@ -59,7 +59,7 @@ func full() control.Status {
 
 func TestFigures(t *testing.T) {
 	reg := prometheus.NewPedanticRegistry() // this registry compares the metrics with their descriptions
-	if err := Register(reg, full); err != nil {
+	if err := reg.Register(newCollector(full)); err != nil {
 		t.Fatal(err)
 	}
 	got, err := reg.Gather()
@@ -126,7 +126,7 @@ func TestFigures(t *testing.T) {
 	}
 	// Parts that are missing in the status must not appear, and an empty status must work.
 	empty := prometheus.NewPedanticRegistry()
-	if err := Register(empty, func() control.Status { return control.Status{} }); err != nil {
+	if err := empty.Register(newCollector(func() control.Status { return control.Status{} })); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := empty.Gather(); err != nil {
@@ -138,7 +138,7 @@ func TestFigures(t *testing.T) {
 func scrapes(t *testing.T, status func() control.Status) string {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	if err := Register(reg, status); err != nil {
+	if err := reg.Register(newCollector(status)); err != nil {
 		t.Fatal(err)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -328,7 +328,7 @@ func TestHealthz(t *testing.T) {
 // BenchmarkScrape measures the time and the memory of one scrape, without the network.
 func BenchmarkScrape(b *testing.B) {
 	reg := prometheus.NewRegistry()
-	if err := Register(reg, full); err != nil {
+	if err := reg.Register(newCollector(full)); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()

@@ -38,7 +38,7 @@ func promtool(t *testing.T) string {
 func page(t *testing.T, s control.Status) []byte {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	if err := Register(reg, func() control.Status { return s }); err != nil {
+	if err := reg.Register(newCollector(func() control.Status { return s })); err != nil {
 		t.Fatal(err)
 	}
 	families, err := reg.Gather()

@@ -86,8 +86,8 @@ func (f *Store) rewriteAll() error {
 
 func (f *Store) Path(name string) string { return filepath.Join(f.dir, name+store.FeedSuffix) }
 
-// SomeOf returns the first prefixes of a set, for an answer.
-func SomeOf(all *block.Prefixes, most int) (list []netip.Prefix) {
+// firstPrefixes returns the first prefixes of a set, for an answer.
+func firstPrefixes(all *block.Prefixes, most int) (list []netip.Prefix) {
 	all.Each(func(p netip.Prefix) bool {
 		list = append(list, p)
 		return len(list) < most
@@ -122,7 +122,7 @@ func (f *Store) SetFeed(who string, r control.FeedRequest, list block.Prefixes) 
 	defer f.mu.Unlock()
 	known := f.KnownIn(&list, now)
 	done := control.FeedDone{Feed: block.FeedInfo{Name: r.Name, Reason: r.Reason, Since: now.UTC(), Prefixes: list.Len(), Known: known.Len()}}
-	done.Known = SomeOf(&known, 100)
+	done.Known = firstPrefixes(&known, 100)
 	if r.DryRun {
 		return done, nil
 	}

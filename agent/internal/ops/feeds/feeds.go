@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -47,8 +48,8 @@ type Options struct {
 	Save  func([]byte) error // returns when it is on disk
 	Table Table
 	Log   *slog.Logger
-	// Mishap is told of a fault of this program over one list, which is not read then. nil: it panics.
-	Mishap func(value any, stack []byte)
+	// Panics records a panic while a list is read; that list is skipped. If it is nil, the panic is not recovered.
+	Panics *health.Panics
 
 	// For the usage metrics of CrowdSec. Nil: nothing is counted.
 	Drops   func(netip.Prefix) uint64 // packets that were dropped because of a prefix since it is blocked
@@ -229,11 +230,11 @@ func (f *Feeds) setRecord(source string, r *record) ([]byte, error) {
 
 // survive makes an error of a panic over what somebody else has written.
 func (f *Feeds) survive(err *error) {
-	if f.o.Mishap == nil {
+	if f.o.Panics == nil {
 		return
 	}
 	if v := recover(); v != nil {
-		f.o.Mishap(v, debug.Stack())
+		f.o.Panics.Record("feed", v, debug.Stack())
 		*err = errors.New("a fault of the agent keeps it from being read")
 	}
 }

@@ -34,7 +34,7 @@ func (f *Store) fetch() {
 		Feeds: f.o.Config.Feeds, Agent: control.AgentName(), Saved: saved, Table: f, Log: f.o.Log,
 		Save:  func(b []byte) error { return store.Replace(path, func(to io.Writer) { _, _ = to.Write(b) }) },
 		Drops: func(p netip.Prefix) uint64 { return datapath.DropsOf(f.o.Shield, p) }, Packets: f.packets,
-		Mishap: func(v any, stack []byte) { f.o.Panics.Record("feed", v, stack) },
+		Panics: f.o.Panics,
 	})
 }
 
@@ -105,7 +105,7 @@ func (f *Store) packets() (n uint64) {
 // Feeds returns the feeds in force, and those of the config that are not yet.
 func (f *Store) Feeds() (list []control.Feed) {
 	for _, l := range f.o.Table.FeedLists() {
-		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: SomeOf(&l.Known, 10)})
+		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, 10)})
 	}
 	for _, s := range f.Fetched.States() {
 		i := slices.IndexFunc(list, func(x control.Feed) bool { return x.Name == s.Name })

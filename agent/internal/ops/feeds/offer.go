@@ -2,7 +2,6 @@ package feeds
 
 import (
 	"fmt"
-	"net/netip"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -39,17 +38,8 @@ func (w *watch) offer(r *record, list *block.Prefixes, now time.Time) {
 		w.of.o.Log.Warn("a new list of a feed waits until somebody agrees", "feed", w.Name, "why", why)
 	}
 	r.Problem, r.Since, r.Tries = "", time.Time{}, 0
-	r.Waiting = &Waiting{Since: since, Why: why, Senders: some(&t.Known), measure: is}
+	r.Waiting = &Waiting{Since: since, Why: why, Senders: firstPrefixes(&t.Known, 10), measure: is}
 	w.waiting = list
-}
-
-// some returns the first prefixes of a set, to name them.
-func some(all *block.Prefixes) (list []netip.Prefix) {
-	all.Each(func(p netip.Prefix) bool {
-		list = append(list, p)
-		return len(list) < 10
-	})
-	return list
 }
 
 // confirm notes that the list has not changed.

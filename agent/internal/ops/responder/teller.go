@@ -46,8 +46,6 @@ var answerPatience = Patience{Step: 15 * time.Second, Total: time.Minute}
 // Responder tells blocked senders why they are blocked. It is nil without tell_blocked.
 type Responder struct {
 	o      Options
-	log    *slog.Logger
-	alarms *health.Warnings
 	shield kernel // nil in a dry run
 
 	mu     sync.Mutex // guards what follows
@@ -99,7 +97,7 @@ func New(o Options) *Responder {
 	if o.Config.DryRun {
 		begin = tellsNobodyDry
 	}
-	t := &Responder{o: o, log: o.Log, alarms: o.Warnings, name: o.Node, harm: begin, stats: control.Told{Why: begin}}
+	t := &Responder{o: o, name: o.Node, harm: begin, stats: control.Told{Why: begin}}
 	if o.Shield != nil {
 		t.shield = o.Shield
 	}
@@ -147,11 +145,11 @@ func (t *Responder) beat(ctx context.Context, all *task.Group) {
 	was := t.stats.Why
 	t.stats.Why = why
 	t.mu.Unlock()
-	if was != why && t.alarms.Due("answers", time.Minute, time.Now()) {
+	if was != why && t.o.Warnings.Due("answers", time.Minute, time.Now()) {
 		if why == "" {
-			t.log.Info("blocked senders hear why they are blocked")
+			t.o.Log.Info("blocked senders hear why they are blocked")
 		} else {
-			t.log.Info("blocked senders hear nothing", "why", why)
+			t.o.Log.Info("blocked senders hear nothing", "why", why)
 		}
 	}
 }
@@ -200,7 +198,7 @@ func (t *Responder) open(ctx context.Context, all *task.Group) (why string) {
 	v4, v6, err := t.listen(ctx)
 	if err != nil {
 		t.broken = hint.Text(err)
-		t.alarms.Warn("answers", "tell_blocked does not work here", err)
+		t.o.Warnings.Warn("answers", "tell_blocked does not work here", err)
 		return t.broken
 	}
 	if c, err := t.shield.Counters(); err == nil {
@@ -223,7 +221,7 @@ func (t *Responder) end(err error) {
 	t.mu.Lock()
 	t.broken = err.Error()
 	t.mu.Unlock()
-	t.alarms.Warn("answers", "tell_blocked has stopped", err)
+	t.o.Warnings.Warn("answers", "tell_blocked has stopped", err)
 }
 
 // listen makes the server and its sockets, and has the kernel hand connections to them.
@@ -249,7 +247,7 @@ func (t *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		return nil, nil, fmt.Errorf("listen for blocked senders: %w", err)
 	}
 	if v6, err = open("tcp6", "[::1]:0"); err != nil {
-		t.log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
+		t.o.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
 	}
 	if err := t.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
@@ -291,8 +289,8 @@ func (t *Responder) knock(peer netip.AddrPort) {
 	case d.Drop:
 		err = t.shield.Ignore(peer.Addr(), answerEvery)
 	}
-	if err != nil && t.alarms.Due("invite", time.Minute, time.Now()) {
-		t.log.Warn("a blocked sender cannot be told why", "error", err)
+	if err != nil && t.o.Warnings.Due("invite", time.Minute, time.Now()) {
+		t.o.Log.Warn("a blocked sender cannot be told why", "error", err)
 		return
 	}
 	t.mu.Lock()
