@@ -18,7 +18,7 @@ import (
 type DNS struct {
 	Resolvers []netip.AddrPort // none: those of /etc/resolv.conf
 	Lists     []dnslist.List   // without their keys, see dnslist.List.LoadKey
-	FindLists bool             // there is no dns.lists: those by which the mail server refuses are found, see package refusals
+	FindLists bool             // there is no dns.lists: those by which the mail server refuses are found, see package mtareject
 	Publish   *Publish         // nil: the table is not served
 	Own       []netip.Prefix   // own addresses that are looked up
 	OwnHook   string           // a program that is told what happens to them

@@ -1,4 +1,3 @@
-// Package feed says where a list of addresses that others publish comes from. The config names such feeds; package feeds gets them.
 package config
 
 import (
@@ -8,6 +7,8 @@ import (
 	"slices"
 	"time"
 )
+
+// This file describes the sources of external blocklists. Package feeds fetches them.
 
 // Feed is a list that the config names. One of URL, File and LAPI is set. Feeds can be compared.
 type Feed struct {

@@ -14,7 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file is about allows by name. Package senders finds their addresses, which become never-block rules of the table.
+// This file is about allows by name. Package dnsallow finds their addresses, which become never-block rules of the table.
 
 // sendersKey is where the state file has the addresses.
 const sendersKey = "senders"

@@ -1,4 +1,4 @@
-// Package neverblock knows who is never blocked automatically: addresses of this host and of its network, what the config and people allow, other
+// Package allowlist knows who is never blocked automatically: addresses of this host and of its network, what the config and people allow, other
 // MXs of our domains, and senders that are allowed by name. The block table applies these rules to every block, wherever it comes from.
 //
 // Each type has a lock of its own, and calls nobody while it holds it but for functions of Options that say so.

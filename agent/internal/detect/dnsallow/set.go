@@ -1,4 +1,4 @@
-// Package senders knows the large senders that must never be blocked automatically, by name. spf:google.com stands for the
+// Package dnsallow knows the large senders that must never be blocked automatically, by name. spf:google.com stands for the
 // networks in an SPF record (RFC 7208), and domain:yahoo.com for every address with a forward-confirmed reverse name under
 // yahoo.com (RFC 8601 section 2.7.3), and host:home.example.net for the addresses of that host (host.go).
 //

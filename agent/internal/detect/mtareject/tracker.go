@@ -1,4 +1,4 @@
-// Package refusals knows the DNS lists by which the mail server itself refuses clients, and whom it refused by them. If such a source
+// Package mtareject knows the DNS lists by which the mail server itself refuses clients, and whom it refused by them. If such a source
 // comes back and is refused again, its list is asked about it here too:
 //
 //	log line "blocked using bl.example" --Refused--> a second session --ask--> Confirmed --> judge

@@ -1,4 +1,4 @@
-// Package judge turns verdicts of the score into blocks. Each verdict passes these gates, in this order. A gate can spare the
+// Package policy turns verdicts of the score into blocks. Each verdict passes these gates, in this order. A gate can spare the
 // source; `why`, `replay` and the log then give the name of the gate as the reason:
 //
 //	lists      a DNS list recommends the source
@@ -151,7 +151,7 @@ func (j *Policy) enter(c *Case) Outcome {
 	return Outcome{Result: res}
 }
 
-// SpareOthers spares a source if the block would hurt others (see verdict.Scorer.Hurts).
+// SpareOthers spares a source if the block would hurt others (see score.Scorer.Hurts).
 func SpareOthers(s *score.Scorer) Ask {
 	return func(c *Case) Answer { return Answer{Spared: s.Hurts(c.Verdict.Prefix, c.Verdict.Scope, c.Now)} }
 }

@@ -1,4 +1,3 @@
-// Package reason says why a block was made, as all hosts of a cluster know it. The agent uses it, and mxshieldctl while no agent answers.
 package policy
 
 import (
@@ -11,7 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// Lists know DNS lists that are no presets. Package refusals has those of the mail server, and package dnslist those of the config.
+// This file explains why a block was made, from the data that all hosts of a cluster share. The agent uses it, and so
+// does mxshieldctl when no agent responds.
+
+// A ListNamer knows DNS lists that are no presets. Package mtareject has those of the mail server, and package dnslist those of the config.
 type ListNamer interface {
 	ByNumber(uint16) (name, page string)
 }

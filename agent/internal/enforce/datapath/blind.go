@@ -1,8 +1,3 @@
-// Package blind notices when the shield is on and attackers get through all the same. It compares what the kernel counts, what the
-// logs report and what the block table holds. Each contradiction becomes one warning that says what to do.
-//
-// The agent passes in what it observes, with the time, and gets warnings back. The package cannot notice an attack on a host that
-// gets neither packets nor log lines.
 package datapath
 
 import (
@@ -15,6 +10,12 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
+
+// This file detects that attackers get through although the shield is on. It compares the kernel counters, the logs and
+// the block table. Each inconsistency becomes one warning that says what to do.
+//
+// The agent passes in what it observes, with the time, and gets warnings back. It cannot notice an attack on a host that
+// gets neither packets nor log lines.
 
 // The limits. A warning must mean something: on a quiet host that is set up well there is none.
 const (

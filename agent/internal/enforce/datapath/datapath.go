@@ -1,5 +1,6 @@
-// Package shielding runs the program in the kernel: it attaches it and switches it off (power.go), knows the protected ports and ends open sessions
-// of blocked sources there (ports.go, mailbox.go), and notices when packets bypass it or no log reports anything (sight.go).
+// Package datapath manages the BPF program. It attaches and disables it (attachment.go), tracks the protected ports and
+// closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the program or
+// no log reports events (selfcheck.go, blind.go).
 package datapath
 
 import (

@@ -15,12 +15,12 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file collects data for package blind, which notices that the agent reads no events, or that packets bypass the program.
+// This file collects data for blind.go, which notices that the agent reads no events, or that packets bypass the program.
 
-// BlindEvery is how often the totals are compared. Package blind counts in minutes.
+// BlindEvery is how often the totals are compared. blind.go counts in minutes.
 const BlindEvery = time.Minute
 
-// SelfCheck collects what package blind compares.
+// SelfCheck collects what blind.go compares.
 type SelfCheck struct {
 	o      *Options
 	power  *Attachment
@@ -137,7 +137,7 @@ func (s *SelfCheck) lookForClients(now time.Time) {
 	s.locked(func() { s.watch.Clients(now, list) })
 }
 
-// Tell shows the warnings of package blind in status and in the log.
+// Tell shows the warnings of blind.go in status and in the log.
 func (s *SelfCheck) Tell(now time.Time) {
 	var all map[string]string
 	s.lookForClients(now)

@@ -1,4 +1,4 @@
-// Package zone serves the block table as a DNS list (RFC 5782), so that hosts without XDP and Postfix's reject_rbl_client can use
+// Package dnszone serves the block table as a DNS list (RFC 5782), so that hosts without XDP and Postfix's reject_rbl_client can use
 // it. It is an authoritative server, over UDP and TCP. It asks the table for each answer.
 //
 //	7.2.0.192.bl.example.org.  A    127.0.0.3   (2 + the number of the cause, see Code)

@@ -1,14 +1,15 @@
-// Package flood notices when a mail server is full of strangers, and says what share of them to let in.
+package flood
+
+import "time"
+
+// This file detects that unknown clients overload the mail server, and computes the share of them to admit.
 //
 // The mail server is full when connections wait for a process, do not become fewer, and all processes are taken. If most of its sessions
 // are strangers', that is a flood. It is one sooner if more strangers come in a moment than may have a process, and do not become fewer. From then on
 // strangers get half of the pace that the full server had, and at most three quarters of its processes. That leaves room for known senders. The flood is
 // over when all strangers could be let in for half a minute.
 //
-// The package counts nothing itself and has no clock: it is told what was counted, and when.
-package flood
-
-import "time"
+// A Detector counts nothing itself and has no clock: it is told what was counted, and when.
 
 // Every is how often to look in a flood, and Soon while one may begin: until it is noticed, known senders are turned away. Rarely is for all other times.
 const (
@@ -61,7 +62,7 @@ func (s State) Queue() int { return max(1, int(queueRoom*float64(s.Room))) }
 func (s State) Many() int { return int(freeRoom * float64(s.Room)) }
 func (s State) Most() int { return int(fullRoom * float64(s.Room)) }
 
-// Detector judges what is counted. The zero Watch has seen nothing. It is for one goroutine.
+// Detector judges what is counted. The zero Detector has seen nothing. It is for one goroutine.
 type Detector struct {
 	Limit int // of the mail server's processes; 0: not known, then the most that was seen counts
 

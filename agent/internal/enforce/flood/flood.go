@@ -1,6 +1,7 @@
-// Package floodguard lets strangers wait while the mail server is full of them, at the MX ports and the submission ports. Package flood decides how
-// many are let in; the kernel does it. doors.go has the two groups of ports, known.go who never waits, bouncer.go whose sessions end,
-// penalties.go who waits longer than others.
+// Package flood delays unknown clients while they overload the mail server, on the MX ports and the submission ports.
+// detector.go decides how many are admitted, and the kernel enforces that. portgroups.go has the two groups of ports,
+// known.go the sources that never wait, bouncer.go the choice of sessions to close, and penalties.go the sources that
+// wait longer.
 //
 // A door has a lock of its own and calls no function of Options while it holds it.
 package flood
@@ -78,7 +79,7 @@ type floods struct {
 	unseen     string   // why a flood would not be noticed
 }
 
-// look counts the sessions, acts on what package flood makes of them, and says when to look again.
+// look counts the sessions, acts on what the Detector makes of them, and says when to look again.
 func (f *floods) look(ctx context.Context, now time.Time) (again time.Duration) {
 	if f.o.Off() {
 		if f.watch.On() {

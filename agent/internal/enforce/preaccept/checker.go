@@ -1,4 +1,4 @@
-// Package firstlook implements dns.before_accept. The kernel drops the first SYN of a source that it has not seen for a day, and
+// Package preaccept implements dns.before_accept. The kernel drops the first SYN of a source that it has not seen for a day, and
 // reports the source here. TCP sends the SYN again after a second. In this second the DNS lists are asked, and the source is
 // blocked or let in.
 //

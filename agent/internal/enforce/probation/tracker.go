@@ -1,4 +1,4 @@
-// Package parole lets known senders prove that their block was a mistake. Whoever had mail accepted on two earlier days may open one connection each
+// Package probation lets known senders prove that their block was a mistake. Whoever had mail accepted on two earlier days may open one connection each
 // 15 minutes, although he is blocked. If a message of it is accepted before anything is refused, the block ends, on all hosts of the cluster. If
 // something is refused first, the connection ends, and the next one may come 15 minutes later. An attacker who behaved for days gains
 // little: the pause doubles from his fourth block on, half of his points stay, and each further block lasts twice as long.

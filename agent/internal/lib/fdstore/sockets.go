@@ -1,4 +1,4 @@
-// Package handover keeps the agent's ports open while the agent restarts. systemd holds the listening sockets in the
+// Package fdstore keeps the agent's ports open while the agent restarts. systemd holds the listening sockets in the
 // meantime, in its file descriptor store (FileDescriptorStoreMax= in systemd.service(5)), and passes them to the next agent. So
 //
 //   - no other program can take a port and answer in the agent's place, for example tell the mail server whom to refuse;

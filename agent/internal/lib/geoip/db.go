@@ -41,7 +41,7 @@ func stateOf(path string) (s state) {
 	return s
 }
 
-// New returns a Book of the databases at these paths. Refresh reads them.
+// New returns a DB of the databases at these paths. Refresh reads them.
 func New(paths []string) *DB {
 	b := &DB{files: make([]file, len(paths))}
 	for i, p := range paths {
@@ -51,7 +51,7 @@ func New(paths []string) *DB {
 	return b
 }
 
-// Empty reports whether the Book has no databases, readable or not.
+// Empty reports whether the DB has no databases, readable or not.
 func (b *DB) Empty() bool { return len(b.files) == 0 }
 
 // Refresh reads the databases that have changed. One that was written since the last call may still be incomplete, so it is read by the

@@ -1,4 +1,4 @@
-// Package geo says to whom a network belongs: its AS (autonomous system) and its country. It reads local databases in MaxMind's format
+// Package geoip says to whom a network belongs: its AS (autonomous system) and its country. It reads local databases in MaxMind's format
 // (https://maxmind.github.io/MaxMind-DB/). Their owner supplies them, and replaces them while the agent runs.
 package geoip
 

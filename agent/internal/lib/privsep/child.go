@@ -1,6 +1,3 @@
-// Package child starts other programs. The agent has rights that they do not need: its unit gives it capabilities, and the kernel hands
-// such "ambient" ones on to each program that is started (capabilities(7)). So every program of the agent is started here, without them. Only
-// journalctl may read all that the agent may read.
 package privsep
 
 import (
@@ -15,6 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 )
+
+// This file starts child processes. The systemd unit gives the agent ambient capabilities, which the kernel passes to
+// each program that it starts (capabilities(7)). All programs are therefore started here, without them. Only journalctl
+// may read everything that the agent may read.
 
 // Cmd is a command that runs without the agent's capabilities. It is the leader of a process group, which ends with its context.
 type Cmd struct{ *exec.Cmd }

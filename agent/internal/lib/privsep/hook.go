@@ -1,10 +1,3 @@
-// Package hook runs the programs that people name in the config: account_hook, own_hook, and the command of notify.
-//
-// Such a program may need root's rights, to lock an account for example, and the agent has a user of its own. So systemd listens on Socket for
-// the agent and starts `mxshield-agent hook` as root for each call (Serve). That runs only what root's config names and only root can change:
-// whoever takes the agent over can call these programs, and no others. Where the agent runs as root, or without systemd, it starts them itself.
-//
-// The same helper writes the cluster's key file if that belongs to root.
 package privsep
 
 import (
@@ -22,6 +15,14 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
+
+// This file runs the programs that the config names: account_hook, own_hook, and the command of notify.
+//
+// Such a program may need root's rights, to lock an account for example, and the agent has a user of its own. So systemd listens on Socket for
+// the agent and starts `mxshield-agent hook` as root for each call (Serve). That runs only what root's config names and only root can change:
+// whoever takes the agent over can call these programs, and no others. Where the agent runs as root, or without systemd, it starts them itself.
+//
+// The same helper writes the cluster's key file if that belongs to root.
 
 // HookSocket is where systemd listens: see scripts/mxshield-hook.socket.
 const HookSocket = "/run/mxshield-hook.sock"

@@ -1,5 +1,3 @@
-// Package keyfile reads the files that the config names as key_file. They have the keys of services that the agent asks. The key of a
-// cluster has rules of its own: see package gossip.
 package privsep
 
 import (
@@ -9,6 +7,9 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 )
+
+// This file reads the files that the config names as key_file, which hold the keys of external services. The cluster
+// key has its own rules: see package gossip.
 
 const maxSize = 4096
 

@@ -1,5 +1,3 @@
-// Package owner has the file operations that root performs on behalf of the agent's user. None of them follows a path that another user
-// controls.
 package privsep
 
 import (
@@ -12,6 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 )
+
+// This file has the file operations that root performs on behalf of the agent's user. None of them follows a path that
+// another user controls.
 
 // Give changes the owner of a file, or of a directory and all its content. A missing file is not an error. The user may change the content
 // meanwhile, so Give follows no symbolic link below path, and skips files with several hard links, which may be another user's.

@@ -48,7 +48,7 @@ func (r *Reporter) undone(a netip.Addr, since time.Time) bool {
 // reported says which causes strangers hear of. DNS lists and feeds are no evidence of ours, and the others are too weak.
 var reported = map[block.Cause]bool{block.Dictionary: true, block.RelayProbe: true, block.AuthBrute: true, block.Trap: true}
 
-// blockedLocked reports a source that this host has just blocked, unless the block was only renewed or the log is old. The core's lock is
+// Blocked reports a source that this host has just blocked, unless the block was only renewed or the log is old. The core's lock is
 // held.
 func (r *Reporter) Blocked(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {

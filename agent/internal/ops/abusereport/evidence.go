@@ -1,5 +1,7 @@
-// Package report tells others what a source did to this host: the abuse desk of its network by mail, and AbuseIPDB.
+// Package abusereport reports what a source did to this host: by mail to the abuse desk of its network when an operator
+// asks for it, and to AbuseIPDB.
 //
+//	reporter.go   which sources may be reported; abuseipdb_report.go: the automatic reports
 //	evidence.go   what this host saw
 //	letter.go     the mail to an abuse desk; xarf.go: the same for machines
 //	contact.go    finds the abuse desk, by DNS and RDAP

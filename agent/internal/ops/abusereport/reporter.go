@@ -1,5 +1,3 @@
-// Package reporter writes to abuse desks when somebody asks for it, and reports blocks to AbuseIPDB (abuseipdb.go). Package report knows how such
-// mails look and who gets them; this one knows whom to report, and with what evidence.
 package abusereport
 
 import (
@@ -25,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Reporter writes to abuse desks when somebody asks for it. abuseipdb.go reports to AbuseIPDB.
+// Reporter writes to abuse desks when somebody asks for it. abuseipdb_report.go reports to AbuseIPDB.
 type Reporter struct {
 	o        Options
 	From     Sender

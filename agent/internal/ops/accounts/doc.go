@@ -1,8 +1,8 @@
 // Package accounts remembers who logs in from where, and notices when the password of one account is guessed from many addresses.
 //
-//	login or failure -> Book.Note -> account.go: who logs in from where, and since when a saved password fails
-//	                              -> guess.go:   from how many addresses it is tried; numbers.go has the limits
-//	                              -> tries.go:   which sources get no further try
+//	login or failure -> Tracker.Note -> account.go: who logs in from where, and since when a saved password fails
+//	                                 -> guess.go:   from how many addresses it is tried; numbers.go has the limits
+//	                                 -> tries.go:   which sources get no further try
 //
 // A source is an IPv4 address or an IPv6 /64. A network is a /24 or a /48.
 //

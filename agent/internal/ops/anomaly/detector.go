@@ -1,7 +1,7 @@
-// Package habits finds accounts that somebody else uses, by the mail that they send. It compares each account with its own past: how
+// Package anomaly finds accounts that somebody else uses, by the mail that they send. It compares each account with its own past: how
 // many recipients it has in an hour, how many of them are strangers here, how many fail, from which networks it logs in, and when.
 //
-//	b := habits.New(habits.Options{Seed: seed, Keep: 30 * 24 * time.Hour})
+//	b := anomaly.New(anomaly.Options{Seed: seed, Keep: 30 * 24 * time.Hour})
 //	b.Login(name, client, at)                       // for each login
 //	if alarm, ok := b.Sent(&outgoing); ok { ... }   // for what became of each recipient of a message of our own
 //	b.Tick(now)                                     // every minute
@@ -27,7 +27,7 @@ import (
 
 const day = 24 * 3600 // seconds
 
-// Options configure a Book.
+// Options configure a Detector.
 type Options struct {
 	Seed uint64        // of the hashes; it must stay the same as long as Restore gets what Save returned
 	Keep time.Duration // after which data of accounts is forgotten
@@ -49,7 +49,7 @@ type Detector struct {
 	hurry    bool // Save must save all
 }
 
-// New returns a Book that knows nobody.
+// New returns a Detector that knows nobody.
 func New(o Options) *Detector {
 	keep := max(o.Keep, periods*time.Hour)
 	return &Detector{

@@ -1,10 +1,11 @@
-// Package complaint reads complaints about mail, and counts who complained about whom.
+// Package complaints processes spam complaints and feedback reports. It parses them, looks up the message in the log
+// (inbox.go), and counts who complained about whom. A complaint counts only if the log has the message.
 //
-//	text -> header and parts (mail.go) -> Received lines (received.go) -> who sent it (sender.go) -> Book (book.go)
+//	text -> header and parts (mail.go) -> Received lines (received.go) -> who sent it (sender.go) -> Counter (counter.go)
 //
 // A text is a mail, a mail with another one attached, or a report in the Abuse Reporting Format (RFC 5965). Anybody may have written all of it.
 // So Read only finds what the text claims: a client, and the ids under which a mail server here took its message. Whether that is true, the
-// log has to say (package lookback).
+// log has to say (package logsearch).
 package complaints
 
 import "fmt"

@@ -1,4 +1,3 @@
-// Package complaints takes what users complain about. A complaint counts if the log knows the message. Package complaint reads the mails and counts.
 package complaints
 
 import (
@@ -64,7 +63,7 @@ const (
 	clocksDiffer   = 24 * time.Hour     // between a mail and the log; a log without time zones may be wrong by 14 hours
 )
 
-// InboxOptions of New.
+// InboxOptions are the options of NewInbox.
 type InboxOptions struct {
 	Config   *config.Config
 	Table    *block.Table

@@ -1,7 +1,7 @@
-// Package answer answers a helpdesk's question: is it us who refuse this sender's mail?
+// Package diagnose answers a helpdesk's question: does this host reject the sender's mail?
 //
-// It joins what others know: package question reads the text, outbound asks the DNS who sends for a name, lookback searches the logs, and
-// the block table says who is blocked. The first sentence of an answer is for reading out.
+// question.go parses the question, senders.go looks up the hosts that send mail for a name, logs.go searches the logs,
+// and the block table says who is blocked. The first sentence of an answer is meant to be read to the customer.
 package diagnose
 
 import (

@@ -1,11 +1,3 @@
-// Package question finds out what a text from a helpdesk asks about. The text may be an address, a CIDR, the name of a host, a mail domain
-// or a mail address. Or it is pasted: a bounce, the reply of a mail server, the header of a message, a log line.
-//
-// It asks nobody, and believes nobody: who sends mail wrote most of these texts. So it only tells what they say. Read takes linear time.
-//
-//	q := question.Read("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
-//	q.Refusals[0].By     // mx1.example.org, 192.0.2.25
-//	q.Refusals[0].Reply  // 550 5.1.1 User unknown
 package diagnose
 
 import (
@@ -15,6 +7,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
+
+// This file determines what a text from a helpdesk asks about. The text may be an address, a CIDR, a host name, a mail
+// domain or a mail address, or a pasted bounce, SMTP reply, message header or log line.
+//
+// It asks nobody, and believes nobody: who sends mail wrote most of these texts. So it only tells what they say. Read takes linear time.
+//
+//	q := diagnose.Read("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
+//	q.Refusals[0].By     // mx1.example.org, 192.0.2.25
+//	q.Refusals[0].Reply  // 550 5.1.1 User unknown
 
 // Kind says what was asked about.
 type Kind uint8

@@ -1,5 +1,3 @@
-// Package outbound finds the hosts that send mail for a name: those that its SPF record allows, its mail exchangers, and the host of that
-// name. It only asks the DNS, and only a bounded number of questions (package senders has the bounds of an SPF record).
 package diagnose
 
 import (
@@ -18,6 +16,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
+
+// This file finds the hosts that send mail for a name: those that its SPF record allows, its mail exchangers, and the
+// host of that name. It uses only a bounded number of DNS queries (package dnsallow has the limits for an SPF record).
 
 // How a sender is known.
 const (

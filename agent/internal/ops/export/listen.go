@@ -1,5 +1,5 @@
-// Package serving has the ports that others connect to: the block table as a DNS list (publish.go) and the metrics (metrics.go). If one cannot be opened,
-// the shield works on, and status says so.
+// Package export serves data to other programs: the block table as a DNSBL (publish.go) and the Prometheus metrics
+// (scrapes.go, metrics.go). If a port cannot be opened, blocking continues and the status has a warning.
 package export
 
 import (

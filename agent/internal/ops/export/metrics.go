@@ -1,12 +1,3 @@
-// Package metrics exports the agent's status to Prometheus. The figures have the same names as in the status, with the units and
-// suffixes that Prometheus expects.
-//
-//	mxshield_packets_total{verdict="drop",reason="drop_exact"} 123456
-//	mxshield_blocks{cause="dictionary",family="ipv4"} 214
-//
-// The number of series is limited. Labels are fixed words, names from the config (inputs, lists, resolvers, interfaces) or names of
-// cluster members. Mail clients cannot add a label, and there is no series for a single source. A scrape only reads counters that the
-// agent keeps anyway, so it is cheap.
 package export
 
 import (
@@ -20,6 +11,16 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 )
+
+// This file exports the agent's status to Prometheus. The metrics have the same names as in the status, with the units
+// and suffixes that Prometheus expects.
+//
+//	mxshield_packets_total{verdict="drop",reason="drop_exact"} 123456
+//	mxshield_blocks{cause="dictionary",family="ipv4"} 214
+//
+// The number of series is limited. Labels are fixed words, names from the config (inputs, lists, resolvers, interfaces) or names of
+// cluster members. Mail clients cannot add a label, and there is no series for a single source. A scrape only reads counters that the
+// agent keeps anyway, so it is cheap.
 
 // newCollector returns a collector for the figures of the status. status is called at each scrape, and must be safe for
 // concurrent use.

@@ -8,6 +8,7 @@
 //	list.go     asks for it, not more often than its publisher allows, and reads it; crowdsec.go does that for CrowdSec
 //	trial.go    looks whom it would hit, and compares it with the one before
 //	offer.go    puts it into force, or lets it wait until somebody agrees
+//	store.go    writes it to a file and to the block table, without the known senders on it
 //
 // Whatever goes wrong, the last good list stays. It ends a week after it was last known to be the present one, and at once if the config
 // names its source no more. record.go is what is kept over restarts.

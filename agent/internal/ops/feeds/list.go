@@ -26,7 +26,7 @@ const (
 	listTime   = 2 * time.Minute
 	lookEvery  = time.Minute     // at files
 	still      = 5 * time.Second // for which a file must not have changed
-	soonAgain  = 5 * time.Minute // if the server was not reached; doubles up to feed.MinEvery
+	soonAgain  = 5 * time.Minute // if the server was not reached; doubles up to config.MinEvery
 	maxProblem = 200             // characters
 )
 

@@ -1,5 +1,3 @@
-// Package livefeeds has the feeds in force: it stores them, puts them into the block table, and spares the known senders on them. fetched.go joins it to
-// package feeds, which gets lists from elsewhere.
 package feeds
 
 import (
@@ -33,7 +31,7 @@ type Store struct {
 	files sync.Mutex
 }
 
-// Options of New.
+// StoreOptions are the options of NewStore.
 type StoreOptions struct {
 	Config   *config.Config
 	Table    *block.Table

@@ -21,9 +21,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file joins package feeds, which gets lists from elsewhere, to the block table. feedBook is its feeds.Table.
+// This file connects Feeds, which fetches the lists, to the block table. Store implements Table.
 
-// fetchedFile is beside the feeds. It has what package feeds keeps over restarts.
+// fetchedFile is beside the feeds. It has what Feeds keeps over restarts.
 const fetchedFile = "fetched.json"
 
 // fetch makes the part that gets the feeds of the config.
@@ -45,7 +45,7 @@ func (f *Store) Run(ctx context.Context) {
 	}
 }
 
-// Lists implements feeds.Table.
+// Lists implements Table.
 func (f *Store) Lists() []block.FeedList { return f.o.Table.FeedLists() }
 
 // Try says whom a list would hit.
@@ -61,7 +61,7 @@ func (f *Store) Try(list *block.Prefixes) Trial {
 	return t
 }
 
-// Put implements feeds.Table.
+// Put implements Table.
 func (f *Store) Put(list block.FeedList, write bool) (stored bool, err error) {
 	info, err, unwritten := f.set(&list, time.Now(), write)
 	if err != nil && info.Name == "" {

@@ -1,5 +1,3 @@
-// Package messenger collects what people get messages about: warnings of status that need somebody, and a few things that status has no warning
-// for. topics.go lists them. Package notifier knows what was told already, and delivers.
 package notify
 
 import (
@@ -31,7 +29,7 @@ import (
 )
 
 // This file collects what people get messages about: warnings of status that need somebody, and a few things that status has no
-// warning for. Package notifier knows what was told already, and delivers.
+// warning for. The Notifier knows what was told already, and delivers.
 
 const (
 	messagesKey = "messages" // in the state file
@@ -42,7 +40,7 @@ const (
 	Backlog     = 10 * time.Minute // offences that are older are read late, many at once: that is no attack
 )
 
-// Options of New.
+// CollectorOptions are the options of NewCollector.
 type CollectorOptions struct {
 	Config   *config.Config
 	Node     string
@@ -61,7 +59,7 @@ type Collector struct {
 	Notifier *Notifier
 }
 
-// New knows what an earlier agent has told.
+// NewCollector knows what an earlier agent has told.
 func NewCollector(o CollectorOptions) *Collector {
 	if o.Listed == nil {
 		o.Listed = func() []reputation.Own { return nil }

@@ -1,9 +1,11 @@
-// Package notifier tells people what they should know: one message when something begins, one when it is over, and one page a week. It
+// Package notify tells people what they should know: one message when something begins, one when it is over, and one page a week. It
 // knows what it has told, also after a restart.
 //
-//	n := notifier.New(notifier.Options{Node: "mx1", Ways: ways, Topics: topics, Saved: saved, Log: log})
+//	n := notify.New(notify.Options{Node: "mx1", Ways: ways, Topics: topics, Saved: saved, Log: log})
 //	go n.Run(ctx)                      // delivers
-//	n.Look(now, notifier.View{...})      // every now and then, with all that is wrong at that time
+//	n.Look(now, notify.View{...})      // every now and then, with all that is wrong at that time
+//
+// A [Collector] (collector.go) finds the conditions that topics.go lists and passes them to a [Notifier].
 //
 // The files, in the order in which a message goes through them: attack.go and week.go count, diary.go decides what is new, message.go is
 // the message, outbox.go keeps it until it is delivered, and mail.go, webhook.go with chat.go, and program.go deliver it.

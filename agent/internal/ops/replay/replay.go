@@ -125,14 +125,14 @@ type replayBlock struct {
 
 	source    netip.Addr             // the address whose offence led to the block
 	wide      bool                   // the block covers a network, and not only the source
-	shortened bool                   // see verdict.Verdict.Shortened
+	shortened bool                   // see score.Verdict.Shortened
 	inside    map[netip.Prefix]usage // the parts of usage, by source
 }
 
 // replaySpared is a source that a gate spared.
 type replaySpared struct {
 	Source   netip.Prefix `json:"source"`
-	Gate     string       `json:"gate"` // see package judge
+	Gate     string       `json:"gate"` // see package policy
 	By       string       `json:"by"`   // the rule
 	Cause    block.Cause  `json:"cause"`
 	At       time.Time    `json:"at"` // when it would have been blocked for the first time

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// This file has what others ask a Watch for.
+// This file has what others ask a Checker for.
 
 // Own returns the addresses with what lists say of them, those on most lists first.
 func (w *Checker) Own() []Own {

@@ -5,8 +5,11 @@
 // If a list does not answer, nothing changes: an address counts as delisted only when the list says so, or has said nothing for a month. Of an
 // IPv6 network one address of each /64 is watched, because lists have /64s.
 //
-//	w, err := reputation.New(reputation.Options{Own: own, Lists: engine, Log: log})
+//	w, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, Log: log})
 //	w.Run(ctx)
+//
+// A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. about.go checks the
+// reverse DNS, HELO name and SPF records for one address.
 package reputation
 
 import (
@@ -79,7 +82,7 @@ type Own struct {
 	Lists   []Standing `json:"lists"`
 }
 
-// Options configure a Watch. Own and Lists must be set.
+// Options configure a Checker. Own and Lists must be set.
 type Options struct {
 	Own   []netip.Prefix
 	Lists Lists
@@ -108,7 +111,7 @@ type Checker struct {
 	saved  time.Time
 }
 
-// NewChecker returns a Watch. Run asks the lists.
+// NewChecker returns a Checker. Run asks the lists.
 func NewChecker(o Options) (*Checker, error) {
 	if o.Now == nil {
 		o.Now = time.Now

@@ -187,7 +187,7 @@ func TestWatch(t *testing.T) {
 	})
 }
 
-// FuzzSaved: whatever stands in the state file, a Watch comes of it that asks, within its bounds, and can be saved again.
+// FuzzSaved: whatever stands in the state file, a Checker comes of it that asks, within its bounds, and can be saved again.
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	own := netip.MustParseAddr("198.51.100.25")

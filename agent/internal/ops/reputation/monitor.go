@@ -1,5 +1,3 @@
-// Package ownaddresses watches what DNS lists say about our own addresses, and passes it on: to the audit trail, the log, the status and the hook.
-// about.go says of one address what other mail hosts look at. Package reputation asks the lists.
 package reputation
 
 import (
@@ -19,7 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file passes on what package reputation finds out about our own addresses: to the audit trail, the log, the status and
+// This file passes on what the Checker finds out about our own addresses: to the audit trail, the log, the status and
 // the hook.
 
 const (
@@ -29,7 +27,7 @@ const (
 	ownShare      = 4          // our own addresses use at most this part of a list's daily budget: a quarter
 )
 
-// Watch watches what DNS lists say about our own addresses.
+// Monitor watches what DNS lists say about our own addresses.
 type Monitor struct {
 	Watch  *Checker // nil without dns.own
 	Host   MailHost
@@ -38,7 +36,7 @@ type Monitor struct {
 	log    *slog.Logger
 }
 
-// New begins with what the state file has. It needs mxs to know the domains that we send for.
+// NewMonitor begins with what the state file has. It needs mxs to know the domains that we send for.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
 	r := &Monitor{keeper: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
 	saved, past := k.Saved(ReputationKey), k.Saved(ownPastKey)

@@ -76,7 +76,7 @@ func (r *record) count(year, n int) {
 	}
 }
 
-// past is the past of all addresses. The Watch's lock guards it.
+// past is the past of all addresses. The Checker's lock guards it.
 type past struct {
 	lists     map[string][]Period
 	addresses map[netip.Addr]*record

@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// The state file has two parts of a Watch: what lists say now, with the events of a year, as 0.1.0 wrote it; and the past (file.go).
+// The state file has two parts of a Checker: what lists say now, with the events of a year, as 0.1.0 wrote it; and the past (file.go).
 
 const fileVersion = 1
 

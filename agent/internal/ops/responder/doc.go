@@ -11,4 +11,9 @@
 //
 // Nothing that a client sends is believed, kept or sent back. A conversation has a bounded time, number of commands and amount of
 // memory, and so has a [Server] a number of conversations.
+//
+// A [Responder] (responder.go) implements tell_blocked with this server. The kernel reports at most 20 SYNs of blocked
+// sources a second. If a source may be told why it is blocked, the kernel passes its retransmitted SYN and redirects
+// the connection to the Server; the mail server never sees it (see [bpf.Shield.AnswerAt]). harm.go detects when replies
+// would cause harm, text.go has the reply texts, and token.go signs the link in them.
 package responder

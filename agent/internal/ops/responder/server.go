@@ -21,7 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Options of a Server.
+// ServerOptions are the options of NewServer.
 type ServerOptions struct {
 	Name     string // of this host, as MX
 	Most     int    // conversations at once; a further client takes the place of an old one, see package door
@@ -46,7 +46,7 @@ type Server struct {
 	talking map[netip.Addr]int
 }
 
-// New makes a server with a certificate that it signs itself. It starts nothing.
+// NewServer makes a server with a certificate that it signs itself. It starts nothing.
 func NewServer(o ServerOptions) (*Server, error) {
 	cert, err := selfSigned(o.Name)
 	if err != nil {

@@ -1,13 +1,3 @@
-// Package token makes the word at the end of the URL that a blocked sender finds in his queue or bounce. The word says which source is
-// blocked and until when, and it is signed. So it opens the page about this block, and about no other.
-//
-//	https://mx.example.org/blocked/xjMAB2lL6QDqM8aTTcYS7Nvx
-//
-// It has 24 letters for IPv4, 30 for an IPv6 /64 and 40 for an IPv6 address, in the alphabet of base64url:
-//
-//	address 4, 8 or 16 | end in seconds since 1970 4 | signature 10
-//
-// A signature of 80 bits is short for one that can be tested offline. This one can only be tested by asking the agent.
 package responder
 
 import (
@@ -19,6 +9,17 @@ import (
 	"net/netip"
 	"time"
 )
+
+// This file creates the token at the end of the URL that a blocked sender finds in its queue or bounce. The token is
+// signed and says which source is blocked until when, so it opens only the page about this block.
+//
+//	https://mx.example.org/blocked/xjMAB2lL6QDqM8aTTcYS7Nvx
+//
+// It has 24 letters for IPv4, 30 for an IPv6 /64 and 40 for an IPv6 address, in the alphabet of base64url:
+//
+//	address 4, 8 or 16 | end in seconds since 1970 4 | signature 10
+//
+// A signature of 80 bits is short for one that can be tested offline. This one can only be tested by asking the agent.
 
 // Token is what the word says.
 type Token struct {
