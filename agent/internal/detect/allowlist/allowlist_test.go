@@ -1,0 +1,334 @@
+package allowlist
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/lib/wake"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+var discard = slog.New(slog.DiscardHandler)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// fakeDNS answers from a list of records. Other names do not exist.
+type fakeDNS struct {
+	records []string
+	down    bool
+}
+
+func (f *fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	if f.down {
+		return resolve.Answer{}, errors.New("timeout")
+	}
+	ans := resolve.Answer{NXDomain: true}
+	for _, s := range f.records {
+		rr, err := dns.NewRR(s)
+		if err != nil {
+			return ans, err
+		}
+		if h := rr.Header(); h.Name == dns.Fqdn(name) {
+			if ans.NXDomain = false; h.Rrtype == qtype {
+				ans.Records = append(ans.Records, rr)
+			}
+		}
+	}
+	return ans, nil
+}
+
+// A fixture has the components that this package depends on. Its PATH has no Postfix until postconf is called.
+type fixture struct {
+	t        *testing.T
+	dir      string
+	dns      *fakeDNS
+	table    *block.Table
+	warnings *health.Warnings
+	state    *store.Writer
+}
+
+func newFixture(t *testing.T, records ...string) *fixture {
+	f := &fixture{t: t, dir: t.TempDir(), dns: &fakeDNS{records: records}}
+	t.Setenv("PATH", f.dir)
+	f.open()
+	t.Cleanup(func() { f.state.Store.Close() })
+	return f
+}
+
+func (f *fixture) open() {
+	f.table, f.warnings = block.New(block.Options{Origin: "mx1"}), health.NewWarnings(discard)
+	f.state = store.New(store.WriterOptions{
+		Log: discard, Warnings: f.warnings, Table: f.table, Reading: new(sync.Mutex), Lock: new(sync.Mutex),
+		Changes: func(*store.Batch) {}, Unsaved: func() int { return 0 }, Publish: func() {},
+	})
+	_, err := f.state.Open(filepath.Join(f.dir, "state.db"), "mx1")
+	must(f.t, err)
+	_, err = f.state.Load(store.State{Entry: func(block.Entry) {}, BadEntry: func(err error) { f.t.Error(err) }})
+	must(f.t, err)
+}
+
+// restart commits the state and replaces all components.
+func (f *fixture) restart() {
+	must(f.t, f.state.Commit())
+	must(f.t, f.state.Store.Close())
+	f.open()
+}
+
+// postconf installs a shell script as postconf. $3 is the first parameter that is queried.
+func (f *fixture) postconf(script string) {
+	must(f.t, os.WriteFile(filepath.Join(f.dir, "postconf"), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
+}
+
+func (f *fixture) config(text string) *config.Config {
+	cfg, err := config.Parse("mxshield.yaml", []byte(text))
+	must(f.t, err)
+	return cfg
+}
+
+func (f *fixture) registry() *Registry {
+	r := NewRegistry("mx1", f.table, f.state, f.warnings)
+	r.Load()
+	return r
+}
+
+func (f *fixture) names(r *Registry, rules ...string) *Names {
+	var list []dnsallow.Sender
+	for _, rule := range rules {
+		list = append(list, dnsallow.Sender{Rule: rule})
+	}
+	return NewNames(list, r, f.dns, f.state, func() {}, discard)
+}
+
+func (f *fixture) rules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
+	return New(Options{
+		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.names(f.registry()), Kick: wake.New(),
+		Others: others, Changed: changed,
+	})
+}
+
+func ignoreChange(_, _ []netip.Addr) {}
+
+// ruleFor returns the rule that the block table has for a prefix, or "".
+func (f *fixture) ruleFor(prefix string) string {
+	for _, n := range f.table.Never() {
+		if n.Prefix.String() == prefix {
+			return n.Rule
+		}
+	}
+	return ""
+}
+
+func describe(rules []block.Never) string {
+	var list []string
+	for _, n := range rules {
+		list = append(list, n.Prefix.String()+" "+n.Rule)
+	}
+	return strings.Join(list, "; ")
+}
+
+func TestRefreshPassesRulesToTable(t *testing.T) {
+	f := newFixture(t)
+	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24 32.0.0.0/4`)
+	cfg := f.config("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
+	mx := netip.MustParseAddr("45.9.50.25")
+	var changes int
+	var gotMXs []netip.Addr
+	r := f.rules(cfg, func(_, mxs []netip.Addr) { changes, gotMXs = changes+1, mxs }, func() []block.Never {
+		rules, _ := RulesOfMXs(map[string][]netip.Addr{"example.org": {mx}})
+		return append(rules, block.Never{Prefix: cfg.Allow[0].Prefix, Rule: "duplicate"})
+	})
+	r.Refresh(t.Context(), true)
+	for prefix, want := range map[string]string{
+		"45.9.20.0/24":  "allow in config line 2",
+		"45.9.30.0/24":  "Postfix mynetworks",
+		"45.9.40.53/32": "resolver",
+		"45.9.50.25/32": "MX of example.org",
+		"32.0.0.0/4":    "",
+	} {
+		if got := f.ruleFor(prefix); got != want {
+			t.Errorf("rule for %s is %q, want %q", prefix, got, want)
+		}
+	}
+	if w := f.warnings.All()["never"]; !strings.Contains(w, "32.0.0.0/4, which is too wide") {
+		t.Errorf("warning %q does not name the ignored network", w)
+	}
+	if changes != 1 || !slices.Equal(gotMXs, []netip.Addr{mx}) {
+		t.Errorf("%d calls of Changed, with MXs %v", changes, gotMXs)
+	}
+
+	r.Configure(nil)
+	r.Look(t.Context())
+	if got := f.ruleFor("45.9.20.0/24"); got != "duplicate" {
+		t.Errorf("rule %q after the allow left the config, want the next rule for the prefix", got)
+	}
+}
+
+func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
+	f := newFixture(t)
+	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24`)
+	f.rules(config.Default(), ignoreChange).Refresh(t.Context(), true)
+
+	f.restart()
+	f.postconf("exit 1")
+	r := f.rules(config.Default(), ignoreChange)
+	r.Refresh(t.Context(), true)
+	if f.ruleFor("45.9.30.0/24") == "" || f.warnings.All()["mynetworks"] == "" {
+		t.Errorf("want the saved network and a warning, got %s; %v", describe(f.table.Never()), f.warnings.All())
+	}
+
+	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
+	r.Look(t.Context())
+	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" || f.warnings.All()["mynetworks"] != "" {
+		t.Errorf("want only the new network and no warning, got %s; %v", describe(f.table.Never()), f.warnings.All())
+	}
+}
+
+func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
+	f := newFixture(t,
+		"example.org. MX 10 mx.example.org.", "example.net. MX 10 mx.example.org.",
+		"mx.example.org. A 45.9.50.25", "mx.example.org. A 127.0.0.1",
+		"implicit.example. A 45.9.50.26", "null.example. MX 0 .", "null.example. A 45.9.50.27",
+	)
+	f.postconf("echo example.net")
+	named := []string{"example.org", "implicit.example", "null.example", "missing.example"}
+	const want = "45.9.50.25/32 MX of example.net and 1 more; 45.9.50.26/32 MX of implicit.example"
+	changes := 0
+	o := NewOwnMXs(named, f.dns, f.state, func() { changes++ }, discard)
+	for range 2 {
+		if whole := o.Refresh(t.Context()); !whole || describe(o.Rules()) != want || changes != 1 {
+			t.Fatalf("complete: %v, %d changes, rules: %s", whole, changes, describe(o.Rules()))
+		}
+	}
+
+	f.restart()
+	f.dns.down = true
+	o = NewOwnMXs(named, f.dns, f.state, func() {}, discard)
+	if whole := o.Refresh(t.Context()); whole || describe(o.Rules()) != want {
+		t.Errorf("without DNS: complete: %v, rules: %s", whole, describe(o.Rules()))
+	}
+
+	f.dns.down = false
+	o.Configure(nil)
+	if o.Refresh(t.Context()); describe(o.Rules()) != "45.9.50.25/32 MX of example.net" {
+		t.Errorf("after the domains left the config: %s", describe(o.Rules()))
+	}
+}
+
+func TestNamesResolveAndWarn(t *testing.T) {
+	f := newFixture(t, `example.org. TXT "v=spf1 ip4:45.9.60.0/24 -all"`)
+	n := f.names(f.registry(), "spf:example.org", "spf:missing.example")
+	tasktest.Start(t, n.Run)
+	tasktest.Await(t, "both lookups", func() bool { return len(n.Rules()) > 0 && n.warning() != "" })
+	if got := describe(n.Rules()); got != "45.9.60.0/24 spf:example.org" {
+		t.Errorf("rules: %s", got)
+	}
+	if w := n.warning(); !strings.Contains(w, "spf:missing.example") {
+		t.Errorf("warning %q does not name the rule that failed", w)
+	}
+}
+
+func TestManualNameSurvivesRestartAndExpires(t *testing.T) {
+	const rule = "domain:example.org"
+	f, now := newFixture(t), time.Now()
+	r := f.registry()
+	r.Edit(rule, func(n *Note) {
+		n.By, n.Name = "root", &NameOrder{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
+	})
+	r.Keep(now, true)
+
+	f.restart()
+	r = f.registry()
+	n := f.names(r)
+	if k := n.Known(); len(k) != 1 || k[0].Rule != rule || k[0].By != "root" || k[0].Reason != "partner" {
+		t.Fatalf("after a restart: %+v", k)
+	}
+	later := now.Add(2 * time.Hour)
+	n.Follow(later)
+	if r.Tidy(n, later); len(n.Known()) != 0 || r.Len() != 1 {
+		t.Errorf("after the expiry: %+v, %d notes; want no rule, and the note kept", n.Known(), r.Len())
+	}
+	r.Tidy(n, later.Add(endedNames))
+	r.Keep(now, true)
+
+	f.restart()
+	if got := f.registry().Len(); got != 0 {
+		t.Errorf("%d notes a week after the expiry", got)
+	}
+}
+
+func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
+	f, now := newFixture(t), time.Now()
+	f.rules(f.config("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
+	r := f.registry()
+	for _, c := range []struct {
+		source string
+		after  time.Duration
+		want   uint64
+	}{
+		{"45.9.20.1/32", 0, 1},
+		{"45.9.20.1/32", time.Minute, 1},
+		{"45.9.20.2/32", time.Minute, 2},
+		{"45.9.21.1/32", time.Minute, 2}, // not allowed
+		{"45.9.20.1/32", 2 * time.Hour, 3},
+	} {
+		r.Count(netip.MustParsePrefix(c.source), now.Add(c.after))
+		if got := r.Uses(f.table.Never())["45.9.20.0/24"]; got != c.want {
+			t.Errorf("%s after %v: %d uses, want %d", c.source, c.after, got, c.want)
+		}
+	}
+}
+
+func TestDescribeNamesOnlyLocalAuthors(t *testing.T) {
+	r, p := newFixture(t).registry(), netip.MustParsePrefix("45.9.20.0/24")
+	r.Edit(p.String(), func(n *Note) { n.By, n.Used = "root", 4 })
+	rows := make([]control.Listed, 2)
+	for i, origin := range []string{"mx1", "mx2"} {
+		rows[i].Prefix, rows[i].Kind, rows[i].Origin = p, block.Allow, origin
+	}
+	r.Describe(rows)
+	if rows[0].By != "root" || rows[1].By != "" || rows[0].Used != 4 || rows[1].Used != 4 {
+		t.Errorf("rows: %+v", rows)
+	}
+}
+
+func TestOwnDomainIsNotATrap(t *testing.T) {
+	f := newFixture(t)
+	f.postconf("echo example.org")
+	traps, ours, err := SoundTraps(f.config("traps: [example.org, unused.example, honeypot@example.org]\n"))
+	if err != nil || traps.Len() != 2 || !slices.Equal(ours, []string{"example.org"}) {
+		t.Errorf("%d traps, removed %v, error %v", traps.Len(), ours, err)
+	}
+}
+
+func TestRulesOfPeersSkipHostNames(t *testing.T) {
+	got := describe(RulesOfPeers(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
+	if want := "45.9.70.2/32 cluster peer 45.9.70.2:7946"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if rules := RulesOfPeers(nil); rules != nil {
+		t.Errorf("rules without a cluster: %v", rules)
+	}
+}
