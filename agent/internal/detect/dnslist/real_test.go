@@ -180,6 +180,9 @@ func misbehave(t *testing.T, host *lab.Host, at string) {
 // TestRealServers: rbldnsd serves a list, unbound resolves, and a server of ours does what lists must not do. The right lists list
 // what they list; none of the others lists anybody, and each is suspended for its own reason. The same without unbound between.
 func TestRealServers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
 	if os.Getuid() != 0 {
 		t.Skip("skipped: not root")
 	}

@@ -13,6 +13,7 @@ import (
 
 // TestClients: a host that connects is a client. It has spoken if it sent data, and a FIN is not data.
 func TestClients(t *testing.T) {
+	t.Parallel()
 	p := newPlace(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.listen("tcp6", "["+host6+"]:587")

@@ -109,6 +109,7 @@ func TestSilent(t *testing.T) {
 
 // Ended tells of each connection once, whoever ends it, and of no other port.
 func TestEnded(t *testing.T) {
+	t.Parallel()
 	p := newPlace(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.listen("tcp6", "["+host6+"]:587")

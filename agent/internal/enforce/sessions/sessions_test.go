@@ -205,6 +205,7 @@ func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 // decision spares stay open. So do those on other ports, those of other sources, and connections that the mail host made to a
 // blocked source.
 func TestEnds(t *testing.T) {
+	t.Parallel()
 	p := newPlace(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.listen("tcp6", "[::]:587") // also accepts IPv4, as IPv4-mapped addresses, unless the kernel is set otherwise
@@ -318,6 +319,7 @@ func (p *place) mapped(port int) {
 
 // TestEndsUnaccepted: a connection that no process has accepted yet ends too, and so does one whose peer has closed it.
 func TestEndsUnaccepted(t *testing.T) {
+	t.Parallel()
 	p := newPlace(t)
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)

@@ -11,6 +11,9 @@ import (
 // TestMonth: in a month of 200 users nobody guesses from many addresses, whatever they mistype and wherever they travel. Each account that logs
 // in is known at the end.
 func TestMonth(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
 	for _, o := range []month.Options{{Seed: 1}} {
 		m := month.New(o)
 		b, p := New(365*24*time.Hour), maillog.New(maillog.Options{Seed: 1})

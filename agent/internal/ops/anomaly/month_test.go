@@ -13,6 +13,9 @@ import (
 // TestMonth: in the log of a month with newsletters, a Christmas mailing, a new phone and a traveller each of three hacked accounts is
 // found within 50 messages, and nobody else is suspected.
 func TestMonth(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
 	seed, months := seeds.Of(t), uint64(1)
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		months = 25

@@ -28,6 +28,8 @@ func TestTowns(t *testing.T) {
 	sizes := map[int]int{50: 2, 500: 1} // worlds by people
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		sizes = map[int]int{50: 100, 500: 20, 5000: 3}
+	} else if testing.Short() {
+		sizes = map[int]int{50: 1}
 	}
 	for people, worlds := range sizes {
 		sum := trial{found: map[string][]int{}}

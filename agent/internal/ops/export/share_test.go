@@ -135,6 +135,7 @@ func TestNamesInUse(t *testing.T) {
 
 // TestBoard: Prometheus can parse each query of the board, and finds something for it.
 func TestBoard(t *testing.T) {
+	t.Parallel()
 	tool := promtool(t)
 	test := lab.PromTest{Interval: "1m", Series: scraped(t, 60, "mx1", full())}
 	for _, expr := range queries(t) {
@@ -147,6 +148,10 @@ func TestBoard(t *testing.T) {
 
 // TestAlerts: each alert fires for the host that needs it, and none for the quiet one.
 func TestAlerts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
+	t.Parallel()
 	tool := promtool(t)
 	if out, err := exec.Command(tool, "check", "rules", alertsFile).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
