@@ -11,9 +11,10 @@ import (
 // This file determines what a text from a helpdesk asks about. The text may be an address, a CIDR, a host name, a mail
 // domain or a mail address, or a pasted bounce, SMTP reply, message header or log line.
 //
-// It asks nobody, and believes nobody: who sends mail wrote most of these texts. So it only tells what they say. Read takes linear time.
+// It asks nobody, and believes nobody: who sends mail wrote most of these texts. So it only tells what they say.
+// ParseQuestion takes linear time.
 //
-//	q := diagnose.Read("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
+//	q := ParseQuestion("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
 //	q.Refusals[0].By     // mx1.example.org, 192.0.2.25
 //	q.Refusals[0].Reply  // 550 5.1.1 User unknown
 
