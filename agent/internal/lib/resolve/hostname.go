@@ -33,4 +33,3 @@ func HostName(s string) (string, bool) {
 	top := labels[len(labels)-1] // digits only: half an address
 	return s, strings.Trim(top, "0123456789") != ""
 }
-
