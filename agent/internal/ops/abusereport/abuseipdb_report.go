@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 )
 
@@ -47,7 +48,7 @@ func (r *Reporter) undone(a netip.Addr, since time.Time) bool {
 // reported says which causes strangers hear of. DNS lists and feeds are no evidence of ours, and the others are too weak.
 var reported = map[block.Cause]bool{block.Dictionary: true, block.RelayProbe: true, block.AuthBrute: true, block.Trap: true}
 
-// blockedLocked reports a source that this host has just blocked, unless the block was only renewed or the log is old. The core's lock is
+// Blocked reports a source that this host has just blocked, unless the block was only renewed or the log is old. The core's lock is
 // held.
 func (r *Reporter) Blocked(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
 	switch {
@@ -67,18 +68,11 @@ func (r *Reporter) Run(ctx context.Context) {
 		return
 	}
 	const pace = 5 * time.Second
-	t := time.NewTicker(pace)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-			if r.Outbox.Step(ctx, time.Now()) {
-				r.o.State.ScheduleCommit()
-			}
+	task.Every(ctx, pace, func(time.Time) {
+		if r.Outbox.Step(ctx, time.Now()) {
+			r.o.State.ScheduleCommit()
 		}
-	}
+	})
 }
 
 // Status adds how the reports fare.

@@ -1,5 +1,3 @@
-// Package reporter writes to abuse desks when somebody asks for it, and reports blocks to AbuseIPDB (abuseipdb.go). Package report knows how such
-// mails look and who gets them; this one knows whom to report, and with what evidence.
 package abusereport
 
 import (
@@ -25,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Reporter writes to abuse desks when somebody asks for it. abuseipdb.go reports to AbuseIPDB.
+// Reporter writes to abuse desks when somebody asks for it. abuseipdb_report.go reports to AbuseIPDB.
 type Reporter struct {
 	o        Options
 	From     Sender
@@ -53,12 +51,6 @@ const (
 	contactsKey = "report contacts"
 	diaryKey    = "report diary"
 	outboxKey   = "report outbox"
-)
-
-// registries and abuseIPDB are asked over the Internet. Tests have their own.
-var (
-	RegistryURLs = Registries
-	AbuseIPDBURL = API
 )
 
 // Options of New.
@@ -314,16 +306,23 @@ func (r *Reporter) remember(a netip.Addr, spam bool, l *Letter) string {
 	return name
 }
 
-// Send sends a mail that write has shown.
-func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x control.AbuseReport, err error) {
+// findDraft returns the named draft unless it has expired.
+func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.name == name && now.Sub(d.letter.Time) < draftFor })
 	if i < 0 {
-		r.mu.Unlock()
+		return draft{}, false
+	}
+	return r.drafts[i], true
+}
+
+// Send sends a mail that write has shown.
+func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x control.AbuseReport, err error) {
+	d, ok := r.findDraft(name, now)
+	if !ok {
 		return x, refuseReport("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
 	}
-	d := r.drafts[i]
-	r.mu.Unlock()
 	if err := r.mayReport(d.source, d.spam, now); err != nil { // it may have been unblocked since
 		return x, err
 	}

@@ -8,6 +8,7 @@
 //	list.go     asks for it, not more often than its publisher allows, and reads it; crowdsec.go does that for CrowdSec
 //	trial.go    looks whom it would hit, and compares it with the one before
 //	offer.go    puts it into force, or lets it wait until somebody agrees
+//	store.go    writes it to a file and to the block table, without the known senders on it
 //
 // Whatever goes wrong, the last good list stays. It ends a week after it was last known to be the present one, and at once if the config
 // names its source no more. record.go is what is kept over restarts.
@@ -27,6 +28,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Table is where lists are in force.
@@ -46,8 +49,8 @@ type Options struct {
 	Save  func([]byte) error // returns when it is on disk
 	Table Table
 	Log   *slog.Logger
-	// Mishap is told of a fault of this program over one list, which is not read then. nil: it panics.
-	Mishap func(value any, stack []byte)
+	// Panics records a panic while a list is read; that list is skipped. If it is nil, the panic is not recovered.
+	Panics *health.Panics
 
 	// For the usage metrics of CrowdSec. Nil: nothing is counted.
 	Drops   func(netip.Prefix) uint64 // packets that were dropped because of a prefix since it is blocked
@@ -110,8 +113,10 @@ func (f *Feeds) watched() []*watch {
 	return slices.Clone(f.list)
 }
 
-// Run asks for the lists until ctx ends.
+// Run asks for the lists until ctx ends. It may be called again after a panic.
 func (f *Feeds) Run(ctx context.Context) {
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
 	running := map[*watch]func(){}
 	defer func() {
 		for _, stop := range running {
@@ -129,7 +134,7 @@ func (f *Feeds) Run(ctx context.Context) {
 		f.Tidy(time.Now())
 		for _, w := range list {
 			if running[w] == nil {
-				running[w] = start(ctx, w.run)
+				running[w] = start(ctx, g, w.run)
 			}
 		}
 		select {
@@ -141,10 +146,10 @@ func (f *Feeds) Run(ctx context.Context) {
 }
 
 // start runs a function, and returns one that ends it.
-func start(ctx context.Context, run func(context.Context)) (stop func()) {
+func start(ctx context.Context, g *task.Group, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	go func() { defer close(done); run(ctx) }()
+	g.Go(func() { defer close(done); run(ctx) })
 	return func() { cancel(); <-done }
 }
 
@@ -205,10 +210,7 @@ func (w *watch) update(change func(r *record)) error {
 	r := w.record()
 	was := r
 	change(&r)
-	f.mu.Lock()
-	f.records[w.Source()] = &r
-	b, err := json.Marshal(f.records)
-	f.mu.Unlock()
+	b, err := f.setRecord(w.Source(), &r)
 	was.Checked = r.Checked
 	if w.URL == "" {
 		was.Asked, was.Tries, was.Tried, was.Put = r.Asked, r.Tries, r.Tried, r.Put
@@ -219,13 +221,21 @@ func (w *watch) update(change func(r *record)) error {
 	return f.o.Save(b)
 }
 
+// setRecord replaces the record of a source and returns the encoding of all records.
+func (f *Feeds) setRecord(source string, r *record) ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.records[source] = r
+	return json.Marshal(f.records)
+}
+
 // survive makes an error of a panic over what somebody else has written.
 func (f *Feeds) survive(err *error) {
-	if f.o.Mishap == nil {
+	if f.o.Panics == nil {
 		return
 	}
 	if v := recover(); v != nil {
-		f.o.Mishap(v, debug.Stack())
+		f.o.Panics.Record("feed", v, debug.Stack())
 		*err = errors.New("a fault of the agent keeps it from being read")
 	}
 }

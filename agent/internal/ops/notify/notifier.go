@@ -1,9 +1,11 @@
-// Package notifier tells people what they should know: one message when something begins, one when it is over, and one page a week. It
+// Package notify tells people what they should know: one message when something begins, one when it is over, and one page a week. It
 // knows what it has told, also after a restart.
 //
-//	n := notifier.New(notifier.Options{Node: "mx1", Ways: ways, Topics: topics, Saved: saved, Log: log})
+//	n := notify.New(notify.Options{Node: "mx1", Ways: ways, Topics: topics, Saved: saved, Log: log})
 //	go n.Run(ctx)                      // delivers
-//	n.Look(now, notifier.View{...})      // every now and then, with all that is wrong at that time
+//	n.Look(now, notify.View{...})      // every now and then, with all that is wrong at that time
+//
+// A [Collector] (collector.go) finds the conditions that topics.go lists and passes them to a [Notifier].
 //
 // The files, in the order in which a message goes through them: attack.go and week.go count, diary.go decides what is new, message.go is
 // the message, outbox.go keeps it until it is delivered, and mail.go, webhook.go with chat.go, and program.go deliver it.
@@ -19,6 +21,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // Way is how messages get to somebody. [Mail], [Webhook], [Command] and [Hook] return one.
@@ -271,17 +275,19 @@ func (n *Notifier) Save() ([]byte, bool) {
 	return b, true
 }
 
-// Run delivers messages until ctx ends.
+// Run delivers messages until ctx ends. It may be called again after a panic.
 func (n *Notifier) Run(ctx context.Context) {
-	var all sync.WaitGroup
+	defer func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.dirty = true // so that the last counts are stored
+	}()
+	all, ctx := task.WithContext(ctx)
 	for _, b := range n.boxes {
 		all.Go(func() { n.deliver(ctx, b) })
 	}
 	<-ctx.Done()
 	all.Wait()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.dirty = true // so that the last counts are stored
 }
 
 // Answer is what came of a test message.
@@ -303,7 +309,7 @@ func (n *Notifier) Test(ctx context.Context, now time.Time) []Answer {
 			list = append(list, Answer{Kind: b.way.Kind, To: b.way.To})
 		}
 	}
-	var all sync.WaitGroup
+	var all task.Group
 	i := 0
 	for _, b := range n.boxes {
 		if b.way.hook {

@@ -18,9 +18,10 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Options of a Server.
+// ServerOptions are the options of NewServer.
 type ServerOptions struct {
 	Name     string // of this host, as MX
 	Most     int    // conversations at once; a further client takes the place of an old one, see package door
@@ -45,7 +46,7 @@ type Server struct {
 	talking map[netip.Addr]int
 }
 
-// New makes a server with a certificate that it signs itself. It starts nothing.
+// NewServer makes a server with a certificate that it signs itself. It starts nothing.
 func NewServer(o ServerOptions) (*Server, error) {
 	cert, err := selfSigned(o.Name)
 	if err != nil {
@@ -86,7 +87,7 @@ func selfSigned(name string) (tls.Certificate, error) {
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
-	var all sync.WaitGroup
+	var all task.Group
 	defer all.Wait()
 	for {
 		conn, err := l.Accept()
