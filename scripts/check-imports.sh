@@ -25,10 +25,10 @@ allowed() {
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
 	"$in"/enforce/* | "$in"/cluster | "$in"/pipeline) echo "$stages" ;;
 	"$in"/ops/*) echo "$stages $in/pipeline $in/ops/* agent/offline" ;;
-	"$in"/daemon) echo "$exported $in/* agent/offline" ;;
+	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
 	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/logs/* $in/detect/* $in/enforce/dnszone" ;; # to validate values
 	"$in"/health) echo agent/block agent/control ;;
-	"$in"/store) echo "agent/block agent/control $in/lib/* $in/health" ;;
+	"$in"/store*) echo "agent/block agent/control $in/lib/* $in/health $in/store" ;;
 	ctl | ctl/mxshieldctl) echo ctl/internal/commands ;;
 	ctl/internal/commands) echo "agent/block agent/control agent/listfile agent/offline bpf ctl/internal/* ctl/manual" ;;
 	ctl/internal/web) echo agent/block agent/control agent/door ;;
@@ -61,5 +61,5 @@ check() {
 
 bad=0
 check 'agent/cmdline agent/hint' < <("$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./...)
-check 'agent/cmdline agent/hint scripts/*' < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
+check "agent/cmdline agent/hint scripts/* $in/*test" < <("$go" list -f '{{.ImportPath}} {{join .TestImports " "}}' ./...)
 exit "$bad"

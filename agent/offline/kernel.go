@@ -11,7 +11,7 @@ import (
 
 // kernel is the pinned tables, as the Sink of a block table. A nil one drops nothing.
 type kernel struct {
-	*bpf.Pinned
+	maps *bpf.Pinned
 	told bool // what the table says now has been said before
 }
 
@@ -23,7 +23,7 @@ func openKernel(pins string) (*kernel, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &kernel{Pinned: p}, nil
+	return &kernel{maps: p}, nil
 }
 
 // errAgent is why a block is not in the kernel: the agent is the single writer of its tables.
@@ -35,9 +35,9 @@ func (k *kernel) Set(p netip.Prefix, scope uint8, until time.Time) error {
 		return nil
 	}
 	if scope == 0 {
-		return k.Pass(p, until)
+		return k.maps.Pass(p, until)
 	}
-	if r, found, err := k.Lookup(p); err != nil || !found || r.Scope == 0 || over(r.Until, time.Now()) {
+	if r, found, err := k.maps.Lookup(p); err != nil || !found || r.Scope == 0 || over(r.Until, time.Now()) {
 		return errAgent
 	}
 	return nil
@@ -48,7 +48,7 @@ func (k *kernel) Remove(p netip.Prefix) error {
 	if k.told {
 		return nil
 	}
-	return k.End(p)
+	return k.maps.End(p)
 }
 
 // over says whether an end has come; the zero time is no end.
@@ -58,13 +58,13 @@ func (k *kernel) lookup(p netip.Prefix) (bpf.Rule, bool) {
 	if k == nil {
 		return bpf.Rule{}, false
 	}
-	r, found, err := k.Lookup(p)
+	r, found, err := k.maps.Lookup(p)
 	return r, found && err == nil
 }
 
 // eachDrop calls f for everything that the tables drop.
 func (k *kernel) eachDrop(now time.Time, f func(bpf.Rule)) {
-	_ = k.Each(func(r bpf.Rule) bool { // what can be read is worth having
+	_ = k.maps.Each(func(r bpf.Rule) bool { // what can be read is worth having
 		if r.Scope != 0 && !over(r.Until, now) {
 			f(r)
 		}
@@ -77,7 +77,7 @@ func (k *kernel) dropped(now time.Time) (n int) {
 	if k == nil {
 		return 0
 	}
-	if on, err := k.Attachments(); err == nil && len(on) == 0 {
+	if on, err := k.maps.Attachments(); err == nil && len(on) == 0 {
 		return 0
 	}
 	k.eachDrop(now, func(bpf.Rule) { n++ })
@@ -90,6 +90,6 @@ func Dropped(pins string) (int, error) {
 	if err != nil || k == nil {
 		return 0, err
 	}
-	defer k.Close()
+	defer k.maps.Close()
 	return k.dropped(time.Now()), nil
 }

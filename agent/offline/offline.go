@@ -79,7 +79,7 @@ func (a *Agent) Close() {
 		a.state.Close()
 	}
 	if a.kernel != nil {
-		a.kernel.Close()
+		a.kernel.maps.Close()
 	}
 }
 
@@ -179,7 +179,7 @@ func (a *Agent) Attached() ([]bpf.Attachment, error) {
 	if a.kernel == nil {
 		return nil, nil
 	}
-	return a.kernel.Attachments()
+	return a.kernel.maps.Attachments()
 }
 
 // Waiting says how many changes wait for the next agent.

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -24,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
 var discard = slog.New(slog.DiscardHandler)
@@ -74,26 +74,18 @@ func newFixture(t *testing.T, records ...string) *fixture {
 	f := &fixture{t: t, dir: t.TempDir(), dns: &fakeDNS{records: records}}
 	t.Setenv("PATH", f.dir)
 	f.open()
-	t.Cleanup(func() { f.state.Store.Close() })
 	return f
 }
 
 func (f *fixture) open() {
 	f.table, f.warnings = block.New(block.Options{Origin: "mx1"}), health.NewWarnings(discard)
-	f.state = store.New(store.WriterOptions{
-		Log: discard, Warnings: f.warnings, Table: f.table, Reading: new(sync.Mutex), Lock: new(sync.Mutex),
-		Changes: func(*store.Batch) {}, Unsaved: func() int { return 0 }, Publish: func() {},
-	})
-	_, err := f.state.Open(filepath.Join(f.dir, "state.db"), "mx1")
-	must(f.t, err)
-	_, err = f.state.Load(store.State{Entry: func(block.Entry) {}, BadEntry: func(err error) { f.t.Error(err) }})
-	must(f.t, err)
+	f.state = storetest.Open(f.t, f.dir)
 }
 
 // restart commits the state and replaces all components.
 func (f *fixture) restart() {
 	must(f.t, f.state.Commit())
-	must(f.t, f.state.Store.Close())
+	must(f.t, f.state.Close())
 	f.open()
 }
 

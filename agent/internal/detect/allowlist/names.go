@@ -1,6 +1,7 @@
 package allowlist
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -21,7 +23,7 @@ const sendersKey = "senders"
 
 // Names are the allows by name.
 type Names struct {
-	*dnsallow.Set
+	set  *dnsallow.Set
 	book *Registry
 
 	following sync.Mutex        // guards the fields below; held while the senders get a new list
@@ -32,19 +34,19 @@ type Names struct {
 // NewNames begins with the addresses in the state file. changed is called when there are others.
 func NewNames(config []dnsallow.Sender, book *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
 	n := &Names{book: book, config: config, list: slices.Concat(config, book.Made(time.Now()))}
-	n.Set = dnsallow.New(dnsallow.Options{Senders: n.list, Resolver: r, Saved: k.Saved(sendersKey), Log: log, Changed: changed})
-	k.Register(sendersKey, n.Save)
+	n.set = dnsallow.New(dnsallow.Options{Senders: n.list, Resolver: r, Saved: k.Saved(sendersKey), Log: log, Changed: changed})
+	k.Register(sendersKey, n.set.Save)
 	return n
 }
 
 // Stop has everything that is known written with the last commit.
 func (n *Names) Stop() {
-	n.Set.Stop()
+	n.set.Stop()
 	n.book.Keep(time.Now(), true)
 }
 
 // Rules returns the never-block rules for all addresses that are known by name.
-func (n *Names) Rules() []block.Never { return RulesOfSenders(n.Set) }
+func (n *Names) Rules() []block.Never { return RulesOfSenders(n.set) }
 
 func RulesOfSenders(s *dnsallow.Set) (list []block.Never) {
 	for _, r := range s.Ranges() {
@@ -61,7 +63,7 @@ func (n *Names) Status(to *control.Status, _ map[string]string) {
 // warning names the allows by name without any known address: mail from there may be blocked.
 func (n *Names) warning() string {
 	count, first := 0, ""
-	for _, s := range n.Set.Status() {
+	for _, s := range n.set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
 			if count++; count == 1 {
 				first = fmt.Sprintf("%s: %s", s.Rule, s.Error)
@@ -78,7 +80,7 @@ func (n *Names) warning() string {
 }
 
 // Allowed returns the rule by which a source is never blocked automatically.
-func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.Covers(a) }
+func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
 
 // Follow passes the allows by name that are in force to the senders: those of the config and those that people made.
 func (n *Names) Follow(now time.Time) {
@@ -86,7 +88,7 @@ func (n *Names) Follow(now time.Time) {
 	defer n.following.Unlock()
 	if list := slices.Concat(n.config, n.book.Made(now)); !slices.Equal(list, n.list) {
 		n.list = list
-		n.Use(list)
+		n.set.Use(list)
 	}
 }
 
@@ -100,7 +102,7 @@ func (n *Names) Configure(list []dnsallow.Sender) {
 
 // Known returns all allows by name with their use.
 func (n *Names) Known() (list []control.Sender) {
-	for _, s := range n.Set.Status() {
+	for _, s := range n.set.Status() {
 		note := n.book.NoteOf(s.Rule)
 		c := control.Sender{
 			Rule: s.Rule, Preset: s.Preset, Ranges: s.Ranges, Refreshed: s.Refreshed, Next: s.Next, Error: s.Error, Notes: s.Notes,
@@ -112,4 +114,18 @@ func (n *Names) Known() (list []control.Sender) {
 		list = append(list, c)
 	}
 	return list
+}
+
+// Run keeps the addresses of the rules up to date until ctx ends.
+func (n *Names) Run(ctx context.Context) { n.set.Run(ctx) }
+
+// Refresh resolves one rule now.
+func (n *Names) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
+
+// ByName reports whether any rule needs the reverse names of sources.
+func (n *Names) ByName() bool { return n.set.ByName() }
+
+// Learn records the reverse names of a. It returns the rule that they match, and reports whether that is new.
+func (n *Names) Learn(a netip.Addr, names *resolve.Names) (rule string, added bool) {
+	return n.set.Learn(a, names)
 }

@@ -183,7 +183,7 @@ func (b *Registry) Tidy(names *Names, now time.Time) {
 	for _, n := range b.table.Never() {
 		there[n.Prefix.String()] = there[n.Prefix.String()] || n.Config
 	}
-	for _, s := range names.Set.Status() {
+	for _, s := range names.set.Status() {
 		there[s.Rule] = true
 	}
 	b.mu.Lock()

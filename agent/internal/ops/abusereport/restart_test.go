@@ -2,7 +2,6 @@ package abusereport
 
 import (
 	"context"
-	"log/slog"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -10,7 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
-	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
 type faultyReceiver struct{ fault tasktest.Fault }
@@ -24,7 +23,7 @@ func (r *faultyReceiver) TakeBack(context.Context, netip.Addr) error { return ni
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, err := New(Options{Config: config.Default(), State: store.New(store.WriterOptions{Log: slog.New(slog.DiscardHandler)})})
+		r, err := New(Options{Config: config.Default(), State: storetest.Open(t, t.TempDir())})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -94,7 +94,7 @@ func (h *AccountHandler) ClearAccount(who, login string, wasHim bool) (control.D
 	if err := h.o.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
-	words := "the case about " + dispatch.Some(list) + " is closed"
+	words := "the case about " + hint.Few(list, 3) + " is closed"
 	if wasHim {
 		words += "; the same is no case again for " + hint.Count(int(h.o.Config.Privacy.Keep/(24*time.Hour)), "day", "days")
 	}
@@ -118,7 +118,7 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 	}
 	words := "nothing is known of " + control.Printable(login) + " any more; the mail server's own logs are as they were"
 	if len(others) > 0 {
-		words += "; other accounts stay, forget each by its whole name: " + dispatch.Some(others)
+		words += "; other accounts stay, forget each by its whole name: " + hint.Few(others, 3)
 	}
 	return control.Done{Words: words}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
@@ -34,16 +35,7 @@ func NewOfflineOrders(editor *Editor, dir string, warnings *health.Warnings, log
 
 // Run looks for new orders until ctx ends.
 func (o *OfflineOrders) Run(ctx context.Context) {
-	look := time.NewTicker(ordersEvery)
-	defer look.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-look.C:
-			o.CarryOut()
-		}
-	}
+	task.Every(ctx, ordersEvery, func(time.Time) { o.CarryOut() })
 }
 
 // CarryOut carries out all orders that wait. If one cannot be carried out, it warns and continues with the next.

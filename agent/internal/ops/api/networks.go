@@ -42,16 +42,7 @@ const databasesEvery = time.Minute
 
 func (n *Networks) Run(ctx context.Context) {
 	n.o.GeoIP.Refresh() // this may take seconds, so the start does not wait for it
-	tick := time.NewTicker(databasesEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			n.o.GeoIP.Refresh()
-		}
-	}
+	task.Every(ctx, databasesEvery, func(time.Time) { n.o.GeoIP.Refresh() })
 }
 
 // ReportStatus warns about databases that cannot be read.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -42,16 +43,9 @@ func newDropCounts(shield *bpf.Shield) *dropCounts {
 
 // Run looks at the counters until ctx ends.
 func (c *dropCounts) Run(ctx context.Context) {
-	tick := time.NewTicker(dropsEvery)
-	defer tick.Stop()
-	for {
-		_ = c.Look(time.Now()) // status and `top` tell of errors
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-	}
+	look := func(now time.Time) { _ = c.Look(now) } // status and `top` report the errors
+	look(time.Now())
+	task.Every(ctx, dropsEvery, look)
 }
 
 // Look adds what was dropped since the last look. If that is nothing, it does not walk over the blocks.

@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
-	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
 func TestRunRestartsAfterPanic(t *testing.T) {
@@ -23,7 +23,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		var fault tasktest.Fault
 		log := slog.New(slog.DiscardHandler)
 		inbox := NewInbox(InboxOptions{
-			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: store.New(store.WriterOptions{Log: log}),
+			Config: config.Default(), Table: block.New(block.Options{Origin: "mx1"}), State: storetest.Open(t, t.TempDir()),
 			Book: NewCounter(), Readers: new(Readers), Warnings: health.NewWarnings(log), Log: log,
 			Score: func(func(*score.Scorer)) {},
 			Logs:  func() []tail.Input { fault.Check(); return nil },

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
@@ -67,16 +68,7 @@ func (m *AccountMonitor) ForceSave() {
 
 // Run calls Tick once a minute until ctx ends.
 func (m *AccountMonitor) Run(ctx context.Context) {
-	tick := time.NewTicker(time.Minute)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-tick.C:
-			m.Tick(m.o.Table.Steady(now))
-		}
-	}
+	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.o.Table.Steady(now)) })
 }
 
 // Tick expires old records and updates the open cases.
@@ -132,10 +124,10 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "somebody guesses the password of " + Some(guessed) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
+		warnings["accounts guessed"] = "somebody guesses the password of " + hint.Few(guessed, maxNamed) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + Some(entered) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
+		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.Few(entered, maxNamed) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
 	}
 }
 
@@ -145,13 +137,4 @@ func accountsCommand(logins []string) string {
 		return "mxshieldctl accounts"
 	}
 	return "mxshieldctl accounts " + logins[0]
-}
-
-// Some names the first few of a list.
-func Some(list []string) string {
-	text := strings.Join(list[:min(len(list), maxNamed)], ", ")
-	if more := len(list) - maxNamed; more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
-	}
-	return text
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/ops/anomaly"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
@@ -146,7 +147,7 @@ func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
-		warnings["accounts hacked"] = "somebody else seems to send mail as " + Some(names) + "; `" + accountsCommand(logins) + "` says what to do"
+		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.Few(names, maxNamed) + "; `" + accountsCommand(logins) + "` says what to do"
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
-	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -32,7 +32,7 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 		log, cfg := slog.New(slog.DiscardHandler), config.Default()
 		cfg.Notify.Command = "/nonexistent"
 		c := NewCollector(CollectorOptions{
-			Config: cfg, Node: "mx1", State: store.New(store.WriterOptions{Log: log}), Log: log,
+			Config: cfg, Node: "mx1", State: storetest.Open(t, t.TempDir()), Log: log,
 			Table: block.New(block.Options{Origin: "mx1"}), Accounts: accounts.New(day),
 			Members: func() *gossip.Cluster { return nil },
 			Status: func() (control.Status, map[string]string) {

@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
-	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -52,7 +52,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	no := func() bool { return false }
 	r := New(Options{
 		Config: cfg, Node: "mx1", Table: block.New(block.Options{Origin: "mx1"}), Resolver: resolver,
-		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, resolver, store.New(store.WriterOptions{Log: log}), func() {}, log),
+		MXs:      allowlist.NewOwnMXs([]string{"example.org"}, resolver, storetest.Open(t, t.TempDir()), func() {}, log),
 		Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Log: log, Off: no, Flooded: no,
 		Own:   func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("192.0.2.25")} },
 		Peers: func() []block.Never { return nil },

@@ -1,0 +1,37 @@
+// Package storetest opens state files for the tests of components that save their own records.
+package storetest
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// Open opens and loads the state file in dir, and closes it when the test ends. It has no entries and no scores.
+func Open(t testing.TB, dir string) *store.Writer {
+	t.Helper()
+	log := slog.New(slog.DiscardHandler)
+	w, _, err := store.OpenWriter(store.WriterOptions{
+		Path: filepath.Join(dir, "state.db"), Node: "mx1", Log: log, Warnings: health.NewWarnings(log),
+		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "mx1"}),
+		Source: func() store.Source { return noChanges{} }, Publish: func() {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { w.Close() })
+	if _, err := w.Load(store.State{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+type noChanges struct{}
+
+func (noChanges) BetweenBatches(f func())                { f() }
+func (noChanges) WithChanges(f func(func(*store.Batch))) { f(func(*store.Batch) {}) }
+func (noChanges) Unsaved() int                           { return 0 }
