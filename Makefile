@@ -17,7 +17,7 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race lint vulnerable generate check-generated kernels bench fire footprint judge fuzz sim install uninstall packages release pages files clean go
+.PHONY: help build demo check test soak race lint vulnerable generate check-generated kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -91,28 +91,32 @@ kernels: go ## the kernel tests on emulated machines with kernels 5.10 to 7 (roo
 
 bench: go ## benchmarks, and their ratios as Markdown tables (root; also in bin/bench.md)
 	@mkdir -p bin
-	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1200s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench >bin/bench.md
+	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1200s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
 	@cat bin/bench.md
 	$(call give_back,bin)
-	"$(GO)" run ./scripts/fail2ban
+	"$(GO)" run ./scripts/bench/fail2ban
 
 # Which floods: all, or parts of their names, as in silent,tls-254. Three if empty.
 FIRE ?=
 # Which shields: all, or parts of their names, as in 0.2.0,auto.
 SHIELDS ?=
 
-fire: build ## floods on a real Postfix behind no shield, fail2ban and mxshield: how long honest mail takes (root; up to 17 minutes)
+bench-flood: build ## floods on a real Postfix behind no shield, fail2ban and mxshield: how long honest mail takes (root; up to 17 minutes)
 	MXSHIELD_SHIELDS='$(SHIELDS)' MXSHIELD_FIRE='$(or $(FIRE),headline)' "$(GO)" test -count 1 -run '^TestFire$$' -timeout 4h -v ./scripts/e2e
 
 footprint: ## what the agent takes of the processors, beside release 0.2.0 (root; 3 minutes)
 	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestFootprint$$' -v ./scripts/e2e
 
-# Flags of scripts/judge; -h lists them: JUDGE='-old HEAD -v'
+# Flags of scripts/bench/score; -h lists them: JUDGE='-old HEAD -v'
 JUDGE ?=
 
-judge: go ## compare this tree's false positives and misses with those of release 0.3.0, on ten new synthetic logs
-	"$(GO)" run ./scripts/judge $(JUDGE)
+bench-score: go ## compare this tree's false positives and misses with those of release 0.3.0, on ten new synthetic logs
+	"$(GO)" run ./scripts/bench/score $(JUDGE)
 	$(call give_back,bin)
+
+# Former names.
+fire: bench-flood
+judge: bench-score
 
 sim: go ## run SIM (10000) random histories of a cluster through the replication
 	MXSHIELD_SIM=$(SIM) "$(GO)" test -count 1 -timeout 7200s -run 'TestHistories|TestSimulatorFinds' -v ./gossip/replica
@@ -126,15 +130,15 @@ files: build
 	install -D -m 0755 $(BIN)/mxshieldctl '$(DESTDIR)$(PREFIX)/bin/mxshieldctl'
 	cd bin/share && find . -type f -exec install -D -m 0644 {} '$(DESTDIR)$(PREFIX)/share/{}' \;
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield' agent/internal/ops/export/share/alerts.yaml agent/internal/ops/export/share/grafana.json
-	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/lib/systemd/system' scripts/mxshield-*.service scripts/mxshield-hook.socket
-	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/fail2ban' scripts/fail2ban/mxshield.conf
-	install -D -m 0755 -t '$(DESTDIR)$(PREFIX)/share/mxshield/hooks' scripts/hooks/*
+	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/lib/systemd/system' scripts/package/systemd/*
+	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/fail2ban' scripts/package/fail2ban/mxshield.conf
+	install -D -m 0755 -t '$(DESTDIR)$(PREFIX)/share/mxshield/hooks' scripts/package/hooks/*
 	install -D -m 0644 -t '$(DESTDIR)$(PREFIX)/share/mxshield/formats' agent/internal/parse/format/shipped/*
 	sed -i 's|@PREFIX@|$(PREFIX)|g' '$(DESTDIR)$(PREFIX)/lib/systemd/system'/mxshield-*.service
 
 install: pages files ## install into PREFIX (/usr/local); starts nothing
-	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && make_action '$(DESTDIR)' scripts/fail2ban/mxshield.conf
-	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/hooks; }
+	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && make_action '$(DESTDIR)' scripts/package/fail2ban/mxshield.conf
+	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/package/hooks; }
 	@echo 'installed; next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
 
 uninstall: ## undo install: the filter leaves the kernel, the programs go; config and state stay

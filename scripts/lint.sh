@@ -36,7 +36,7 @@ if command -v systemd-analyze >/dev/null; then
 	tmp=$(mktemp -d)
 	trap 'rm -rf "$tmp"' EXIT
 	for unit in mxshield-agent.service mxshield-web.service mxshield-sender.service mxshield-watch@.service; do # mxshield-hook@ has no sandbox
-		sed 's|@PREFIX@/s*bin/mxshield[a-z-]*|/bin/true|' "scripts/$unit" >"$tmp/$unit"
+		sed 's|@PREFIX@/s*bin/mxshield[a-z-]*|/bin/true|' "scripts/package/systemd/$unit" >"$tmp/$unit"
 		out=$(systemd-analyze verify --man=no "$tmp/$unit" 2>&1 | grep -F "$unit" || true)
 		[ -z "$out" ] || { echo "$out"; exit 1; }
 		if systemd-analyze --help | grep -q -e --threshold; then # since systemd 250

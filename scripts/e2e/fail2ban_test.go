@@ -39,7 +39,7 @@ func TestFail2banAction(t *testing.T) {
 	if err := os.Link(filepath.Join(r.programs, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}
-	action, err := os.ReadFile("../fail2ban/mxshield.conf")
+	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func TestNftHook(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hook := r.host.Command("../hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
+	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
 	var output strings.Builder
 	hook.Stdout, hook.Stderr = &output, &output
 	in, err := hook.StdinPipe()

@@ -256,7 +256,7 @@ func (r *rig) asAgent() []string {
 func unitRights(t *testing.T) string {
 	t.Helper()
 	caps := "-all"
-	for line := range strings.Lines(readFile(t, "../mxshield-agent.service")) {
+	for line := range strings.Lines(readFile(t, "../package/systemd/mxshield-agent.service")) {
 		if list, ok := strings.CutPrefix(line, "AmbientCapabilities="); ok {
 			for _, c := range strings.Fields(list) {
 				caps += ",+" + strings.ToLower(strings.TrimPrefix(c, "CAP_"))

@@ -66,7 +66,7 @@ LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
 
 // TestSnippets: each example of the manual for another server is taken by that server as it stands.
 func TestSnippets(t *testing.T) {
-	action, err := os.ReadFile("../fail2ban/mxshield.conf")
+	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
 	if err != nil {
 		t.Fatal(err)
 	}

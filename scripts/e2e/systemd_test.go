@@ -47,7 +47,7 @@ func bootWith(t *testing.T, config string, o lab.SystemdOptions) *machine {
 	maps.Copy(programs, o.Copy)
 	units := map[string]string{}
 	for _, name := range []string{"mxshield-agent.service", "mxshield-hook.socket", "mxshield-hook@.service", "mxshield-watch@.service"} {
-		units[name] = strings.ReplaceAll(readFile(t, "../"+name), "@PREFIX@", "/usr/local")
+		units[name] = strings.ReplaceAll(readFile(t, "../package/systemd/"+name), "@PREFIX@", "/usr/local")
 	}
 	files := map[string]string{
 		"/etc/mxshield/mxshield.yaml": "metrics: \"" + metricsAt.String() + "\"\n" + config,

@@ -30,7 +30,7 @@ type watched struct {
 func (r *rig) watch(hook string, args ...string) *watched {
 	r.t.Helper()
 	w := &watched{r: r}
-	w.cmd = r.host.Command(filepath.Join(binaries, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock"), "watch", "--", "../hooks/" + hook}, args...)...)
+	w.cmd = r.host.Command(filepath.Join(binaries, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock"), "watch", "--", "../package/hooks/" + hook}, args...)...)
 	out, err := os.Create(filepath.Join(r.dir, hook+".out"))
 	if err != nil {
 		r.t.Fatal(err)
@@ -166,7 +166,7 @@ func TestWatch(t *testing.T) {
 
 // In MySQL, CREATE TABLE commits an open transaction, so it must precede BEGIN, also if the full set starts again within a batch.
 func TestDatabaseHookCreatesTableFirst(t *testing.T) {
-	hook := exec.Command("../hooks/database.sh", "cat")
+	hook := exec.Command("../package/hooks/database.sh", "cat")
 	hook.Stdin = strings.NewReader("all\nblock 192.0.2.1/32 0 all manual mx1 -\nall\nblock 192.0.2.2/32 0 all manual mx1 -\nnow\n")
 	out, err := hook.Output()
 	var verbs []string

@@ -48,7 +48,7 @@ var otherSuites = map[Kind]string{
 
 // A root's contents: the package that gives it its name, and the others. What
 // the start-up scripts of the lab and of the servers call is in all of them.
-// mount is for leaving the old root behind (see start.sh).
+// mount is for leaving the old root behind (see mta_start.sh).
 var rootPackages = map[Kind][]string{
 	KindPostfix: {"postfix", "postfix-lmdb", "dovecot-core", "sed", "grep", "findutils", "gawk", "diffutils"},
 	KindDovecot: {"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",

@@ -62,11 +62,11 @@ pack() { "$GO" -C scripts/tools run -trimpath ./pack "$VERSION" "$1" "$work" "$2
 tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
-	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml scripts/mxshield-*.service scripts/mxshield-hook.socket agent/internal/ops/export/share/*
+	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml scripts/package/systemd/* agent/internal/ops/export/share/*
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"
-	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/fail2ban/mxshield.conf
-	install -D -m 0755 -t "$work/$name/hooks" scripts/hooks/*
+	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/package/fail2ban/mxshield.conf
+	install -D -m 0755 -t "$work/$name/hooks" scripts/package/hooks/*
 	install -D -m 0644 -t "$work/$name/formats" agent/internal/parse/format/shipped/*
 	tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" | gzip -n >"$out/$name.tar.gz"
 }

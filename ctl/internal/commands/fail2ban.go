@@ -19,7 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file carries out the bans of fail2ban's jails. scripts/fail2ban/mxshield.conf calls it. A ban is a block by hand, but fail2ban is no
+// This file carries out the bans of fail2ban's jails. scripts/package/fail2ban/mxshield.conf calls it. A ban is a block by hand, but fail2ban is no
 // person: it overrules neither allows nor longer blocks, and its unban ends only its own block.
 
 func fail2banCommand(c *ctl) *cli.Command {

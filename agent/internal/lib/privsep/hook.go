@@ -23,7 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// HookSocket is where systemd listens: see scripts/mxshield-hook.socket.
+// HookSocket is where systemd listens: see scripts/package/systemd/mxshield-hook.socket.
 const HookSocket = "/run/mxshield-hook.sock"
 
 const (

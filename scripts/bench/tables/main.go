@@ -1,6 +1,6 @@
 // Bench reads the output of `go test -bench` and writes Markdown tables of its ratios, for the manual and for people.
 //
-//	go test -run '^$' -bench . ./bpf | go run ./scripts/bench
+//	go test -run '^$' -bench . ./bpf | go run ./scripts/bench/tables
 //
 // The input is passed on to standard error as it comes; the tables, under a line that names the machine, go to standard
 // output. Benchmarks are to be named Name/key=value/key=value, one cell each. What is made of them stands in tables.go:

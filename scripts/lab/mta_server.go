@@ -25,7 +25,7 @@ type server struct {
 	host *Host
 	work string   // the working folder: root, upper, work (for the overlay) and dirs
 	name string   // for errors
-	dirs []string // DIR:TARGET, see start.sh
+	dirs []string // DIR:TARGET, see mta_start.sh
 	last []string // files in work whose last words explain a failure
 
 	mu   sync.Mutex // one Stop or Rotate at a time
@@ -33,7 +33,7 @@ type server struct {
 	done chan struct{} // closed when the process is reaped
 }
 
-//go:embed start.sh
+//go:embed mta_start.sh
 var startScript string
 
 // startSyslog, followed by a configuration file, starts rsyslogd in the root

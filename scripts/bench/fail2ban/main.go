@@ -3,7 +3,7 @@
 // Command fail2ban compares the agent with fail2ban, both at work on the same Postfix log on the same machine at the
 // same time of day, and prints a table of ratios:
 //
-//	go run ./scripts/fail2ban [-lines 500000] [-sources 1000]
+//	go run ./scripts/bench/fail2ban [-lines 500000] [-sources 1000]
 //
 // fail2ban is the distribution's, in a private root and a namespace (see package lab), with the distribution's Postfix
 // filter in mode aggressive; its action appends to a file. Nothing of the host is touched. It needs root; where it or the

@@ -85,7 +85,7 @@ func TestLockAccount(t *testing.T) {
 	}
 	hook := func(name string, args ...string) {
 		t.Helper()
-		b, err := os.ReadFile("../hooks/" + name)
+		b, err := os.ReadFile("../package/hooks/" + name)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -23,8 +23,8 @@ func TestPackageScripts(t *testing.T) {
 		action = "/etc/fail2ban/action.d/mxshield.conf"
 		mine   = "mkdir -p /etc/fail2ban/action.d; echo mine >" + action + "\n"
 		// What the package brings, and what an installation has made of an older one.
-		shipped = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; { cat ../fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
-		made    = shipped + "(. ../package/common.sh; make_action '' ../fail2ban/mxshield.conf)\n"
+		shipped = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; { cat ../package/fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
+		made    = shipped + "(. ../package/common.sh; make_action '' ../package/fail2ban/mxshield.conf)\n"
 		changed = made + "sed -i s/10s/60s/ " + action + "\n"
 		state   = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + config + "\n"
 	)

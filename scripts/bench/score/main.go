@@ -1,10 +1,10 @@
-// Command judge says which of two builds of mxshield-agent tells attackers from honest hosts better. It makes up logs with loggen,
+// Command score says which of two builds of mxshield-agent tells attackers from honest hosts better. It makes up logs with loggen,
 // lets both builds replay them, and compares whom they would have blocked with the truth:
 //
-//	go run ./scripts/judge                           # release 0.3.0 against this working tree, ten new seeds
-//	go run ./scripts/judge -old HEAD -seeds 20 -v    # what have I changed since the last commit, for each kind of host?
-//	go run ./scripts/judge -seed 7 -kind newsletter  # each of them in the log of seed 7, and why it was blocked
-//	go run ./scripts/judge -seed 7 -host 198.18.3.4  # its lines, and what both builds make of it
+//	go run ./scripts/bench/score                           # release 0.3.0 against this working tree, ten new seeds
+//	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # what have I changed since the last commit, for each kind of host?
+//	go run ./scripts/bench/score -seed 7 -kind newsletter  # each of them in the log of seed 7, and why it was blocked
+//	go run ./scripts/bench/score -seed 7 -host 198.18.3.4  # its lines, and what both builds make of it
 //
 // The exit code is 1 if the new build is worse by more than chance explains, and 2 if nothing could be compared. Chance may still say
 // so of one equal build in ten, with ten logs and four figures: ask again with more logs.

@@ -29,7 +29,7 @@ echo "INTRUDER: done as $(id -un)"
 // TestSystemdRights: whoever takes the agent over can start no service, write no sysctl and no file but the agent's own. The same unit as root,
 // as it was until 0.2.0, shows that the intruder knows his trade.
 func TestSystemdRights(t *testing.T) {
-	unit := strings.ReplaceAll(readFile(t, "../mxshield-agent.service"), "@PREFIX@", "/usr/local")
+	unit := strings.ReplaceAll(readFile(t, "../package/systemd/mxshield-agent.service"), "@PREFIX@", "/usr/local")
 	unit = regexp.MustCompile(`(?m)^(Exec|Restart|Watchdog|Type|StateDirectory|RuntimeDirectory|FileDescriptor|Wants).*\n`).ReplaceAllString(unit, "")
 	unit = strings.Replace(unit, "[Service]\n", "[Service]\nType=oneshot\nExecStart=/usr/local/bin/intruder\n", 1)
 	old := regexp.MustCompile(`(?m)^(User|AmbientCapabilities|ReadOnlyPaths)=.*\n`).ReplaceAllString(unit, "")

@@ -108,7 +108,7 @@ func chosen(parts string) []fire {
 // says nothing about which shield is good; see TestFlood.
 func TestFire(t *testing.T) {
 	if os.Getenv("MXSHIELD_FIRE") == "" {
-		t.Skip("skipped: make fire runs it")
+		t.Skip("skipped: make bench-flood runs it")
 	}
 	if postfix == "" {
 		t.Skip("skipped: " + why)

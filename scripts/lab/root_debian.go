@@ -21,7 +21,7 @@ var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute
 
 func (k Kind) installed() bool { return k == KindDebian12 || k == KindDebian13 }
 
-//go:embed debian.sh
+//go:embed root_debian.sh
 var debianScript string
 
 // install runs in namespaces of its own: maintainer scripts see neither the machine's processes nor its network.

@@ -113,7 +113,7 @@ func TestAgents(t *testing.T) {
 		t.Skip("skipped: ", err)
 	}
 	ctx, dir := t.Context(), t.TempDir()
-	o := options{old: filepath.Join("..", ".."), new: filepath.Join(dir, "agent"), with: "block: {threshold: 20}", days: 1}
+	o := options{old: filepath.Join("..", "..", ".."), new: filepath.Join(dir, "agent"), with: "block: {threshold: 20}", days: 1}
 	b, err := build(ctx, dir, o)
 	if err != nil {
 		t.Fatal(err)
