@@ -16,6 +16,7 @@ import (
 // TestBusyHost: ordinary mail of strangers is no flood, though the machine is busy and Postfix starts its processes slowly. A mailing
 // list's members call back all at once, and Postfix reloads.
 func TestBusyHost(t *testing.T) {
+	runAlone(t)
 	r := newRig(t, lab.Options{}, "limits: {flood: auto}\n")
 	r.start()
 	ctx, cancel := context.WithCancel(t.Context())

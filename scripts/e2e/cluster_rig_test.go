@@ -129,8 +129,8 @@ func (c *cluster) run(name string, part func()) {
 // eventually waits longer than a rig does.
 func (c *cluster) eventually(what string, ok func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(longPatience); !ok(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
+	for start := time.Now(); !ok(); time.Sleep(pollInterval(start)) {
+		if time.Since(start) > longPatience {
 			c.t.Fatalf("waited %s in vain until %s", longPatience, what)
 		}
 	}

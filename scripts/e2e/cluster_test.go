@@ -15,6 +15,7 @@ import (
 
 // TestCluster is the story of five nodes in short; the stories below have the long variants of its parts.
 func TestCluster(t *testing.T) {
+	runFirst(t)
 	c := newCluster(t, 5, 2, 2, "")
 	c.run("attacked on one, dropped on all", c.attackedOnOne)
 	c.run("partition", func() {

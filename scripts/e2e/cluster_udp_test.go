@@ -48,6 +48,7 @@ func (c *cluster) spread(from *rig, command string, a netip.Addr) (output string
 
 // TestClusterWithoutUDP: blocks and unblocks are shared over TCP, and status names the peer and the port.
 func TestClusterWithoutUDP(t *testing.T) {
+	runFirst(t)
 	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; add rule inet test %[1]s udp dport 7946 %[2]s drop;"
 	for _, x := range []struct{ name, rules, warning string }{
 		{"inbound", fmt.Sprintf(chain, "input", ""), "open UDP port 7946"},

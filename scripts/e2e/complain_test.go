@@ -42,6 +42,7 @@ func recipe(t *testing.T, title string) string {
 
 // TestJunkFolder: with the recipe of the manual, a user complains by moving a mail to Junk, and takes that back by moving it out.
 func TestJunkFolder(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		title string
 		kind  lab.Kind
@@ -198,6 +199,7 @@ func TestComplain(t *testing.T) {
 
 // TestComplainToOthers: what other mail servers write into a mail and into their logs fits together.
 func TestComplainToOthers(t *testing.T) {
+	t.Parallel()
 	for _, d := range daemons {
 		if d.kind != lab.KindExim && d.kind != lab.KindOpenSMTPD && d.kind != lab.KindCourier || d.long { // the lab's Sendmail delivers nothing
 			continue

@@ -132,6 +132,7 @@ var daemons = []daemon{
 // saw refusals, from its own address, in the live agent and in a replay of the log; more of it ends in a block in the
 // kernel; honest mail is accepted and counted; and no text of a client brings an event for the address that it names.
 func TestDaemons(t *testing.T) {
+	t.Parallel()
 	for _, d := range daemons {
 		t.Run(d.name, func(t *testing.T) {
 			if d.long && os.Getenv("MXSHIELD_TEST_LONG") == "" {
@@ -152,7 +153,7 @@ func TestDaemons(t *testing.T) {
 func (d *daemon) rig(t *testing.T) *rig {
 	t.Helper()
 	r := bareRig(t, "") // first, for a download then keeps no other test waiting
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	root, err := lab.Root(ctx, lab.CacheDir(), d.kind, func(s string) { t.Log(s) })
 	if err != nil {

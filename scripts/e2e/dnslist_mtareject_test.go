@@ -243,6 +243,7 @@ func TestRefusedByList(t *testing.T) {
 // TestRefusedByBrokenList: the mail server refuses everybody because a list is in error, or the agent gets no answer. Nobody is blocked, and status names
 // the list and what to do.
 func TestRefusedByBrokenList(t *testing.T) {
+	t.Parallel()
 	everybody := func(code string) func(string, netip.Addr) string {
 		return func(string, netip.Addr) string { return code }
 	}
@@ -279,6 +280,7 @@ func TestRefusedByBrokenList(t *testing.T) {
 
 // TestPostscreenRefusesByList: postscreen asks the lists. If it refuses whom they name, who comes again is blocked; if it only notes it, nobody is.
 func TestPostscreenRefusesByList(t *testing.T) {
+	t.Parallel()
 	for _, action := range []string{"enforce", "drop", "ignore"} {
 		t.Run(action, func(t *testing.T) {
 			o := rejecting(sure)
@@ -332,6 +334,7 @@ acl_check_rcpt:
 
 // TestOthersRefuseByList is TestRefusedByList with Exim and Sendmail. Their logs do not say when a session ends.
 func TestOthersRefuseByList(t *testing.T) {
+	t.Parallel()
 	for _, d := range []daemon{
 		{name: "exim", kind: lab.KindExim, log: eximLog, o: lab.Options{Extra: eximByList}},
 		{name: "sendmail", kind: lab.KindSendmail, log: syslogLog, o: lab.Options{Extra: "FEATURE(`dnsbl', `" + refuser + "')dnl\n"}},
@@ -467,6 +470,7 @@ func TestRefusedHome(t *testing.T) {
 
 // TestRefusedListsOff: each of these settings switches it off. Then the agent asks the list of the mail server about nobody.
 func TestRefusedListsOff(t *testing.T) {
+	t.Parallel()
 	const resolver = "resolvers: [" + agentsDNS + "]"
 	for _, c := range []struct{ name, config string }{
 		{"no lists", "dns: {" + resolver + ", lists: []}\n"},
@@ -506,6 +510,7 @@ func TestRefusedListsOff(t *testing.T) {
 // TestRefusedFlood: 10,000 sources that the mail server's list names come four times each within a minute. It prints what that costs. Commands are answered
 // at once meanwhile, and nothing waits in the end.
 func TestRefusedFlood(t *testing.T) {
+	runAlone(t)
 	if !long {
 		t.Skip("skipped: it takes a minute; MXSHIELD_TEST_LONG=1 runs it")
 	}

@@ -50,6 +50,7 @@ var refusers = []struct {
 // TestFloodRefused: while strangers want all places of such a server, a known sender gets one. Without limits.flood he gets hardly any. With
 // it he may be turned away when strangers come between two looks of the agent.
 func TestFloodRefused(t *testing.T) {
+	runAlone(t)
 	for _, c := range refusers {
 		t.Run(c.name, func(t *testing.T) {
 			r := c.start(t, "auto")
@@ -97,6 +98,7 @@ func TestFloodRefused(t *testing.T) {
 
 // TestFireRefused is TestFire at such servers.
 func TestFireRefused(t *testing.T) {
+	runAlone(t)
 	if os.Getenv("MXSHIELD_FIRE") == "" {
 		t.Skip("skipped: it prints figures only; MXSHIELD_FIRE=1 runs it")
 	}

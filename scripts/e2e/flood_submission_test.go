@@ -33,6 +33,7 @@ func (r *rig) login(n int, from netip.Addr, connect time.Duration) time.Duration
 // TestFloodSubmission: strangers fill the submission service. Whoever logged in lately does not wait there, and who has just read his mail from a
 // new address does not either. At the MX port nobody waits.
 func TestFloodSubmission(t *testing.T) {
+	runAlone(t)
 	d := daemon{kind: lab.KindDovecot, log: syslogLog, o: lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20}, config: "limits: {flood: auto}\n"}
 	r := d.rig(t)
 	r.start()
@@ -85,6 +86,7 @@ func TestFloodSubmission(t *testing.T) {
 
 // TestFireSubmission prints how long users wait while a botnet guesses passwords: one who was here before, and those who travel.
 func TestFireSubmission(t *testing.T) {
+	runAlone(t)
 	if os.Getenv("MXSHIELD_FIRE") == "" {
 		t.Skip("skipped: it prints figures only; MXSHIELD_FIRE=1 runs it")
 	}

@@ -46,6 +46,7 @@ func (r *rig) regular() {
 // TestFlood: the mail server is full of strangers. Strangers wait and a known sender does not, nobody is blocked for waiting, and when the
 // agent is killed nobody waits any more.
 func TestFlood(t *testing.T) {
+	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
 	r.start()
 	r.regular()

@@ -96,7 +96,7 @@ func hurried(t *testing.T, times int) (dir string) {
 		t.Skip("skipped: " + why)
 	}
 	dir = t.TempDir()
-	flags := fmt.Sprintf("-X github.com/mxshield/mxshield/agent/internal/ops/notify.hurry=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.hurry=%[1]d", times)
+	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.hurry=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.hurry=%[1]d", times)
 	if out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags, "-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -108,6 +108,7 @@ func hurried(t *testing.T, times int) (dir string) {
 
 // TestOneSpeaks: three members suspend a fourth one, and one of them tells people.
 func TestOneSpeaks(t *testing.T) {
+	runFirst(t)
 	fast, dir := hurried(t, 10), t.TempDir()
 	told := filepath.Join(dir, "told")
 	if err := os.WriteFile(filepath.Join(dir, "tell"), []byte("#!/bin/sh\necho \"$1 $2 $3\" >>"+told+"\n"), 0o755); err != nil {
@@ -142,6 +143,7 @@ func TestOneSpeaks(t *testing.T) {
 // TestMessages: in the sandbox of the unit all three ways work. An attack, a listing and a log that tells nothing make one message
 // each, and one when it is over. The clock of the messages runs 100 times as fast.
 func TestMessages(t *testing.T) {
+	runFirst(t)
 	fast := hurried(t, 100)
 	m := bootWith(t, fmt.Sprintf(`logs: [{file: /var/log/mail.log}, {file: /var/log/other.log}]
 traps: [trap@example.org]

@@ -22,6 +22,7 @@ import (
 // were found in real logs, each often enough for a block, and keeps sending. A client that guesses login names is
 // blocked although it has a valid account.
 func TestOfficeMistakesDoNotBlock(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []lab.Kind{lab.KindDovecot, lab.KindDovecot24} {
 		t.Run(string(kind), func(t *testing.T) {
 			noCleartext := "disable_plaintext_auth = yes\n"

@@ -213,6 +213,7 @@ func (m *machine) dryRun(old netip.Addr) {
 // TestPackage: a Debian gets the package and is protected. An upgrade lets nothing through. When the package is removed nothing is
 // dropped any more, the next installation goes on where that one stopped, and a purge leaves nothing.
 func TestPackage(t *testing.T) {
+	runFirst(t)
 	for _, c := range []struct {
 		release string
 		kind    lab.Kind
@@ -389,6 +390,7 @@ func TestLintian(t *testing.T) {
 	if _, err := exec.LookPath("lintian"); err != nil || binaries == "" {
 		t.Skip("skipped: lintian is not installed, or ", why)
 	}
+	schedule(t)
 	dir, err := packages()
 	if err != nil {
 		t.Fatal(err)

@@ -402,6 +402,7 @@ func TestBeforeAcceptFails(t *testing.T) {
 // more than a second, gets nobody blocked who is not listed, and nobody for longer than the listing lives; and of the lists'
 // budget he gets his half at most, whatever restarts.
 func TestBeforeAcceptForged(t *testing.T) {
+	runAlone(t)
 	const daily = 200
 	few := strings.Replace(beforeConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, few)

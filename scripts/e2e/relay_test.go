@@ -12,6 +12,7 @@ import (
 // TestOpenRelay: a Postfix that takes the whole world for its own network sends mail of strangers to others, and status says so. One that does not is
 // not accused.
 func TestOpenRelay(t *testing.T) {
+	t.Parallel()
 	for networks, open := range map[string]bool{"127.0.0.0/8, 0.0.0.0/0": true, "127.0.0.0/8": false} {
 		t.Run(networks, func(t *testing.T) {
 			r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": networks}}, "")

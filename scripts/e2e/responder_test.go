@@ -160,6 +160,7 @@ func (r *rig) startTelling() {
 // TestBlockedSenderHearsWhy: a real mail server whose address is blocked reads why, word for word. Its mail waits, and arrives after the
 // unblock.
 func TestBlockedSenderHearsWhy(t *testing.T) {
+	t.Parallel()
 	for i, m := range mailers {
 		t.Run(m.name, func(t *testing.T) {
 			from := lab.Sources(lab.Attack4, 100)[30+i]
@@ -217,6 +218,7 @@ func TestSingleAddressIsRefusedForGood(t *testing.T) {
 // TestAgentDiesInConversation: whoever was in a conversation with the agent, or about to begin one, does not reach the mail server when the
 // agent is killed or hangs.
 func TestAgentDiesInConversation(t *testing.T) {
+	t.Parallel()
 	for _, how := range []string{"killed", "hangs"} {
 		t.Run(how, func(t *testing.T) {
 			r := newAnswerRig(t)
@@ -261,6 +263,7 @@ func TestAgentDiesInConversation(t *testing.T) {
 // TestCrowdWantsToKnow: ten thousand blocked sources connect at once, and stay silent when they are answered. The agent speaks with as many as its
 // budget allows and needs little memory for them, and honest mail does not notice.
 func TestCrowdWantsToKnow(t *testing.T) {
+	runAlone(t)
 	const crowd, lasts = 10_000, 15 * time.Second
 	r := newAnswerRig(t)
 	r.must("block", lab.Attack4.String())

@@ -16,9 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -62,14 +60,13 @@ func TestMain(m *testing.M) {
 		}
 		defer os.RemoveAll(dir)
 		binaries = dir
-		// Most of the time the tests wait for a mail server or a timer: more of them than processors run at a time.
-		_ = flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0))))
-		for name, pkg := range map[string]string{"mxshield-agent": "agent", "mxshieldctl": "ctl"} {
-			cmd := exec.Command("go", "build", "-buildvcs=false", "-o", filepath.Join(dir, name), "github.com/mxshield/mxshield/"+pkg)
-			if out, err := cmd.CombinedOutput(); err != nil {
-				fmt.Fprintf(os.Stderr, "build %s: %v\n%s", name, err, out)
-				return 1
-			}
+		_ = flag.Set("test.parallel", "1000") // schedule limits the number of parallel tests
+		// Linking is faster without debug information (-w).
+		build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", dir+"/",
+			"github.com/mxshield/mxshield/agent/mxshield-agent", "github.com/mxshield/mxshield/ctl/mxshieldctl")
+		if out, err := build.CombinedOutput(); err != nil {
+			fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
+			return 1
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 		defer cancel()
@@ -135,7 +132,7 @@ func newLab(t *testing.T) *lab.Lab {
 	if binaries == "" {
 		t.Skip("skipped: " + why)
 	}
-	t.Parallel()
+	schedule(t)
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)
@@ -382,8 +379,8 @@ func (r *rig) serveAt(addr string, serve func(net.Conn)) {
 
 func (r *rig) eventually(what string, ok func() bool) {
 	r.t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
+	for start := time.Now(); !ok(); time.Sleep(pollInterval(start)) {
+		if time.Since(start) > patience {
 			r.t.Fatalf("waited %s in vain until %s", patience, what)
 		}
 		if r.agent != nil && r.agent.Process.Signal(syscall.Signal(0)) != nil {

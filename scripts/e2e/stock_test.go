@@ -20,6 +20,7 @@ const inspected = 5 * time.Second
 // TestStockHost: the agent comes to a mail host with Debian's Postfix and Dovecot as it is, without a config. It reads both, has nothing to warn
 // of, and who guesses passwords at IMAP is shut out there.
 func TestStockHost(t *testing.T) {
+	t.Parallel()
 	long := os.Getenv("MXSHIELD_TEST_LONG") != ""
 	for _, c := range []struct {
 		release string
@@ -33,7 +34,7 @@ func TestStockHost(t *testing.T) {
 			if binaries == "" {
 				t.Skip("skipped: " + why)
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 			defer cancel()
 			root, err := lab.Root(ctx, lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
 			if err != nil {

@@ -69,6 +69,7 @@ func (w *watched) signal(s syscall.Signal) {
 // TestWatch: the shipped hooks keep a real nftables set and a real database the same as `list`: through 30,000 blocks at once, a program
 // that hangs meanwhile, and a restart of the agent.
 func TestWatch(t *testing.T) {
+	runAlone(t)
 	r := bareRig(t, "")
 	mail := filepath.Join(r.dir, "mail.log")
 	r.configure("logs: [{file: " + mail + "}]\n")

@@ -1,0 +1,73 @@
+//go:build linux
+
+package e2e
+
+import (
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// The tests spend most of their time waiting for a mail server or a timer, so more of them run at a time than the
+// machine has processors. There are three classes:
+//
+//   - A test that calls runAlone runs before all parallel tests, with nothing beside it.
+//   - A test that calls runFirst starts as soon as the serial tests have finished.
+//   - Any other test that creates a lab waits for one of maxParallel slots.
+//
+// A test that creates labs only in its subtests must call one of these functions or t.Parallel. Otherwise no other test
+// starts until its subtests have finished.
+//
+// The -parallel flag cannot do this, because the testing package starts parallel tests in no particular order.
+
+// maxParallel is the number of labs that exist at a time, not counting those of tests that call runFirst.
+const maxParallel = 5
+
+type class int
+
+const (
+	first class = iota
+	alone
+)
+
+var (
+	slots   = make(chan struct{}, maxParallel)
+	classes sync.Map // name of a top-level test -> class
+)
+
+// runAlone marks a top-level test that needs an idle machine or loads all processors. Its subtests are serial too.
+func runAlone(t *testing.T) { classes.Store(t.Name(), alone) }
+
+// runFirst marks a top-level test that takes so long that a late start would delay the end of the run. The test
+// and those of its subtests that create a lab are parallel, and need no slot.
+func runFirst(t *testing.T) {
+	classes.Store(t.Name(), first)
+	t.Parallel()
+}
+
+// schedule returns when it is the turn of t. The duration that go test reports includes the wait for a slot.
+func schedule(t *testing.T) {
+	t.Helper()
+	top, _, subtest := strings.Cut(t.Name(), "/")
+	c, _ := classes.Load(top)
+	if c == alone || c == first && !subtest {
+		return
+	}
+	t.Parallel()
+	if c == first {
+		return
+	}
+	slots <- struct{}{}
+	start := time.Now()
+	t.Cleanup(func() {
+		<-slots
+		t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
+	})
+}
+
+// pollInterval returns the time to sleep before the next check of a condition that has been awaited since start. It
+// grows because most checks start a process, and frequent checks would take processor time from the other tests.
+func pollInterval(start time.Time) time.Duration {
+	return min(max(time.Since(start)/5, 20*time.Millisecond), 200*time.Millisecond)
+}
