@@ -7,8 +7,8 @@ export GOFLAGS := -buildvcs=false $(GOFLAGS)
 
 PREFIX ?= /usr/local
 DESTDIR ?=
-# Tests that need the lab take turns: the machine may have two cores, and the rigs are timed.
-TESTFLAGS ?= -p 1 -timeout 900s
+# Flags of go test for `make test`. With -p 1, one package runs at a time.
+TESTFLAGS ?= -timeout 900s
 FUZZTIME ?= 5m
 SIM ?= 10000
 BENCHTIME ?= 1s
@@ -17,7 +17,7 @@ BENCHTIME ?= 1s
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo check test soak race lint vulnerable generate check-generated kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
+.PHONY: help build demo check test soak race race-short lint vulnerable generate check-generated kernels bench bench-flood bench-score fire footprint judge fuzz sim install uninstall packages release pages files clean go
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
@@ -57,7 +57,7 @@ check: go ## what needs no root and no lab, in less than two minutes: formatting
 
 test: build ## run every test (root; as a user those that need it say so and are skipped)
 	@test "$$(id -u)" = 0 || echo 'note: not root: tests that need the kernel are skipped; run sudo make test'
-	$(gotest) --packages ./... -- $(TESTFLAGS)
+	$(gotest) --raw-command -- scripts/test.sh -json $(TESTFLAGS)
 
 # Packages whose tests have long variants, which MXSHIELD_TEST_LONG=1 switches on.
 SOAK ?= ./agent/... ./bpf ./gossip/... ./scripts/e2e
@@ -67,6 +67,10 @@ soak: build ## the long variants of tests: a hundred kills under load, a 10 GB r
 
 race: build ## the same under the race detector (needs a C compiler)
 	$(gotest) --packages ./... -- -race -p 1 -timeout 1200s
+
+# By default, a program that is built with -race sleeps for a second when it exits.
+race-short: go ## the tests of make check under the race detector, except those in scripts/ (needs a C compiler)
+	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 $$GORACE" "$(GO)" test -short -race -vet=off -timeout 900s -exec '$(CURDIR)/scripts/as-user.sh' ./agent/... ./bpf/... ./ctl/... ./gossip/...
 
 lint: go ## formatting, vet, staticcheck, shell scripts, import directions
 	scripts/lint.sh
