@@ -576,19 +576,6 @@ func message(t Talk, o HonestOptions, n int) string {
 	return strings.ReplaceAll(body, "\r\n.", "\r\n..")
 }
 
-// ConnectTimesOut says whether a connection attempt gets no answer at all for
-// d: neither a handshake nor a refusal.
-func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, d time.Duration) bool {
-	dialCtx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	conn, err := h.Dial(dialCtx, from, to)
-	if err == nil {
-		conn.Close()
-		return false
-	}
-	return !over(ctx) && timedOut(err)
-}
-
 // Swarm runs fn once for every source, at most parallel of them at a time, and
 // returns the results in the order of sources. Those that ctx kept from
 // starting are zero.

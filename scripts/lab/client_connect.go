@@ -1,0 +1,59 @@
+//go:build linux
+
+package lab
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// ConnectTimesOut says whether a connection attempt gets no answer at all for
+// d: neither a handshake nor a refusal.
+//
+// It polls the socket itself. On a busy machine, a net.Dialer reports a timeout whenever its goroutine did not run
+// before the deadline, even if the kernel has completed the handshake.
+func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, d time.Duration) bool {
+	family := unix.AF_INET6
+	if to.Addr().Unmap().Is4() {
+		family = unix.AF_INET
+	}
+	var fd int
+	err := h.Do(func() (err error) {
+		fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		return err
+	})
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fd)
+	if from.IsValid() && unix.Bind(fd, socketAddress(netip.AddrPortFrom(from, 0))) != nil {
+		return false
+	}
+	if unix.Connect(fd, socketAddress(to)) != unix.EINPROGRESS {
+		return false
+	}
+	const step = 100 * time.Millisecond // between checks of ctx
+	for deadline := time.Now().Add(d); !over(ctx); {
+		wait := min(max(time.Until(deadline), 0), step)
+		timeout := unix.NsecToTimespec(wait.Nanoseconds())
+		n, err := unix.Ppoll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, &timeout, nil)
+		switch {
+		case err == unix.EINTR:
+		case err != nil || n > 0:
+			return false
+		case wait == 0: // this poll started after the deadline
+			return true
+		}
+	}
+	return false
+}
+
+func socketAddress(a netip.AddrPort) unix.Sockaddr {
+	if ip := a.Addr().Unmap(); ip.Is4() {
+		return &unix.SockaddrInet4{Addr: ip.As4(), Port: int(a.Port())}
+	}
+	return &unix.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port())}
+}
