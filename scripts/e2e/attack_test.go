@@ -266,11 +266,14 @@ func TestLogrotate(t *testing.T) {
 		if _, err := p.Run("postfix", "reload"); err != nil { // the postrotate script
 			t.Fatal(err)
 		}
-		for wait := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) { // Postfix makes the new file when it writes to it
-			if _, err := os.Stat(p.LogPath()); err == nil || time.Now().After(wait) {
-				return
+		// Postfix creates the new file with its next line. The attack may be over, so a message provides one.
+		r.eventually("Postfix has created the new log", func() bool {
+			if _, err := os.Stat(p.LogPath()); err == nil {
+				return true
 			}
-		}
+			lab.Honest(t.Context(), r.top.Net, lab.Honest4, mx, lab.HonestOptions{Talk: patient})
+			return false
+		})
 	}
 	sources := lab.Sources(lab.Attack4, 160)
 	attack := func(n int) (wait func()) {

@@ -45,6 +45,7 @@ func (r *rig) knocks(from netip.Addr, to netip.AddrPort, n int) {
 // TestLimits: a source that opens connections faster than it may is limited for as long, and no longer. Its open session
 // goes on, others come in, an allowed one is not counted, and nobody is blocked for it.
 func TestLimits(t *testing.T) {
+	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, "limits: {syn_per_source: 1, syn_total: 1000}\n")
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)

@@ -171,11 +171,21 @@ func rigOn(t *testing.T, top *lab.Topology, i int, dir, config string) *rig {
 		if _, err := os.Stat(r.pins); err == nil {
 			t.Errorf("pins are left after off --purge")
 		}
-		if err := unix.Unmount(fs, 0); err != nil {
+		if err := unmount(fs); err != nil {
 			t.Error(err)
 		}
 	})
 	return r
+}
+
+// unmount retries while the file system is busy. Other tests can keep it busy for a moment: their child processes
+// inherit open files until exec, and copy the mount when they create a mount namespace.
+func unmount(path string) error {
+	for start := time.Now(); ; time.Sleep(pollInterval(start)) {
+		if err := unix.Unmount(path, 0); err != unix.EBUSY || time.Since(start) > patience {
+			return err
+		}
+	}
 }
 
 func tailOf(b []byte, n int) []byte { return b[max(0, len(b)-n):] }
