@@ -30,7 +30,7 @@ type watched struct {
 func (r *rig) watch(hook string, args ...string) *watched {
 	r.t.Helper()
 	w := &watched{r: r}
-	w.cmd = r.host.Command(filepath.Join(binaries, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock"), "watch", "--", "../hooks/" + hook}, args...)...)
+	w.cmd = r.host.Command(filepath.Join(binaries, "mxshieldctl"), append([]string{"--socket", filepath.Join(r.dir, "sock"), "watch", "--", "../package/hooks/" + hook}, args...)...)
 	out, err := os.Create(filepath.Join(r.dir, hook+".out"))
 	if err != nil {
 		r.t.Fatal(err)
@@ -69,6 +69,7 @@ func (w *watched) signal(s syscall.Signal) {
 // TestWatch: the shipped hooks keep a real nftables set and a real database the same as `list`: through 30,000 blocks at once, a program
 // that hangs meanwhile, and a restart of the agent.
 func TestWatch(t *testing.T) {
+	runAlone(t)
 	r := bareRig(t, "")
 	mail := filepath.Join(r.dir, "mail.log")
 	r.configure("logs: [{file: " + mail + "}]\n")
@@ -166,7 +167,7 @@ func TestWatch(t *testing.T) {
 
 // In MySQL, CREATE TABLE commits an open transaction, so it must precede BEGIN, also if the full set starts again within a batch.
 func TestDatabaseHookCreatesTableFirst(t *testing.T) {
-	hook := exec.Command("../hooks/database.sh", "cat")
+	hook := exec.Command("../package/hooks/database.sh", "cat")
 	hook.Stdin = strings.NewReader("all\nblock 192.0.2.1/32 0 all manual mx1 -\nall\nblock 192.0.2.2/32 0 all manual mx1 -\nnow\n")
 	out, err := hook.Output()
 	var verbs []string

@@ -88,7 +88,7 @@ type row struct {
 	when   string              // for the manual; "..." goes on with the row above
 }
 
-// rows is the table of rules. Before you add one, show with `make judge` that it helps with three kinds of hosts that have
+// rows is the table of rules. Before you add one, show with `make bench-score` that it helps with three kinds of hosts that have
 // nothing to do with each other.
 var rows = [numRules]row{
 	unknownRecipient:  {"unknown-recipient", on(Guesses, 10), maillog.UnknownRecipient, block.Dictionary, "a recipient does not exist"},

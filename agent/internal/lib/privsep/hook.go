@@ -24,7 +24,7 @@ import (
 //
 // The same helper writes the cluster's key file if that belongs to root.
 
-// HookSocket is where systemd listens: see scripts/mxshield-hook.socket.
+// HookSocket is where systemd listens: see scripts/package/systemd/mxshield-hook.socket.
 const HookSocket = "/run/mxshield-hook.sock"
 
 const (
