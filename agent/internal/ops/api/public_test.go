@@ -1,9 +1,7 @@
-package daemon
+package api_test
 
 import (
 	"encoding/json"
-	"errors"
-	"net/http"
 	"net/netip"
 	"os"
 	"path"
@@ -16,31 +14,31 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// oursAt gives an agent the domain of the texts in desk/answer/testdata.
-func oursAt(t *testing.T, d *api.Server, n *resolvetest.Names) {
+// newPageAgent returns an agent that has a page for blocked senders and no cluster.
+func newPageAgent(t *testing.T, options ...agenttest.Option) *agenttest.Agent {
 	t.Helper()
-	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
-	n.Set("mx1.ours.example.", "A", "203.0.113.5")
-	d.Mxs = allowlist.NewOwnMXs([]string{"ours.example"}, d.Core.Resolver, d.Core.Keeper, func() {}, d.Core.Log)
-	if !d.Mxs.Refresh(t.Context()) {
-		t.Fatal("the MX was not found")
-	}
+	page := agenttest.Config(func(c *config.Config) { c.BlockedPage = "https://mx.example.org/blocked/" })
+	return agenttest.New(t, append(options, page)...)
 }
 
-// TestWhoRefusedIt: the page says who refused a mail, of the texts in whose header page stands. Their MXs are known without any question.
-func TestWhoRefusedIt(t *testing.T) {
-	d, n := pagedAt(t)
-	oursAt(t, d, n)
+// Each sample bounce gets the verdict in its "page:" header, or "unclear" without one. No DNS query is needed.
+func TestReadMessageTellsWhoRejected(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
+	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
+	n.Set("mx1.ours.example.", "A", "203.0.113.5")
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.OwnDomains = []string{"ours.example"} }))
+	if !agent.MXs.Refresh(t.Context()) {
+		t.Fatal("the MX was not found")
+	}
 	asked := n.Asked("")
-	files, _ := filepath.Glob("../ops/diagnose/testdata/texts/*.txt")
-	told := map[control.Verdict]int{}
+	files, _ := filepath.Glob("../diagnose/testdata/texts/*.txt")
+	verdicts := map[control.Verdict]int{}
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		if err != nil {
@@ -52,27 +50,28 @@ func TestWhoRefusedIt(t *testing.T) {
 			want = string(control.VerdictUnclear)
 		}
 		for _, form := range []string{text, strings.ReplaceAll(text, "\n", "\r\n"), "> " + strings.ReplaceAll(text, "\n", "\n> ")} {
-			m, err := d.ReadMessage(form)
+			m, err := agent.Server.ReadMessage(form)
 			if err != nil || string(m.Verdict) != strings.TrimSpace(want) || (m.By != "") != (m.Verdict == control.VerdictElsewhere) || (m.Reply != "") != (m.Verdict == control.VerdictReply) {
 				t.Errorf("%s: %+v, %v, want %s", filepath.Base(f), m, err, want)
 			}
-			told[m.Verdict]++
+			verdicts[m.Verdict]++
 		}
 	}
-	if len(told) != 5 {
-		t.Errorf("the texts have these verdicts: %v", told)
+	if len(verdicts) != 5 {
+		t.Errorf("the texts have these verdicts: %v", verdicts)
 	}
 	if now := n.Asked(""); now != asked {
-		t.Errorf("the DNS was asked %d times", now-asked)
+		t.Errorf("%d DNS queries, want none", now-asked)
 	}
 }
 
-// TestLinkInText: mail programs break long lines anywhere, quote them and encode them. The link in an error message is found all the same.
-func TestLinkInText(t *testing.T) {
-	d := paged(t)
+// The link in a bounce is found even if a mail program has wrapped, quoted or encoded it.
+func TestReadMessageFindsLink(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)
 	for _, source := range []string{"198.18.0.1", "2001:db8:1:2::7"} {
-		link := d.Core.Page.Link(netip.MustParseAddr(source), until)
+		link := agent.Page.Link(netip.MustParseAddr(source), until)
 		want := path.Base(link)
 		bounce := "<sales@ours.example>: host mx1.ours.example[203.0.113.5] said: 450 4.7.1 mx1 refuses mail from you; see " + link + " or ask us\n\nFrom: Jane <jane@partner.example>\n"
 		for name, text := range map[string]string{
@@ -80,19 +79,20 @@ func TestLinkInText(t *testing.T) {
 			"wrapped": strings.ReplaceAll(bounce, link, link[:35]+"\n    "+link[35:]), "quoted": strings.ReplaceAll(bounce, link, link[:35]+"\n> "+link[35:]),
 			"two": "https://mx.example.org/blocked/AAAAAAAAAAAAAAAAAAAAAAAA " + link,
 		} {
-			m, err := d.ReadMessage(text)
+			m, err := agent.Server.ReadMessage(text)
 			if err != nil || m.Verdict != control.VerdictLink || m.Link != want || strings.Contains(text, "From:") && m.Domain != "partner.example" {
 				t.Errorf("%s, %s: %+v, %v", source, name, m, err)
 			}
 		}
 	}
-	if m, _ := paged(t).ReadMessage(d.Core.Page.Link(netip.MustParseAddr("198.18.0.1"), until)); m.Verdict == control.VerdictLink {
+	if m, _ := newPageAgent(t).Server.ReadMessage(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)); m.Verdict == control.VerdictLink {
 		t.Errorf("a link of another site: %+v", m)
 	}
 }
 
-// TestPolicy: each key of the config adds its sentence to the page, and nothing in it leads to our users, traps, keys or friends.
-func TestPolicy(t *testing.T) {
+// The policy reflects the config, but reveals no users, spamtraps, keys or allowlist entries.
+func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
+	t.Parallel()
 	keyFile := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(keyFile, []byte("secretkeysecretkeysecretke"), 0o600); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,6 @@ func TestPolicy(t *testing.T) {
 	list := filepath.Join(t.TempDir(), "friends.txt")
 	policy := func(text string) control.Policy {
 		t.Helper()
-		_, r, _ := resolvetest.Serve(t)
 		file := filepath.Join(t.TempDir(), "config.yaml")
 		if err := os.WriteFile(file, []byte("blocked_page: https://mx.example.org/blocked/\n"+text), 0o600); err != nil {
 			t.Fatal(err)
@@ -109,10 +108,11 @@ func TestPolicy(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d := paged(t)
-		*d.Core.Config = *c
-		d.Core.Lists = pipeline.NewDNSLists(d.Core.Pipeline, r)
-		p, err := d.Policy()
+		agent := agenttest.New(t, agenttest.Config(func(to *config.Config) {
+			c.State, c.Socket, c.Logs = to.State, to.Socket, to.Logs
+			*to = *c
+		}))
+		p, err := agent.Server.Policy()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -154,15 +154,16 @@ dns:
 	}
 	for _, secret := range []string{"trap", "hidden", "friend", "198.51.100", "secret", "private", "partner", "local", "points"} {
 		if strings.Contains(string(text), secret) {
-			t.Errorf("the page can tell %q: %s", secret, text)
+			t.Errorf("the policy reveals %q: %s", secret, text)
 		}
 	}
 }
 
-// TestCheckSender: a blocked sender reads which lists name his server, and its names. If none does any more, and only a list had led to the
-// block, the block ends.
-func TestCheckSender(t *testing.T) {
-	d, n := pagedAt(t)
+// A blocked sender sees the DNSBLs that list its server, and the reverse name. If a DNSBL caused the block and none
+// lists the server any more, the block ends.
+func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
 	l, err := dnslist.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
@@ -173,23 +174,22 @@ func TestCheckSender(t *testing.T) {
 	n.Set("mail.partner.example.", "A", "198.18.0.1")
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "elsewhere.partner.example.")
 	n.Set("partner.example.", "TXT", `"v=spf1 ip4:198.18.0.1 -all"`)
-	d.Core.Config.DNS.Lists = []dnslist.List{l}
-	d.Core.Lists = pipeline.NewDNSLists(d.Core.Pipeline, d.Core.Resolver)
-	(&agent{d.Core}).runNames(t)
+	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = []dnslist.List{l} }))
+	agent.RunLookups(t)
 	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
-	d.Core.Table.SetRefusing([]uint16{psbl}, time.Now()) // else its blocks do not count
+	agent.Table.SetRefusing([]uint16{psbl}, time.Now()) // otherwise its blocks do not apply
 	check := func(source, domain string, cause block.Cause, by uint16) control.SenderCheck {
 		t.Helper()
 		a := netip.MustParseAddr(source)
 		e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Until: until, List: by}
-		if _, err := d.Core.Table.Apply(e, time.Now()); err != nil {
+		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		c, err := d.CheckSender(t.Context(), path.Base(d.Core.Page.Link(a, until)), domain)
+		c, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(a, until)), domain)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if drops := d.Core.Table.Decide(e.Prefix, time.Now()).Drop; drops == c.Ended {
+		if drops := agent.Table.Decide(e.Prefix, time.Now()).Drop; drops == c.Ended {
 			t.Errorf("%s is dropped: %v, %+v", source, drops, c)
 		}
 		return c
@@ -205,54 +205,25 @@ func TestCheckSender(t *testing.T) {
 		t.Errorf("a sender that guesses recipients: %+v", c)
 	}
 	asked := n.Asked("")
-	if again, err := d.CheckSender(t.Context(), path.Base(d.Core.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.Asked("") != asked {
+	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.Asked("") != asked {
 		t.Errorf("the second check: %+v, %v, and %d queries", again, err, n.Asked("")-asked)
 	}
 }
 
-// TestChecksAreFew: who reloads the page, or has many addresses, cannot have us ask the lists as often as he likes.
-func TestChecksAreFew(t *testing.T) {
-	page, now := paged(t).Core.Page, time.Now()
-	asked := 0
-	check := func(i int, at time.Time) error {
-		_, err := page.Check(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32), "", at, func() control.SenderCheck { asked++; return control.SenderCheck{Asked: true} })
-		return err
-	}
-	for i := range 100 {
-		err := check(i, now)
-		var no *control.Error
-		if i < 10 != (err == nil) || err != nil && (!errors.As(err, &no) || no.Status != http.StatusTooManyRequests) {
-			t.Fatalf("check %d: %v", i, err)
-		}
-	}
-	if err := check(1, now.Add(9*time.Minute)); err != nil || asked != 10 {
-		t.Errorf("the last result is not used: %v, %d checks", err, asked)
-	}
-	for i := range 2000 {
-		_ = check(i, now.Add(time.Duration(i)*30*time.Second))
-	}
-	if asked != 300 {
-		t.Errorf("%d checks in a day", asked)
-	}
-	if err := check(1, now.Add(24*time.Hour+time.Minute)); err != nil || asked != 301 {
-		t.Errorf("the next day: %v", err)
-	}
-}
-
-// TestVisitor: who reads the page from a blocked address gets his link, and others learn nothing but that they are not blocked.
-func TestVisitor(t *testing.T) {
-	d := paged(t)
+func TestOnlyBlockedVisitorGetsLink(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
 	for _, source := range []string{"198.18.0.1/32", "2001:db8:1:2::/64"} {
-		if _, err := d.Core.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(source), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: time.Now().Add(time.Hour)}, time.Now()); err != nil {
+		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(source), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: time.Now().Add(time.Hour)}, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for from, blocked := range map[string]bool{"198.18.0.1": true, "2001:db8:1:2::99": true, "198.18.0.2": false, "2001:db8:1:3::1": false} {
-		v, err := d.AboutVisitor(netip.MustParseAddr(from))
+		v, err := agent.Server.AboutVisitor(netip.MustParseAddr(from))
 		if err != nil || v.Blocked != blocked || (v.Link != "") != blocked {
 			t.Errorf("%s: %+v, %v", from, v, err)
 		}
-		if o, err := d.OwnBlock(v.Link); blocked && (err != nil || o.Source != v.Source || !o.Blocked) {
+		if o, err := agent.Server.OwnBlock(v.Link); blocked && (err != nil || o.Source != v.Source || !o.Blocked) {
 			t.Errorf("the link of %s: %+v, %v", from, o, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package daemon
+package api_test
 
 import (
 	"context"
@@ -11,18 +11,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// TestLookup: the answer shows what each list says and means, whether the names lead back to the address, and why the address
-// is not blocked. It does not show the key of a list.
-func TestLookup(t *testing.T) {
+// The reply has the result of each DNSBL, whether the reverse names are forward-confirmed, and why the address is not
+// blocked. It does not contain the key of a DNSBL.
+func TestLookupExplainsListsAndNames(t *testing.T) {
+	t.Parallel()
 	const key = "q7secretq7secretq7"
 	n, r, _ := resolvetest.Serve(t)
-	d := namedDaemon(t, r, "domain:yahoo.test")
+	var lists []dnslist.List
 	path := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(path, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
@@ -44,17 +45,17 @@ func TestLookup(t *testing.T) {
 		if zone != "bl.spamcop.net" { // this list is out of service
 			n.Set("2.0.0.127."+suffix, "A", "127.0.0.2")
 		}
-		d.Config.DNS.Lists = append(d.Config.DNS.Lists, l)
+		lists = append(lists, l)
 	}
 	n.Set(resolvetest.Reverse(t, "198.18.0.1"), "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	n.Set(resolvetest.Reverse(t, "198.18.0.2"), "PTR", "mta1.yahoo.test.")
-	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
-	d.Judges = d.NewJudge()
-	d.runNames(t)
+	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"),
+		agenttest.Config(func(c *config.Config) { c.DNS.Lists = lists }))
+	agent.RunLookups(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	l, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.1"))
+	l, err := agent.Server.Lookup(ctx, netip.MustParseAddr("198.18.0.1"))
 	if err != nil || len(l.Lists) != 3 {
 		t.Fatalf("%v %+v", err, l)
 	}
@@ -68,17 +69,14 @@ func TestLookup(t *testing.T) {
 	if l.Sum != 60 || l.RDNS != "verified" || len(l.Names) != 1 || !l.Names[0].Verified || l.Names[0].Name != "mta1.yahoo.test" || l.Allowed != "domain:yahoo.test" {
 		t.Errorf("%+v", l)
 	}
-	other, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("198.18.0.2"))
+	other, err := agent.Server.Lookup(ctx, netip.MustParseAddr("198.18.0.2"))
 	if err != nil || other.RDNS != "mismatch" || len(other.Names) != 1 || other.Names[0].Verified || other.Allowed != "" {
 		t.Errorf("%v %+v", err, other)
 	}
-	if own, err := api.New(d.Office, nil, nil).Lookup(ctx, netip.MustParseAddr("127.0.0.1")); err != nil || len(own.Lists) != 0 || len(own.Warnings) == 0 {
+	if own, err := agent.Server.Lookup(ctx, netip.MustParseAddr("127.0.0.1")); err != nil || len(own.Lists) != 0 || len(own.Warnings) == 0 {
 		t.Errorf("%v %+v", err, own)
 	}
-	if b, _ := json.Marshal([]any{l, other, d.dnsWhole()}); strings.Contains(string(b), key) {
-		t.Errorf("the key of a list: %s", b)
+	if b, _ := json.Marshal([]any{l, other, r.Status(), agent.Lists.Engine().Status()}); strings.Contains(string(b), key) {
+		t.Errorf("the output contains the key: %s", b)
 	}
 }
-
-// dnsWhole returns the whole status of the DNS.
-func (d *agent) dnsWhole() any { return []any{d.Resolver.Status(), d.Lists.Engine.Status()} }

@@ -1,4 +1,4 @@
-package daemon
+package reputation_test
 
 import (
 	"context"
@@ -11,15 +11,16 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// script writes a program to a file.
-func script(t *testing.T, text string) string {
+// writeScript writes a shell script and returns its path.
+func writeScript(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "hook")
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o755); err != nil {
@@ -28,41 +29,32 @@ func script(t *testing.T, text string) string {
 	return path
 }
 
-// TestReputation: a listing of an own address is in the status, in the history and in the audit trail, and the hook gets it.
-func TestReputation(t *testing.T) {
+// A listing of one of our addresses appears in the status, the history and the audit log, and is passed to the hook.
+// The test is not parallel: a concurrent fork could make the hook fail with ETXTBSY.
+func TestListingOfOwnAddressIsReported(t *testing.T) {
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
 	n.Set("25.0.18.198.psbl.surriel.com.", "TXT", `"$(touch x); listed"`)
-	d := namedDaemon(t, r)
 	l, err := dnslist.NewList("psbl.surriel.com")
 	if err != nil {
 		t.Fatal(err)
 	}
-	told := filepath.Join(t.TempDir(), "told")
-	d.Node = "mx1"
-	d.Config.DNS.Lists = []dnslist.List{l}
-	d.Config.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
-	d.Config.DNS.OwnHook = script(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+told+`.new; mv `+told+`.new `+told)
-	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
-	d.Judges = d.NewJudge()
-	d.OpenMessenger(nil, nil)
-	own, err := reputation.NewMonitor(d.Config, d.Lists.Engine, d.Resolver, d.MXs, d.Keeper, time.Now, d.Messenger.CallOwnHook, d.Log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	d.runNames(t)
-	ctx, stop := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() { own.Run(ctx); done <- struct{}{} }()
-	go func() { d.Messenger.Run(ctx); done <- struct{}{} }()
-	defer func() { stop(); <-done; <-done }()
-	eventually(t, "the hook is told", func() bool {
-		b, err := os.ReadFile(told)
-		return err == nil && string(b) == "mx1|listed|198.18.0.25|psbl.surriel.com|127.0.0.2|PSBL|"
+	output := filepath.Join(t.TempDir(), "output")
+	hook := writeScript(t, `printf '%s|' "$MXSHIELD_NODE" "$@" >`+output+`.new; mv `+output+`.new `+output)
+	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.DNS.Lists, c.DNS.OwnHook = []dnslist.List{l}, hook
+		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.0.26/32")}
+	}))
+	own := agent.Reputation
+	agent.RunLookups(t)
+	agenttest.Go(t, own.Run, agent.Alerts.Run)
+	agenttest.Eventually(t, "the hook has run", func() bool {
+		b, err := os.ReadFile(output)
+		return err == nil && string(b) == "test|listed|198.18.0.25|psbl.surriel.com|127.0.0.2|PSBL|"
 	})
 	var rep control.Reputation
-	eventually(t, "both were asked about", func() bool {
+	agenttest.Eventually(t, "both addresses are checked", func() bool {
 		rep, err = own.About(netip.Addr{}, 10)
 		return err == nil && len(rep.Own) == 2 && len(rep.Own[1].Lists) == 1
 	})
@@ -70,7 +62,7 @@ func TestReputation(t *testing.T) {
 		t.Errorf("%+v", rep)
 	}
 	if _, err := own.About(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
-		t.Error("a stranger's reputation is known")
+		t.Error("About succeeded for an address that is not ours")
 	}
 	warnings := map[string]string{}
 	var s control.Status
@@ -80,19 +72,19 @@ func TestReputation(t *testing.T) {
 	if watched, _, listed := own.Watch.Listed(); watched != 2 || len(listed) != 1 {
 		t.Errorf("%d, %+v", watched, listed)
 	}
-	if err := d.Keeper.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	if h, err := d.Keeper.Store.History(netip.MustParsePrefix("198.18.0.25/32"), 10); err != nil || len(h) != 1 || h[0].Action != "listed" || h[0].Detail != "psbl.surriel.com: PSBL" {
+	agent.Commit(t)
+	if h, err := agent.State.History(netip.MustParsePrefix("198.18.0.25/32"), 10); err != nil || len(h) != 1 || h[0].Action != "listed" || h[0].Detail != "psbl.surriel.com: PSBL" {
 		t.Errorf("%v %+v", err, h)
 	}
-	if w, err := reputation.NewChecker(reputation.Options{Own: d.Config.DNS.Own, Saved: d.saved(t)[reputation.ReputationKey], Log: d.Log}); err != nil || len(w.Events(netip.Addr{}, 10)) != 1 {
-		t.Errorf("the history is not kept: %v", err)
+	if events := agent.Restart(t).Reputation.Watch.Events(netip.Addr{}, 10); len(events) != 1 {
+		t.Errorf("events after a restart = %+v, want one", events)
 	}
 }
 
-// TestAboutOwn: what other mail hosts find about an address that sends mail, and about one that is given to customers.
-func TestAboutOwn(t *testing.T) {
+// AboutOne reports what other mail servers see of an address that sends our mail, and of one that is assigned to a
+// customer.
+func TestAboutOneChecksRDNSHeloAndSPF(t *testing.T) {
+	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("25.0.18.198.in-addr.arpa.", "PTR", "mail.example.org.")
 	n.Set("mail.example.org.", "A", "198.18.0.25")
@@ -104,15 +96,14 @@ func TestAboutOwn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := namedDaemon(t, r)
-	d.Config.DNS.Lists = []dnslist.List{l}
-	d.Config.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
-	own, err := reputation.NewMonitor(d.Config, pipeline.NewDNSLists(d.Pipeline, r).Engine, d.Resolver, d.MXs, d.Keeper, time.Now, nil, d.Log)
-	if err != nil {
-		t.Fatal(err)
-	}
+	agent := agenttest.New(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.DNS.Lists = []dnslist.List{l}
+		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
+	}))
+	own := agent.Reputation
+	// The default would ask the mail server of this host for its HELO name.
 	own.Host = reputation.MailHost{
-		Resolver: r, Named: d.Config.DNS.Own, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
+		Resolver: r, Named: agent.Config.DNS.Own, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
 		Helo: func(context.Context) (string, error) { return "mail.example.org", nil },
 	}
 	count := own.MailCounter()
@@ -136,6 +127,6 @@ func TestAboutOwn(t *testing.T) {
 		t.Errorf("%v %+v", err, about)
 	}
 	if _, err := own.AboutOne(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
-		t.Error("a stranger is one of ours")
+		t.Error("AboutOne succeeded for an address that is not ours")
 	}
 }

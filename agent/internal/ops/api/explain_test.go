@@ -1,4 +1,4 @@
-package daemon
+package api_test
 
 import (
 	"net/netip"
@@ -8,25 +8,26 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
-// TestWhyInDryRun: the first line is true for who reads no further.
-func TestWhyInDryRun(t *testing.T) {
-	d := openTrapped(t, t.TempDir())
-	d.Config.DryRun = true
+func TestWhyMentionsDryRunInFirstLine(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
 	now, p := time.Now(), netip.MustParsePrefix("198.18.0.1/32")
-	if _, err := d.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: now.Add(time.Hour)}, now); err != nil {
+	if _, err := agent.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Until: now.Add(time.Hour)}, now); err != nil {
 		t.Fatal(err)
 	}
-	w, err := api.New(d.Office, nil, nil).Why(p)
+	w, err := agent.Server.Why(p)
 	if err != nil || !strings.HasPrefix(w.Words, "198.18.0.1 would be BLOCKED") || !strings.HasSuffix(w.Words, "this is a dry run: its packets pass") {
 		t.Errorf("%q, %v", w.Words, err)
 	}
 }
 
-// TestWhyWords: what a helpdesk reads out is true after an unblock and in a flood.
-func TestWhyWords(t *testing.T) {
+func TestWhyWordsAfterUnblockAndDuringFlood(t *testing.T) {
+	t.Parallel()
 	now, p := time.Date(2026, 12, 24, 2, 10, 0, 0, time.Local), netip.MustParsePrefix("198.18.1.165/32")
 	cleared := block.Decision{Rule: block.RuleCleared, Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)}}
 	old := cleared

@@ -1,4 +1,4 @@
-package daemon
+package api_test
 
 import (
 	"encoding/binary"
@@ -17,13 +17,13 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/lib/geoip"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// withNetworks gives the desk a database, with networks as "PREFIX AS COUNTRY".
-func withNetworks(t testing.TB, d *api.Server, networks ...string) {
+// withGeoIP returns an agent with a GeoIP database. Each network has the form "PREFIX AS COUNTRY".
+func withGeoIP(t testing.TB, networks ...string) *agenttest.Agent {
 	t.Helper()
 	tree, err := mmdbwriter.New(mmdbwriter.Options{IncludeReservedNetworks: true})
 	if err != nil {
@@ -53,11 +53,12 @@ func withNetworks(t testing.TB, d *api.Server, networks ...string) {
 	if _, err := tree.WriteTo(f); err != nil {
 		t.Fatal(err)
 	}
-	d.Networks.Book = geoip.New([]string{path})
-	d.Networks.Book.Refresh()
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.GeoIP = []string{path} }))
+	agent.GeoIP.Refresh()
+	return agent
 }
 
-func blockAll(t testing.TB, d *agent, cause block.Cause, prefixes ...string) {
+func blockAll(t testing.TB, agent *agenttest.Agent, cause block.Cause, prefixes ...string) {
 	t.Helper()
 	for _, p := range prefixes {
 		p, err := block.ParsePrefix(p)
@@ -65,13 +66,13 @@ func blockAll(t testing.TB, d *agent, cause block.Cause, prefixes ...string) {
 			t.Fatal(err)
 		}
 		e := block.Entry{Prefix: p, Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: time.Now().Add(time.Hour)}
-		if _, err := d.Table.Apply(e, time.Now()); err != nil {
+		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// addresses returns the first n addresses behind a prefix such as "198.51.100.".
+// addresses returns the first n addresses that begin with prefix, such as "198.51.100.".
 func addresses(prefix string, n int) (list []string) {
 	for i := range n {
 		list = append(list, fmt.Sprint(prefix, i+1))
@@ -79,14 +80,14 @@ func addresses(prefix string, n int) (list []string) {
 	return list
 }
 
-func mailFrom(d *agent, sources ...string) {
+func mailFrom(agent *agenttest.Agent, sources ...string) {
 	for _, a := range sources {
-		d.Known.Note(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: time.Now(), Count: 1}, time.Now())
+		agent.Known.Note(&maillog.Event{Source: netip.MustParseAddr(a), Kind: maillog.Delivered, Time: time.Now(), Count: 1}, time.Now())
 	}
 }
 
-// rows prints groups as a person would tell them.
-func rows(g control.Groups) string {
+// formatGroups returns the groups as one line.
+func formatGroups(g control.Groups) string {
 	var all []string
 	for _, r := range g.Groups {
 		name := r.Country
@@ -106,24 +107,28 @@ func rows(g control.Groups) string {
 	return strings.Join(all, "; ")
 }
 
-func TestGroups(t *testing.T) {
-	d := openTrapped(t, t.TempDir())
-	desk := api.New(d.Office, nil, nil)
+func TestGroupsNeedsGeoIP(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
 	for _, by := range []string{"as", "country"} {
-		if _, err := desk.Groups(block.Query{}, by, "", 0); err == nil || !strings.Contains(err.(*control.Error).Hint, "geoip:") {
+		if _, err := agent.Server.Groups(block.Query{}, by, "", 0); err == nil || !strings.Contains(err.(*control.Error).Hint, "geoip:") {
 			t.Errorf("by %s without a database: %v", by, err)
 		}
 	}
-	withNetworks(t, desk, "198.51.100.0/24 64496 DE", "198.18.0.0/15 64497 FR", "2001:db8::/32 64497 FR")
-	if w, err := desk.Why(netip.MustParsePrefix("198.18.1.1/32")); err != nil || w.Owner.Words() != "AS64497 Net 64497, FR" {
-		t.Errorf("why says of the network: %+v, %v", w.Owner, err)
+}
+
+func TestGroupsCountsBlocksAndKnownSenders(t *testing.T) {
+	t.Parallel()
+	agent := withGeoIP(t, "198.51.100.0/24 64496 DE", "198.18.0.0/15 64497 FR", "2001:db8::/32 64497 FR")
+	if w, err := agent.Server.Why(netip.MustParsePrefix("198.18.1.1/32")); err != nil || w.Owner.Words() != "AS64497 Net 64497, FR" {
+		t.Errorf("owner = %+v, %v", w.Owner, err)
 	}
-	blockAll(t, d, block.Dictionary, addresses("198.51.100.", 12)...)                                    // a network of attackers
-	blockAll(t, d, block.AuthBrute, "198.18.1.1", "198.18.2.1", "198.18.3.1", "198.18.3.2")              // infected machines at a provider
-	blockAll(t, d, block.Dictionary, addresses("198.18.9.", 8)...)                                       // and one of his customers
-	blockAll(t, d, block.Dictionary, "203.0.113.7", "2001:db8:1:1::/64", "2001:db8:1:2::/64")            // single ones
-	blockAll(t, d, block.Manual, "192.0.0.0/20")                                                         // wider than a row
-	mailFrom(d, "198.51.100.1", "198.51.100.200", "198.18.2.2", "192.0.2.1", "2001:db8:1::1", "9.9.9.9") // the last one is in no group
+	blockAll(t, agent, block.Dictionary, addresses("198.51.100.", 12)...)                                    // a network of attackers
+	blockAll(t, agent, block.AuthBrute, "198.18.1.1", "198.18.2.1", "198.18.3.1", "198.18.3.2")              // infected machines at a provider
+	blockAll(t, agent, block.Dictionary, addresses("198.18.9.", 8)...)                                       // and one of its customers
+	blockAll(t, agent, block.Dictionary, "203.0.113.7", "2001:db8:1:1::/64", "2001:db8:1:2::/64")            // single ones
+	blockAll(t, agent, block.Manual, "192.0.0.0/20")                                                         // wider than a row
+	mailFrom(agent, "198.51.100.1", "198.51.100.200", "198.18.2.2", "192.0.2.1", "2001:db8:1::1", "9.9.9.9") // the last one is in no group
 	for _, c := range []struct {
 		by, order, want string
 		q               block.Query
@@ -137,65 +142,59 @@ func TestGroups(t *testing.T) {
 		{by: "country", want: "FR: 14, 2 known; DE: 12, 2 known; : 2, 2 known"},
 		{by: "cause", want: "dictionary: 23, 1 known; auth_brute: 4, 0 known; manual: 1, 1 known"},
 	} {
-		g, err := desk.Groups(c.q, c.by, c.order, c.limit)
-		if got := rows(g); err != nil || got != c.want {
+		g, err := agent.Server.Groups(c.q, c.by, c.order, c.limit)
+		if got := formatGroups(g); err != nil || got != c.want {
 			t.Errorf("%s %+v:\n got %s\nwant %s (%v)", c.by, c.q, got, c.want, err)
 		}
 	}
 }
 
-// TestCloseAS: an AS is closed by one order and opened by one. Known senders in it stay open.
-func TestCloseAS(t *testing.T) {
-	d := openTrapped(t, t.TempDir())
-	desk := api.New(d.Office, nil, nil)
-	withNetworks(t, desk, "198.51.100.0/24 64496 DE", "203.0.113.0/24 64496 DE", "32.0.0.0/8 64498 US")
-	friend, now := netip.MustParseAddr("198.51.100.1"), time.Now()
-	for i := range 10 {
-		d.Scorer.Observe(&maillog.Event{Source: friend, Kind: maillog.Delivered, Time: now, Count: 1, User: uint64(i+1) << 58}, now)
-	}
-	done, err := desk.BlockAS("ann", 64496, time.Hour, false, "spam run")
+// One command blocks an AS and one unblocks it. Known senders in it are not blocked.
+func TestBlockASExemptsKnownSenders(t *testing.T) {
+	t.Parallel()
+	agent := withGeoIP(t, "198.51.100.0/24 64496 DE", "203.0.113.0/24 64496 DE", "32.0.0.0/8 64498 US")
+	const sender = "198.51.100.1"
+	agent.ScoreDeliveries(sender, 10, time.Now())
+	done, err := agent.Server.BlockAS("ann", 64496, time.Hour, false, "spam run")
 	if err != nil || done.Feed.Name != "as64496" || done.Feed.Prefixes != 2 || done.Name != "Net 64496" {
 		t.Fatalf("%+v, %v", done, err)
 	}
-	drops := func(a string) bool { return d.Table.Decide(netip.MustParsePrefix(a+"/32"), time.Now()).Drop }
-	if !drops("203.0.113.9") || !drops("198.51.100.2") || drops("192.0.2.9") || drops(friend.String()) {
-		t.Error("closed are not the networks of the AS without the known sender")
+	if !agent.Drops("203.0.113.9") || !agent.Drops("198.51.100.2") || agent.Drops("192.0.2.9") || agent.Drops(sender) {
+		t.Error("want exactly the networks of the AS blocked, except for the known sender")
 	}
-	if err := desk.RemoveFeed("ann", done.Feed.Name); err != nil || drops("203.0.113.9") {
-		t.Errorf("it is not open again: %v", err)
+	if err := agent.Server.RemoveFeed("ann", done.Feed.Name); err != nil || agent.Drops("203.0.113.9") {
+		t.Errorf("the AS is still blocked: %v", err)
 	}
 	for as, want := range map[uint32]string{64498: "cannot be closed as a whole", 64499: "no database here has a network of AS64499"} {
-		if _, err := desk.BlockAS("ann", as, time.Hour, false, ""); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := agent.Server.BlockAS("ann", as, time.Hour, false, ""); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("AS%d: %v, want %s", as, err, want)
 		}
 	}
 }
 
-// BenchmarkGroups counts a million blocks.
+// BenchmarkGroups groups a million blocks.
 func BenchmarkGroups(b *testing.B) {
-	d := openTrapped(b, b.TempDir())
-	desk := api.New(d.Office, nil, nil)
 	var networks []string
 	for i := range 20_000 {
 		networks = append(networks, fmt.Sprintf("%d.%d.%d.0/20 %d DE", 20+i>>12, i>>4&0xff, i<<4&0xff, 1000+i/3))
 	}
-	withNetworks(b, desk, networks...)
+	agent := withGeoIP(b, networks...)
 	r, now := rand.New(rand.NewPCG(1, 2)), time.Now()
 	for range 1_000_000 {
 		a := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 20<<24+r.Uint32N(5<<24))))
 		e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)}
-		if _, err := d.Table.Apply(e, now); err != nil {
+		if _, err := agent.Table.Apply(e, now); err != nil {
 			b.Fatal(err)
 		}
 		if r.IntN(10) == 0 {
-			d.Known.Note(&maillog.Event{Source: a, Kind: maillog.Delivered, Time: now, Count: 1}, now)
+			agent.Known.Note(&maillog.Event{Source: a, Kind: maillog.Delivered, Time: now, Count: 1}, now)
 		}
 	}
 	for _, by := range control.Groupings {
 		b.Run(by, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if g, err := desk.Groups(block.Query{}, by, "", 20); err != nil || g.Blocks < 900_000 {
+				if g, err := agent.Server.Groups(block.Query{}, by, "", 20); err != nil || g.Blocks < 900_000 {
 					b.Fatal(g.Blocks, err)
 				}
 			}

@@ -1,0 +1,59 @@
+package api_test
+
+import (
+	"bytes"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+// The login is removed from memory and from the state file. Text about other accounts is kept.
+func TestForgetAccountErasesLogin(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	now := time.Now()
+	var log agenttest.MailLog
+	log.Login(now, "anna@example.org", "203.0.113.7")
+	log.Login(now, "joanna@example.org", "203.0.113.8")
+	log.GuessPassword(now, "anna@example.org", 200)
+	log.Login(now, "anna@example.org", "192.0.2.7")
+	agent.ProcessLog(&log)
+	agent.State.ByHand("root", "block", netip.MustParsePrefix("192.0.2.9/32"), "guesses anna@example.org. Not Joanna@example.org")
+	agent.Logins.Hurry()
+	if err := agent.State.SyncAll(); err != nil {
+		t.Fatal(err)
+	}
+	if a, err := agent.Server.Accounts("anna"); err != nil || len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 2 {
+		t.Fatalf("%+v, %v", a, err)
+	}
+	if a := agent.Restart(t).Accounts.About("anna", now); len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil {
+		t.Fatalf("after a restart: %+v", a)
+	}
+	if done, err := agent.Server.ForgetAccount("root", "anna"); err != nil || !strings.HasSuffix(done.Words, ": anna@example.org") {
+		t.Errorf("the reply does not name the remaining account anna@example.org: %q, %v", done.Words, err)
+	}
+	if _, err := agent.Server.ForgetAccount("root", "Anna@example.org"); err != nil {
+		t.Fatal(err)
+	}
+	state, err := os.ReadFile(agent.Config.State)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if rest := bytes.ReplaceAll(bytes.ToLower(state), []byte("joanna@"), nil); bytes.Contains(rest, []byte("anna@")) {
+		i := bytes.Index(rest, []byte("anna@"))
+		t.Errorf("the state file still contains the login: %q", rest[max(0, i-100):i+50])
+	}
+	h, err := agent.State.History(netip.MustParsePrefix("192.0.2.9/32"), 9)
+	if err != nil || len(h) != 1 || h[0].Detail != "guesses (forgotten). Not Joanna@example.org" {
+		t.Errorf("%+v, %v", h, err)
+	}
+	for login, want := range map[string]int{"anna": 0, "joanna": 1} {
+		if a := agent.Restart(t).Accounts.About(login, now); len(a.Accounts) != want {
+			t.Errorf("%s: %+v", login, a)
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package api_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+// blockMany adds automatic blocks of n consecutive addresses that began at since.
+func blockMany(t testing.TB, agent *agenttest.Agent, n int, first string, cause block.Cause, since time.Time) {
+	t.Helper()
+	a := netip.MustParseAddr(first)
+	for range n {
+		e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: cause, Scope: block.ScopeMX, Since: since, Until: time.Now().Add(time.Hour)}
+		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		a = a.Next()
+	}
+}
+
+// A DNSBL has listed every address for an hour. Only the blocks that it caused in that time are removed.
+func TestUnblockAllMatchesCauseAndTime(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	now := time.Now()
+	blockMany(t, agent, 30, "198.18.0.0", block.DNSBL, now.Add(-time.Minute))
+	blockMany(t, agent, 20, "198.18.1.0", block.DNSBL, now.Add(-2*time.Hour))
+	blockMany(t, agent, 10, "198.18.2.0", block.Dictionary, now.Add(-time.Minute))
+	q := block.Query{Cause: block.DNSBL, Since: now.Add(-time.Hour)}
+	for _, count := range []bool{true, false} {
+		if n, err := agent.Server.UnblockAll("root", q, time.Hour, "list error", count); n != 30 || err != nil {
+			t.Fatalf("%d, %v", n, err)
+		}
+		if agent.Drops("198.18.0.7") != count {
+			t.Errorf("after counting %v: it is blocked %v", count, !count)
+		}
+	}
+	if !agent.Drops("198.18.1.7") || !agent.Drops("198.18.2.7") {
+		t.Error("other blocks were removed too")
+	}
+	if n, err := agent.Server.UnblockAll("root", q, time.Hour, "", false); n != 0 || err != nil {
+		t.Errorf("again: %d, %v", n, err)
+	}
+	if n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 30 || err != nil || agent.Table.Count(now).Blocks != 0 {
+		t.Errorf("all: %d, %v", n, err)
+	}
+	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, true, ""); err != nil {
+		t.Errorf("no room for an allow afterwards: %v", err)
+	}
+}
+
+// BenchmarkUnblockAll removes 100,000 blocks, and includes the write to the state file.
+func BenchmarkUnblockAll(b *testing.B) {
+	for i := range b.N {
+		b.StopTimer()
+		agent := agenttest.New(b)
+		blockMany(b, agent, 100_000, fmt.Sprintf("%d.0.0.0", 11+i%100), block.Dictionary, time.Now())
+		b.StartTimer()
+		if n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 100_000 || err != nil {
+			b.Fatal(n, err)
+		}
+	}
+}

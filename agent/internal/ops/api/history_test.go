@@ -1,0 +1,24 @@
+package api_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+func TestHistorySurvivesRestart(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	agent := agenttest.New(t)
+	c := agent.Server.DropHistory
+	c.Note(now.Add(-time.Hour))
+	c.Store()
+	agent.Commit(t)
+
+	next := agent.Restart(t).Server
+	next.DropHistory.Note(now)
+	if h := next.History(); len(h.Day) != 2 || len(h.Month) != 2 {
+		t.Errorf("%+v", h)
+	}
+}

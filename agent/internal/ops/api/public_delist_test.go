@@ -1,0 +1,108 @@
+package api_test
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+	"path"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+)
+
+// A link that is forged, expired or from another site is rejected.
+func TestOwnBlockRejectsInvalidLinks(t *testing.T) {
+	t.Parallel()
+	agent, other := newPageAgent(t), newPageAgent(t)
+	source, now := netip.MustParseAddr("198.18.0.1"), time.Now()
+	link := func(of *agenttest.Agent, until time.Time) string { return path.Base(of.Page.Link(source, until)) }
+	for name, x := range map[string]struct {
+		token string
+		ok    bool
+	}{
+		"a good one":           {link(agent, now.Add(time.Hour)), true},
+		"over since yesterday": {link(agent, now.Add(-responder.Day)), true},
+		"without end":          {link(agent, time.Time{}), true},
+		"old":                  {link(agent, now.Add(-responder.PageAfter-time.Minute)), false},
+		"of another site":      {link(other, now.Add(time.Hour)), false},
+		"of a known key":       {responder.MakeToken(nil, netip.PrefixFrom(source, 32), now.Add(time.Hour)), false},
+		"none":                 {"", false},
+	} {
+		o, err := agent.Server.OwnBlock(x.token)
+		var no *control.Error
+		if x.ok != (err == nil) || !x.ok && (!errors.As(err, &no) || no.Status != http.StatusNotFound) || o.Blocked {
+			t.Errorf("%s: %+v, %v", name, o, err)
+		}
+	}
+}
+
+func TestSenderCannotEndManualOrLoginBlock(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	for source, x := range map[string]struct {
+		cause block.Cause
+		want  control.Stays
+	}{"198.18.0.1": {block.Manual, control.StaysByHand}, "198.18.0.2": {block.AuthBrute, control.StaysLogins}, "2001:db8::7": {block.Manual, control.StaysByHand}} {
+		a := netip.MustParseAddr(source)
+		e := block.Entry{Prefix: netip.PrefixFrom(a, a.BitLen()), Kind: block.Block, Cause: x.cause, Scope: x.cause.Scope(), Until: time.Now().Add(time.Hour)}
+		if _, err := agent.Table.Apply(e, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		o, err := agent.Server.EndOwnBlock(path.Base(agent.Page.Link(a, e.Until)))
+		if err != nil || !o.Blocked || o.Stays != x.want {
+			t.Errorf("%s: %+v, %v", source, o, err)
+		}
+	}
+}
+
+// The page does not claim that mail is rejected while nothing is dropped. It names a network that is blocked as a
+// whole, because the reader's own server may have done nothing.
+func TestOwnBlockReportsNetworkAndPassing(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	until := time.Now().Add(time.Hour)
+	for _, p := range []string{"198.18.0.1/32", "198.18.1.0/24"} {
+		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	reads := func(source, network string, passes bool) {
+		t.Helper()
+		o, err := agent.Server.OwnBlock(path.Base(agent.Page.Link(netip.MustParseAddr(source), until)))
+		var want netip.Prefix
+		if network != "" {
+			want = netip.MustParsePrefix(network)
+		}
+		if err != nil || !o.Blocked || o.Passes != passes || o.Network != want {
+			t.Errorf("%s: %+v, %v", source, o, err)
+		}
+	}
+	reads("198.18.0.1", "", false)
+	reads("198.18.1.1", "198.18.1.0/24", false)
+	agent.Attachment.SwitchOff("root", "")
+	reads("198.18.0.1", "", true)
+	agent.Attachment.AllowOn()
+	agent.Commit(t)
+	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DryRun = true }))
+	reads("198.18.0.1", "", true)
+}
+
+func TestSenderCannotEndBlockThatContainsManualBlock(t *testing.T) {
+	t.Parallel()
+	agent := newPageAgent(t)
+	until := time.Now().Add(time.Hour)
+	for p, cause := range map[string]block.Cause{"2001:db8:1:2::/64": block.Dictionary, "2001:db8:1:2::7/128": block.Manual} {
+		if _, err := agent.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: cause, Scope: cause.Scope(), Until: until}, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	o, err := agent.Server.EndOwnBlock(path.Base(agent.Page.Link(netip.MustParseAddr("2001:db8:1:2::8"), until)))
+	if err != nil || o.Stays != control.StaysByHand {
+		t.Errorf("%+v, %v", o, err)
+	}
+}

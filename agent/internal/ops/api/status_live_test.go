@@ -1,0 +1,50 @@
+package api_test
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+)
+
+// The newest blocks come first. Logs are listed only if they are late or cannot be read.
+func TestLiveShowsNewestBlocksAndLateLogs(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	section := func(s *control.Status, warnings map[string]string) {
+		s.Inputs = []control.Input{{ID: "good", Lag: 100, LagSeconds: 1}, {ID: "late", Lag: 100, LagSeconds: 60}, {ID: "gone", LastError: "no such file"}}
+		warnings["x"] = "a warning"
+	}
+	status := api.NewStatusHandler(api.StatusOptions{
+		Config: agent.Config, Warnings: agent.Warnings, Panics: agent.Panics, Table: agent.Table, Attachment: agent.Attachment,
+		Pipeline: agent.Pipeline, Registry: agent.Registry, Watchers: api.NewWatchers(), Sections: []api.Section{section},
+	})
+	for _, a := range []string{"198.18.0.1/32", "198.18.0.2/32", "198.18.0.3/32"} {
+		if _, err := agent.Server.Block("ann", netip.MustParsePrefix(a), time.Hour, false, "spam"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	l := status.Live(2)
+	if l.Blocks != 3 || len(l.Newest) != 2 || l.Newest[0].Prefix.String() != "198.18.0.3/32" || l.Newest[1].Prefix.String() != "198.18.0.2/32" {
+		t.Errorf("%+v", l)
+	}
+	if len(l.Behind) != 2 || l.Behind[0].ID != "late" || l.Behind[1].ID != "gone" || len(l.Warnings) != 1 {
+		t.Errorf("%+v, %q", l.Behind, l.Warnings)
+	}
+}
+
+// BenchmarkLive measures one refresh of the live view with half a million blocks.
+func BenchmarkLive(b *testing.B) {
+	agent := agenttest.New(b)
+	for i := range 5 {
+		blockMany(b, agent, 100_000, netip.AddrFrom4([4]byte{byte(11 + i)}).String(), block.Dictionary, time.Now())
+	}
+	agent.Server.Live(40)
+	for b.Loop() {
+		agent.Server.Live(40)
+	}
+}

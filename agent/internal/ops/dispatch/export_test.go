@@ -1,0 +1,6 @@
+package dispatch
+
+import "github.com/mxshield/mxshield/agent/internal/ops/anomaly"
+
+// Anomalies returns the monitor's detector of compromised accounts.
+func (m *AccountMonitor) Anomalies() *anomaly.Detector { return m.o.Anomalies }

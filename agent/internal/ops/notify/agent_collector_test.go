@@ -1,0 +1,287 @@
+package notify_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/ops/api"
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// A webhook records the messages that it receives.
+type webhook struct {
+	mu   sync.Mutex
+	list []string
+}
+
+func (h *webhook) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
+	var m struct{ Event, State, Subject, Text string }
+	_ = json.NewDecoder(r.Body).Decode(&m) // an empty one fails the test
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.list = append(h.list, m.Event+" "+m.State+": "+m.Subject+"\n"+m.Text)
+}
+
+// serveWebhook starts a webhook on loopback and returns it with its URL.
+func serveWebhook(t *testing.T) (*webhook, string) {
+	in := &webhook{}
+	srv := httptest.NewServer(in)
+	t.Cleanup(srv.Close)
+	return in, srv.URL
+}
+
+// newWebhookAgent returns an agent that delivers its messages to a webhook.
+func newWebhookAgent(t *testing.T) (*agenttest.Agent, *webhook) {
+	t.Helper()
+	in, url := serveWebhook(t)
+	agent := agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Notify.Webhook = url }))
+	agenttest.Go(t, agent.Alerts.Notifier.Run)
+	return agent, in
+}
+
+// runCollector returns a Collector without an agent, and starts its deliveries. edit completes its options.
+func runCollector(t *testing.T, edit func(*notify.CollectorOptions)) *notify.Collector {
+	t.Helper()
+	log, table := slog.New(slog.DiscardHandler), block.New(block.Options{Origin: "test"})
+	state, _, err := store.OpenWriter(store.WriterOptions{
+		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
+		Panics: health.NewPanics(log), Table: table,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { state.Close() })
+	o := notify.CollectorOptions{
+		Config: config.Default(), Node: "test", State: state, Table: table, Log: log,
+		Members: func() *gossip.Cluster { return nil },
+	}
+	o.Accounts = accounts.New(o.Config.Privacy.Keep)
+	edit(&o)
+	c := notify.NewCollector(o)
+	agenttest.Go(t, c.Notifier.Run)
+	return c
+}
+
+// An attack, a log without events and a DNSBL listing each cause one message when they begin and one when they end. A
+// restart in between does not change that.
+func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
+	t.Parallel()
+	in, url := serveWebhook(t)
+	n, r, _ := resolvetest.Serve(t)
+	n.Set("2.0.0.127.psbl.surriel.com.", "A", "127.0.0.2")
+	n.Set("25.0.18.198.psbl.surriel.com.", "A", "127.0.0.2")
+	l, err := dnslist.NewList("psbl.surriel.com")
+	if err != nil {
+		t.Fatal(err)
+	}
+	agent := agenttest.New(t, agenttest.Trap, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) {
+		c.Notify.Webhook, c.DNS.Lists = url, []dnslist.List{l}
+		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32")}
+	}))
+	now := time.Now().Add(-time.Hour)
+	// pass advances the clock and returns the messages that arrived.
+	pass := func(span time.Duration) []string {
+		for end := now.Add(span); now.Before(end); {
+			now = now.Add(30 * time.Second)
+			agent.Alerts.Look(now)
+		}
+		agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		got := in.list
+		in.list = nil
+		slices.Sort(got)
+		return got
+	}
+	want := func(got []string, begin ...string) {
+		t.Helper()
+		for i := range max(len(got), len(begin)) {
+			if len(got) != len(begin) || !strings.HasPrefix(got[i], begin[i]) {
+				t.Fatalf("got %q\nwant %q", got, begin)
+			}
+		}
+	}
+	stop := agenttest.Go(t, agent.Alerts.Notifier.Run)
+	want(pass(time.Hour))
+
+	stopLookups, stopMonitor := agent.RunLookups(t), agenttest.Go(t, agent.Reputation.Run)
+	agenttest.Eventually(t, "the address is listed", func() bool { return len(agent.Reputation.Listed()) == 1 })
+	stopMonitor()
+	stopLookups()
+	agent.Pipeline.Process(&tail.Batch{Input: "mail.log", Lines: agenttest.AttackLines(0, 10_000)})
+	if n := agent.Table.Count(time.Now()).Blocks; n < 9000 {
+		t.Fatalf("%d blocks", n)
+	}
+	agent.SelfCheck.Lines("cron.log", 400, 0)
+	agent.SelfCheck.Tell(now)
+	got := pass(10 * time.Minute)
+	want(got, "attack begins: under attack: 10,000 sources blocked, from ", "listed begins: needs you: own address on a DNS list", "logs begins: needs you: mail log not read")
+	for i, words := range []string{"held, nothing to do", "Your address 198.18.0.25 is listed by psbl.surriel.com (PSBL).", "cron.log: this log brought hundreds of lines"} {
+		if !strings.Contains(got[i], words) {
+			t.Errorf("%q lacks %q", got[i], words)
+		}
+	}
+	stop()
+	agent.Commit(t)
+	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.Own = nil })) // no address is listed any more
+	agenttest.Go(t, agent.Alerts.Notifier.Run)
+
+	agent.SelfCheck.Lines("cron.log", 1, 1)
+	agent.SelfCheck.Tell(now)
+	want(pass(3*time.Hour), "attack ends: over after ", "listed ends: over after ", "logs ends: over after ")
+	want(pass(20 * time.Hour))
+}
+
+// A block of a sender with accepted mail causes a message, and the weekly summary counts its manual unblock.
+func TestBlockOfKnownSenderIsReported(t *testing.T) {
+	t.Parallel()
+	agent, in := newWebhookAgent(t)
+
+	sender, now := netip.MustParsePrefix("198.18.0.7/32"), time.Now()
+	v := &score.Verdict{Prefix: sender, Source: sender, Cause: block.Trap, Scope: block.ScopeMX, Since: now, Until: now.Add(time.Hour)}
+	v.Evidence.Accepted, v.Evidence.Last = 3, now
+	agent.Pipeline.WithScores(func(*score.Scorer) { agent.Pipeline.EvaluateLocked(v, sender.Addr(), now) })
+	agent.Alerts.Look(now)
+	if _, err := agent.Server.Unblock("root", []netip.Prefix{sender, netip.MustParsePrefix("198.18.0.8/32")}, time.Hour, ""); err != nil {
+		t.Fatal(err)
+	}
+	for range 14 * 24 {
+		now = now.Add(time.Hour)
+		agent.Alerts.Look(now)
+	}
+	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Waiting == 0 })
+	if len(in.list) != 3 || !strings.HasPrefix(in.list[0], "sender begins: needs you: sender with accepted mail blocked") || !strings.Contains(in.list[0], "198.18.0.7 is blocked until ") ||
+		!strings.HasPrefix(in.list[1], "week report: weekly: 1 blocked, 1 let in by hand") || !strings.HasPrefix(in.list[2], "week report: weekly: 0 blocked, 0 let in") {
+		t.Errorf("%q", in.list)
+	}
+}
+
+// Password guessing causes a message. A login from a new network during the attack causes another one at once.
+func TestPasswordGuessingIsReported(t *testing.T) {
+	t.Parallel()
+	agent, in := newWebhookAgent(t)
+	now := time.Now()
+	var log agenttest.MailLog
+	log.Login(now, "anna@example.org", "203.0.113.7")
+	log.GuessPassword(now, "anna@example.org", 100)
+	log.Login(now, "anna@example.org", "192.0.2.7")
+	agent.ProcessLog(&log)
+	agent.Alerts.Look(time.Now())
+	agenttest.Eventually(t, "the messages arrive", func() bool { return agent.Alerts.Notifier.States()[0].Sent == 2 })
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	all := strings.Join(in.list, "\n")
+	for _, words := range []string{"guess begins: password of an account guessed", "login begins: needs you: login from a new network", "logged in from 192.0.2.0/24"} {
+		if !strings.Contains(all, words) {
+			t.Errorf("%q lacks %q", all, words)
+		}
+	}
+}
+
+// The number of guessed accounts in messages is limited, to leave room for other problems. The earliest are kept.
+func TestGuessedAccountsAreLimited(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	now := time.Now().Truncate(time.Second)
+	guess := func(first, n int, at time.Time) {
+		for i := range n {
+			e := maillog.Event{Kind: maillog.AuthSuccess, Login: fmt.Appendf(nil, "user%d", first+i), Source: netip.MustParseAddr("203.0.113.7"), Time: at, Count: 1}
+			agent.Logins.Note(&e, now)
+			e.Kind = maillog.AuthFailure
+			for j := range 90 {
+				e.Source = netip.AddrFrom4([4]byte{198, 18, byte(j), 1})
+				agent.Logins.Note(&e, now)
+			}
+		}
+	}
+	guess(500, 90, now.Add(-time.Minute))
+	guess(0, 90, now)
+	list := agent.Alerts.Guessed(now)
+	if len(list) != 100 || list[0].Key != "user500" {
+		t.Errorf("%d problems, the first is %+v", len(list), list[0])
+	}
+}
+
+// A failed delivery is a warning in the status, and that warning does not cause another message.
+func TestFailedDeliveryIsAWarning(t *testing.T) {
+	t.Parallel()
+	c := runCollector(t, func(o *notify.CollectorOptions) {
+		o.Config.Notify.Command = "/nowhere/secret"
+		o.Status = func() (control.Status, map[string]string) {
+			return control.Status{}, map[string]string{"own 192.0.2.1": "x", "unread x": "x is gone", "config on disk": "x"}
+		}
+	})
+	a, err := api.NewReportHandler(api.ReportOptions{Alerts: c}).TestNotify(t.Context())
+	if err != nil || len(a.Answers) != 1 || !strings.Contains(a.Answers[0].Error, "no such file") {
+		t.Errorf("%+v %v", a, err)
+	}
+	c.CallOwnHook(time.Now(), "listed") // no hook is configured
+	c.Look(time.Now())
+	c.Look(time.Now().Add(time.Hour))
+	warnings := map[string]string{}
+	var s control.Status
+	agenttest.Eventually(t, "the failure is in the status", func() bool {
+		c.Report(&s, warnings)
+		return len(warnings) == 1
+	})
+	if text := warnings["messages command /nowhere/secret"]; !strings.Contains(text, "no such file") || !strings.Contains(text, "1 waiting") || s.Notify[0].Waiting != 1 {
+		t.Errorf("%q %+v", text, s.Notify)
+	}
+}
+
+// A flood of unknown clients causes a message. If blocked sources get through, no message claims that the attack is
+// contained.
+func TestFloodIsReported(t *testing.T) {
+	t.Parallel()
+	in, url := serveWebhook(t)
+	now := time.Now()
+	status, warnings := control.Status{Flood: &control.Flood{Since: now}}, map[string]string{"flood few the mail server": "connections wait", "unenforced": "9 prefixes are not in the kernel"}
+	c := runCollector(t, func(o *notify.CollectorOptions) {
+		o.Config.Notify.Webhook = url
+		o.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
+	})
+	for i := range 300 {
+		c.Notifier.Blocked(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
+	}
+	for range 20 {
+		c.Look(now)
+		now = now.Add(30 * time.Second)
+	}
+	agenttest.Eventually(t, "the messages arrive", func() bool { return c.Notifier.States()[0].Waiting == 0 })
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	slices.Sort(in.list)
+	want := []string{
+		"attack begins: under attack: 300 sources blocked\n", "flood begins: mail server full of strangers; known senders go on, nothing to do\n",
+		"full begins: needs you: mail server full\n", "packets begins: needs you: blocked sources get through\n",
+	}
+	for i := range max(len(want), len(in.list)) {
+		if len(in.list) != len(want) || !strings.HasPrefix(in.list[i], want[i]) {
+			t.Fatalf("got %q\nwant %q", in.list, want)
+		}
+	}
+}
