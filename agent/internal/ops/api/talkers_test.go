@@ -13,7 +13,7 @@ var start = time.Unix(1_700_000_000, 0)
 func near(a, b float64) bool { return math.Abs(a-b) <= 0.15*b }
 
 // Steady sources: the rates are right, by source and reason; when they stop, they fade and are forgotten.
-func TestRates(t *testing.T) {
+func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	x := NewTalkers(16)
 	a, b := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("2001:db8:1:2::7")
 	now := start
@@ -53,7 +53,7 @@ func TestRates(t *testing.T) {
 }
 
 // Forged sources, each seen once, cannot hide who sends a twentieth of all, nor make it grow.
-func TestBounded(t *testing.T) {
+func TestForgedSourcesDoNotHideTopTalker(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -84,7 +84,7 @@ func TestBounded(t *testing.T) {
 }
 
 // Weeks pass, samples come late, addresses are none: the figures stay figures.
-func TestOddTimes(t *testing.T) {
+func TestTalkersTolerateOddSamples(t *testing.T) {
 	x := NewTalkers(4)
 	now := start
 	for range 2000 {
@@ -114,7 +114,7 @@ func TestOddTimes(t *testing.T) {
 }
 
 // The clock is set back by a day: what is told is what comes now.
-func TestClockBack(t *testing.T) {
+func TestTalkersAfterClockIsSetBack(t *testing.T) {
 	x := NewTalkers(4)
 	x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, start)
 	x.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, start.Add(-24*time.Hour))

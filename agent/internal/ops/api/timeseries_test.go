@@ -10,8 +10,8 @@ import (
 
 var noon = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
-// TestHistory: growth belongs to the minute and to the hour in which it was seen, and what is too old goes.
-func TestHistory(t *testing.T) {
+// TestHistoryBucketsAndExpiry: growth belongs to the minute and to the hour in which it was seen, and what is too old goes.
+func TestHistoryBucketsAndExpiry(t *testing.T) {
 	h := NewHistory()
 	h.Note(noon, Totals{Drops: 1000, Made: 5, Blocks: 5}) // these were dropped before
 	h.Note(noon.Add(30*time.Second), Totals{Drops: 1010, Made: 6, Blocks: 6})
@@ -35,8 +35,8 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// TestStored: a full history is the same after a restart. Bytes that are no history change nothing.
-func TestStored(t *testing.T) {
+// TestHistoryEncodingRoundTrip: a full history is the same after a restart. Bytes that are no history change nothing.
+func TestHistoryEncodingRoundTrip(t *testing.T) {
 	h := NewHistory()
 	end := noon.AddDate(0, 0, 40)
 	for at, n := noon, uint64(0); at.Before(end); at, n = at.Add(time.Minute), n+1 {

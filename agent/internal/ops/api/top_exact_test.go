@@ -37,9 +37,9 @@ func (k *kernelCounts) follow() *dropCounts {
 	}
 }
 
-// TestSmallRates: a source that tries again every two seconds is in top, with what it really sends, and what a block dropped before is not
+// TestTopCountsSlowSourcesExactly: a source that tries again every two seconds is in top, with what it really sends, and what a block dropped before is not
 // counted again. While nothing is dropped nobody walks over the blocks.
-func TestSmallRates(t *testing.T) {
+func TestTopCountsSlowSourcesExactly(t *testing.T) {
 	quiet, busy, fresh := netip.MustParsePrefix("198.18.0.1/32"), netip.MustParsePrefix("198.18.0.2/32"), netip.MustParsePrefix("198.18.1.0/24")
 	k := &kernelCounts{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
 	c, now := k.follow(), time.Unix(1e9, 0)
@@ -75,8 +75,8 @@ func TestSmallRates(t *testing.T) {
 	}
 }
 
-// TestWithExact: a source that was sampled stands there once, with the rate that was counted. A blocked network does not hide its loud ones.
-func TestWithExact(t *testing.T) {
+// TestTopMergesSampledAndExactRates: a source that was sampled stands there once, with the rate that was counted. A blocked network does not hide its loud ones.
+func TestTopMergesSampledAndExactRates(t *testing.T) {
 	sampled := func(p string, rate float64, reason string) control.Talker {
 		return control.Talker{Source: netip.MustParsePrefix(p), Rate: rate, Error: 5, Reasons: map[string]float64{reason: rate}}
 	}
