@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
@@ -30,11 +31,11 @@ func TestDiskFull(t *testing.T) {
 	mountDisk(t, disk, 0)
 
 	seed := seeds.Of(t)
-	h := &busyHost{dir: logs, rnd: rand.New(rand.NewPCG(seed, 2)), files: map[string]*os.File{}, n: map[string]int{}}
+	h := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
 	sessions := func(n int) {
 		t.Helper()
 		for range n {
-			if err := h.session(); err != nil {
+			if err := h.Session(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -83,7 +84,7 @@ func TestDiskFull(t *testing.T) {
 	filler.Close()
 	a.awaitStatus("well again", func(s *control.Status) bool { return s.State.Error == "" })
 	sessions(100)
-	h.finish(t, a)
+	finish(t, h, a)
 }
 
 // mountDisk mounts a disk of a megabyte, which only this test and the agents that it starts can see.
@@ -114,9 +115,9 @@ func mountDisk(t *testing.T, path string, flags uintptr) {
 	})
 }
 
-// TestReadOnlyFolder: the folder of the state file cannot be written at the start. The agent blocks all the same, and status warns. When the
+// TestReadOnlyStateDirectory: the folder of the state file cannot be written at the start. The agent blocks all the same, and status warns. When the
 // folder can be written, everything gets there.
-func TestReadOnlyFolder(t *testing.T) {
+func TestReadOnlyStateDirectory(t *testing.T) {
 	dir := t.TempDir()
 	disk := filepath.Join(dir, "disk")
 	mountDisk(t, disk, unix.MS_RDONLY)

@@ -8,14 +8,17 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
 // TestManualCommands runs each command of mxshield-agent that stands in the README or the manual, on the files of a made-up host.
 func TestManualCommands(t *testing.T) {
 	dir := t.TempDir()
-	log := strings.Repeat("Mar  2 10:00:05 mx1 postfix/smtpd[7]: "+unknown("198.18.0.1")+"\n", 20)
+	log := strings.Repeat("Mar  2 10:00:05 mx1 postfix/smtpd[7]: "+agenttest.UnknownRecipient("198.18.0.1")+"\n", 20)
 	for name, text := range map[string]string{
-		"conf.yaml": "logs: [{file: " + dir + "/mail.log}]\ninterfaces: [lo]\n", "mail.log": log, "new.yaml": "block: {threshold: 50}\n",
+		"conf.yaml": strings.Replace(checkConfig(t, dir), "logs: none", "logs: [{file: "+dir+"/mail.log}]", 1),
+		"mail.log":  log, "new.yaml": "block: {threshold: 50}\n",
 		"fail2ban.log": "2026-03-02 10:00:05,123 fail2ban.actions [7]: NOTICE [postfix] Ban 198.18.0.2\n",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {

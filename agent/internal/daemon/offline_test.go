@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"context"
-	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -11,15 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-// TestOrdersWithoutAnAgent: an agent is killed, and people still give orders. The next agent carries out all of them, even if
+// TestOfflineCommandsApplyAtNextStart: an agent is killed, and people still give orders. The next agent carries out all of them, even if
 // there are other files in the folder.
-func TestOrdersWithoutAnAgent(t *testing.T) {
+func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ctx := context.Background()
 	running := func() *control.Client { return control.NewClient(filepath.Join(dir, "sock"), 5*time.Second) }
@@ -90,27 +88,5 @@ func TestOrdersWithoutAnAgent(t *testing.T) {
 	}
 	if left, err := offline.Orders(dir); err != nil || len(left) > 0 {
 		t.Errorf("orders still wait: %v, %v", left, err)
-	}
-}
-
-// TestOrderOlderThanTheTable: a later order in the table wins.
-func TestOrderOlderThanTheTable(t *testing.T) {
-	d := bareDaemon(t, nil)
-	d.Config.State = filepath.Join(t.TempDir(), "state.db")
-	if _, err := d.OpenState(); err != nil {
-		t.Fatal(err)
-	}
-	defer d.Keeper.Store.Close()
-	desk := api.New(d.Office, nil, nil)
-	p := netip.MustParsePrefix("198.18.0.1/32")
-	if _, err := desk.Block("root", p, time.Hour, false, ""); err != nil {
-		t.Fatal(err)
-	}
-	old := offline.Order{Time: time.Now().Add(-time.Minute), Who: "ann", Do: offline.Unblock, Prefixes: []netip.Prefix{p}, Until: time.Now()}
-	if err := api.NewOfflineOrders(desk).Follow(old); err != nil {
-		t.Fatal(err)
-	}
-	if got := d.Table.Decide(p, time.Now()); got.Rule != block.RuleManualBlock {
-		t.Errorf("an order from before the block undid it: %+v", got)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
@@ -24,7 +25,7 @@ type reloaded struct {
 	t   *testing.T
 	dir string
 	dns string // the resolver, a mock
-	log logBuffer
+	log agenttest.LogBuffer
 }
 
 func (r *reloaded) path(name string) string { return filepath.Join(r.dir, name) }
@@ -71,7 +72,7 @@ func (r *reloaded) reload(more string) {
 func (r *reloaded) await(what string, ok func(*control.Status) bool) {
 	r.t.Helper()
 	c := control.NewClient(r.path("sock"), 30*time.Second)
-	eventually(r.t, what, func() bool {
+	agenttest.Eventually(r.t, what, func() bool {
 		var s control.Status
 		return c.Get(context.Background(), "/v1/status", nil, &s) == nil && ok(&s)
 	})
@@ -111,7 +112,7 @@ func TestReload(t *testing.T) {
 	r.start(dry)
 	r.reload(dry + "traps: [honeypot@example.org]\nallow: [\"domain:partner.test\", 198.18.9.0/24]\nown_domains: [example.org]\nmetrics: 127.0.0.1:19725\n")
 	r.await("the name is allowed", func(s *control.Status) bool { return len(s.Senders) == 1 && s.Senders[0].Rule == "domain:partner.test" })
-	eventually(t, "the traps have changed", func() bool { return strings.Contains(r.log.String(), "reloaded the config") })
+	agenttest.Eventually(t, "the traps have changed", func() bool { return strings.Contains(r.log.String(), "reloaded the config") })
 	for _, says := range []string{"taken over: traps, allow, allow (spf:, domain:, host:), own_domains", "waits for a restart, which opens no gap: metrics"} {
 		if !strings.Contains(r.log.String(), says) {
 			t.Errorf("it does not say %q", says)
@@ -121,17 +122,17 @@ func TestReload(t *testing.T) {
 		return slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, "differs from the running one: metrics") })
 	})
 	r.writes("honeypot@example.org", "198.18.0.1", 1)
-	eventually(t, "the trap catches", func() bool { return r.rule("198.18.0.1") == block.RuleBlock })
+	agenttest.Eventually(t, "the trap catches", func() bool { return r.rule("198.18.0.1") == block.RuleBlock })
 
 	// Limits need another start within the process. Nothing is lost.
 	r.reload(dry + "limits: {syn_per_source: 5}\n")
-	eventually(t, "it has started anew", func() bool { return strings.Count(r.log.String(), "msg=running") == 2 })
+	agenttest.Eventually(t, "it has started anew", func() bool { return strings.Count(r.log.String(), "msg=running") == 2 })
 	r.await("the allow is gone", func(s *control.Status) bool { return len(s.Senders) == 0 && s.PID == os.Getpid() })
 	if rule := r.rule("198.18.0.1"); rule != block.RuleBlock {
 		t.Errorf("after the new start: %s", rule)
 	}
 	r.writes("user#@example.org", "198.18.0.2", 25)
-	eventually(t, "it reads on", func() bool { return r.rule("198.18.0.2") == block.RuleBlock })
+	agenttest.Eventually(t, "it reads on", func() bool { return r.rule("198.18.0.2") == block.RuleBlock })
 
 	// The pins cannot be in a file, so the shield cannot start. The interface does not exist either.
 	if err := os.WriteFile(r.path("pins"), nil, 0o600); err != nil {
@@ -146,8 +147,9 @@ func TestReload(t *testing.T) {
 	})
 }
 
-// TestTakeOver: a reload changes these keys and no others.
-func TestTakeOver(t *testing.T) {
+// TestReloadChangesOnlyReloadableKeys: a reload changes these keys and no others.
+func TestReloadChangesOnlyReloadableKeys(t *testing.T) {
+	t.Parallel()
 	running := config.Default()
 	cfg, err := config.Parse("test", []byte(`{interfaces: [eth9], attach: tcx, block: {for: 1h}, traps: [a@example.org], allow: [192.0.2.0/24, "host:a.test"], own_domains: [b.test], dry_run: true, limits: {syn_total: 9}, dns: {lists: [{zone: zen.spamhaus.org}], own: [192.0.2.1]}, state: /x}`))
 	if err != nil {

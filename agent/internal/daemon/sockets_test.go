@@ -10,16 +10,18 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
 // TestHelpdeskSocket: the helpdesk lets in an address that an admin has blocked. The history says who did it, and for which ticket.
 func TestHelpdeskSocket(t *testing.T) {
+	t.Parallel()
 	_, resolver, _ := resolvetest.Serve(t)
 	r := &reloaded{t: t, dir: t.TempDir(), dns: resolver.Servers()[0].String()}
 	r.start("dry_run: true\n")
 	admin, helpdesk := control.NewClient(r.path("sock"), 30*time.Second), control.NewClient(r.path("desk.sock"), 30*time.Second)
-	eventually(t, "the helpdesk's socket is open", func() bool { return control.Answers(r.path("desk.sock")) })
+	agenttest.Eventually(t, "the helpdesk's socket is open", func() bool { return control.Answers(r.path("desk.sock")) })
 	block := control.BlockRequest{Prefix: "198.18.0.1"}
 	var refused *control.Error
 	if err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done)); !errors.As(err, &refused) || refused.Status != http.StatusForbidden {

@@ -21,9 +21,8 @@ func TestWatchdog(t *testing.T) {
 		var beats atomic.Int32
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
-		d := &pipeline.Pipeline{Alive: watchdog.lines}
 		go watchdog.run(ctx)
-		go d.ReadLines(ctx, make(chan tail.Batch))
+		go new(pipeline.Pipeline).Run(ctx, make(chan tail.Batch), watchdog.lines)
 		work := func() (hang func()) { // the housekeeper
 			ctx, hang := context.WithCancel(ctx)
 			go func() {
@@ -58,8 +57,9 @@ func TestWatchdog(t *testing.T) {
 	})
 }
 
-// TestWatchdogAsksNobody: without systemd, and in a child process of the agent, the watchdog does nothing.
-func TestWatchdogAsksNobody(t *testing.T) {
+// TestWatchdogIsOffWithoutSystemd: without systemd, and in a child process of the agent, the watchdog does nothing.
+func TestWatchdogIsOffWithoutSystemd(t *testing.T) {
+	t.Parallel()
 	for _, env := range []map[string]string{{}, {"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "x"}} {
 		w := newWatchdog(func(name string) string { return env[name] }, func() { t.Error("it speaks") })
 		w.run(t.Context()) // returns at once

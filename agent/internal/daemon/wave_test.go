@@ -12,12 +12,13 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// TestWave: a log brings more and more new attackers, while people unblock addresses and get their answers. In the end all
+// TestUnblockDuringAttackWave: a log brings more and more new attackers, while people unblock addresses and get their answers. In the end all
 // others are blocked, also after a restart. The long form has up to a million attackers. It logs how long the answers took, and
 // how much memory the agent used.
-func TestWave(t *testing.T) {
+func TestUnblockDuringAttackWave(t *testing.T) {
 	sizes := []int{5000}
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		sizes = []int{10_000, 100_000, 1_000_000}
@@ -44,7 +45,7 @@ func wave(t *testing.T, n int) {
 	var took []time.Duration
 	freed := map[string]bool{}
 	for i := 0; ; i += 7919 {
-		who := attacker(i % n).String()
+		who := agenttest.Attacker(i % n).String()
 		at := time.Now()
 		var done control.Done
 		if err := client.Post(t.Context(), "/v1/unblock", control.UnblockRequest{Prefixes: []string{who}}, &done); err != nil {
@@ -80,7 +81,7 @@ func appendLines(path string, n int) error {
 	}
 	defer f.Close()
 	for from := 0; from < n; from += 1000 {
-		if _, err := f.Write(append(bytes.Join(attackLines(from, min(1000, n-from)), []byte("\n")), '\n')); err != nil {
+		if _, err := f.Write(append(bytes.Join(agenttest.AttackLines(from, min(1000, n-from)), []byte("\n")), '\n')); err != nil {
 			return err
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,41 +13,48 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// writer is a keeper, and the changes that the rest of the agent would have for it.
+// writer is a Writer and its Source.
 type writer struct {
 	*Writer
-	changed int // sources
-	path    string
+	changed int // sources that the next batch will have
+	written int // sources in earlier batches
 }
 
-func openKeeper(t *testing.T) *writer {
+func (w *writer) BetweenBatches(f func()) { f() }
+func (w *writer) Unsaved() int            { return w.changed }
+
+func (w *writer) WithChanges(f func(func(*Batch))) {
+	f(func(b *Batch) {
+		for ; w.changed > 0; w.changed-- {
+			b.Put(fmt.Sprint("source ", w.written), []byte("1"))
+			w.written++
+		}
+	})
+}
+
+func openTestWriter(t *testing.T) *writer {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	w := &writer{path: filepath.Join(t.TempDir(), "state.db")}
-	source := 0
-	w.Writer = New(WriterOptions{
-		Log: log, Warnings: health.NewWarnings(log), Table: block.New(block.Options{Origin: "test"}), Reading: new(sync.Mutex), Lock: new(sync.Mutex),
-		Unsaved: func() int { return w.changed }, Publish: func() {},
-		Changes: func(b *Batch) {
-			for ; w.changed > 0; w.changed-- {
-				b.Put(fmt.Sprint("source ", source), []byte("1"))
-				source++
-			}
-		},
+	w := new(writer)
+	var err error
+	w.Writer, _, err = OpenWriter(WriterOptions{
+		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
+		Panics: health.NewPanics(log), Table: block.New(block.Options{Origin: "test"}),
+		Source: func() Source { return w }, Publish: func() {},
 	})
-	if _, err := w.Open(w.path, "test"); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { w.Store.Close() })
+	t.Cleanup(func() { w.Close() })
 	return w
 }
 
 // onDisk counts the changes that the state file has.
 func (w *writer) onDisk(t *testing.T) int {
 	t.Helper()
-	next := openKeeper(t)
-	next.Store.Close()
-	next.Store = w.Store
+	next := openTestWriter(t)
+	next.file.Close()
+	next.file = w.file
 	if _, err := next.Load(State{Entry: func(block.Entry) {}, BadEntry: func(err error) { t.Error(err) }}); err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +63,7 @@ func (w *writer) onDisk(t *testing.T) int {
 
 // TestReaderWaitsForDisk: many offences are read only as fast as they can be written. When there is room again, reading continues.
 func TestReaderWaitsForDisk(t *testing.T) {
-	w := openKeeper(t)
+	w := openTestWriter(t)
 	for range maxQueue - 1 {
 		w.changed = 1
 		w.Cut()
@@ -88,10 +94,10 @@ func TestReaderWaitsForDisk(t *testing.T) {
 
 // TestDeadDisk: if the disk cannot be written, reading continues. When it works again, everything is written.
 func TestDeadDisk(t *testing.T) {
-	w, dead := openKeeper(t), openKeeper(t)
-	good := w.Store
-	dead.Store.Close()
-	w.Store = dead.Store // every write fails
+	w, dead := openTestWriter(t), openTestWriter(t)
+	good := w.file
+	dead.file.Close()
+	w.file = dead.file // every write fails
 	for range 3 {
 		w.changed = cutSize
 		if err := w.Commit(); err == nil {
@@ -103,7 +109,7 @@ func TestDeadDisk(t *testing.T) {
 	if err := w.Sync(); err == nil {
 		t.Error("a person is told that it is on disk")
 	}
-	w.Store = good
+	w.file = good
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +123,7 @@ func TestDeadDisk(t *testing.T) {
 
 // An entry of WriteFirst reaches the disk without the queued batches, which this test's Changes never adds it to.
 func TestWriteFirst(t *testing.T) {
-	w := openKeeper(t)
+	w := openTestWriter(t)
 	r, err := w.o.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,129 @@
+package cluster_test
+
+import (
+	"encoding/base64"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+const otherKey = "IQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
+
+// TestNodeWithWrongKeyIsIsolated: a node with the wrong key neither sends nor receives anything. A node without a key works alone, on
+// loopback.
+func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b := c.Add(""), c.Add("")
+	c.Key = otherKey
+	stranger := c.Add("")
+	c.Key = ""
+	mute := c.Add("")
+	a.Block("198.18.0.1")
+	stranger.Block("198.18.0.2")
+	mute.Block("198.18.0.3")
+	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	// They have tried to connect to each other, and no node knows what the others said.
+	for _, x := range []*agenttest.Node{stranger, mute} {
+		x.Await("finds nobody", func() bool { k := x.Status().Cluster; return k.Peers > 0 && k.Alive == 0 })
+	}
+	for _, x := range c.Nodes {
+		if l := entries(t, x); len(l) != 1 {
+			t.Errorf("%s has %d entries: %v", x.Name, len(l), l)
+		}
+	}
+}
+
+func keyByID(t *testing.T, a *agenttest.Node, id string) (k control.Key) {
+	t.Helper()
+	var keys control.Keys
+	a.Get("/v1/cluster/keys", nil, &keys)
+	for _, k := range keys.Keys {
+		if k.ID == id {
+			return k
+		}
+	}
+	return k
+}
+
+// TestKeyRotation: the key is changed while entries are sent. The agent refuses each step that comes too early.
+func TestKeyRotation(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b := c.Add(""), c.Add("")
+	var done control.Done
+	var keys control.Keys
+	a.Await("knows b", func() bool { return a.Status().Cluster.Alive == 1 })
+	a.Get("/v1/cluster/keys", nil, &keys)
+	if len(keys.Keys) != 1 || !keys.Keys[0].Used {
+		t.Fatalf("%+v", keys)
+	}
+	old := keys.Keys[0].ID
+	a.Post("/v1/cluster/key", control.KeyRequest{Do: "add", Key: otherKey}, &done)
+	a.Get("/v1/cluster/keys", nil, &keys)
+	if len(keys.Keys) != 2 || keys.Keys[1].Used || !slices.Equal(keys.Keys[1].Missing, []string{"mx2"}) {
+		t.Fatalf("%+v", keys)
+	}
+	id := keys.Keys[1].ID
+	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: base64.StdEncoding.EncodeToString([]byte("a third one, of 32 bytes length!"))}); !strings.Contains(e.Text, "two keys") {
+		t.Error(e)
+	}
+	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}); !strings.Contains(e.Text, "mx2") {
+		t.Error(e)
+	}
+	mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old})
+	mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "use", ID: "ffffffff"})
+	b.Post("/v1/cluster/key", control.KeyRequest{Do: "add", Key: otherKey}, &done)
+	a.Await("hears that b has it", func() bool { return keyByID(t, a, id).Held && len(keyByID(t, a, id).Missing) == 0 })
+	a.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
+	a.Block("198.18.0.1") // one node encrypts with the new key, and one with the old
+	b.Block("198.18.0.2")
+	c.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	c.AwaitRule("198.18.0.2", block.RuleManualBlock)
+	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "mx2") {
+		t.Error(e)
+	}
+	b.Await("hears that all have it", func() bool { return keyByID(t, b, id).Held && len(keyByID(t, b, id).Missing) == 0 })
+	b.Post("/v1/cluster/key", control.KeyRequest{Do: "use", ID: id}, &done)
+	a.Await("hears that b uses it", func() bool { return slices.Contains(keyByID(t, a, id).UsedBy, "mx2") })
+	if e := mustReject(t, a, "/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old}); !strings.Contains(e.Text, "until a moment ago") {
+		t.Error(e)
+	}
+	for _, x := range c.Nodes {
+		x.Post("/v1/cluster/key", control.KeyRequest{Do: "remove", ID: old, Force: true}, &done)
+		b, err := os.ReadFile(x.Path("cluster.key"))
+		if err != nil || string(b) != otherKey+"\n" {
+			t.Errorf("%s: %q, %v", x.Name, b, err)
+		}
+	}
+	b.Stop()
+	b.Start() // with the file as it is now
+	b.Block("198.18.0.3")
+	c.AwaitRule("198.18.0.3", block.RuleManualBlock)
+}
+
+func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
+	t.Parallel()
+	for hint, spoil := range map[string]func(path string) error{
+		"chmod 600":                     func(path string) error { return os.Chmod(path, 0o644) },
+		"copy the key file from a host": os.Remove,
+		"no cluster key":                func(path string) error { return os.WriteFile(path, []byte("changeme\n"), 0o600) },
+	} {
+		a := agenttest.NewCluster(t, daemon.Serve).Add("")
+		a.Stop()
+		cfg := a.Config()
+		if err := spoil(cfg.Cluster.KeyFile); err != nil {
+			t.Fatal(err)
+		}
+		a.Serve(cfg)
+		a.Await("warns: "+hint, func() bool { return a.Warns(hint) })
+		a.GuessRecipients("198.18.0.1", 20)
+		a.AwaitRule("198.18.0.1", block.RuleBlock)
+	}
+}

@@ -1,0 +1,130 @@
+package cluster_test
+
+import (
+	"bytes"
+	"encoding/binary"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+// TestNoPersonalDataOnWire: no name of a mailbox, host or person is sent to other nodes. The test searches all packets of a story for
+// each name in it. They are not encrypted for this test.
+func TestNoPersonalDataOnWire(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	wire := listenToLoopback(t, c.Network)
+	c.Key = ""
+	a, b, d := c.Add(""), c.Add("traps: [\"honeypot@trap.example.org\"]"), c.Add("")
+	c.AwaitMembers()
+	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+	a.AppendLog(strings.Join([]string{
+		now + " mx postfix/smtpd[7]: connect from evil.helo.example.net[198.18.3.3]",
+		now + " mx postfix/submission/smtpd[7]: warning: unknown[198.18.3.3]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=sasluser@example.org",
+		now + " mx postfix/smtpd[7]: 4000000001: client=evil.helo.example.net[198.18.3.3]",
+		now + " mx postfix/qmgr[8]: 4000000001: from=<thesender@example.com>, size=300, nrcpt=1 (queue active)",
+		now + " mx postfix/smtp[9]: 4000000001: to=<therecipient@example.org>, relay=inner.example.org[10.0.0.1]:25, delay=1, dsn=2.0.0, status=sent (250 ok)",
+		"",
+	}, "\n"))
+	a.GuessRecipients("198.18.0.1", 20)
+	b.GuessRecipients("198.18.0.2", 8) // neither is enough alone; some of the names may seem to be tried before
+	d.GuessRecipients("198.18.0.2", 8)
+	b.AppendLog(now + " mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.4]: 550 5.1.1 <honeypot@trap.example.org>: Recipient address rejected: User unknown; from=<trapped@example.net> to=<honeypot@trap.example.org> proto=ESMTP helo=<evil.helo.example.net>\n")
+	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.4"} {
+		c.AwaitRule(p, block.RuleBlock)
+	}
+	var done control.Done
+	a.Post("/v1/block", control.BlockRequest{Prefix: "198.18.1.0/24", Reason: "theboss said so"}, &done)
+	b.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7", Reason: "ticket of theclerk"}, &done)
+	d.Post("/v1/unblock", control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Reason: "thecustomer called"}, &done)
+	c.AwaitRule("198.18.1.7", block.RuleManualAllow)
+	c.AwaitRule("198.18.0.1", block.RuleCleared)
+	awaitSameEntries(t, c)
+	d.Stop()
+	d.Start() // it fetches all entries again
+	d.AwaitRule("198.18.1.77", block.RuleManualBlock)
+
+	seen := wire()
+	if !bytes.Contains(seen, []byte("mx1")) || !bytes.Contains(seen, []byte{198, 18, 0, 1}) {
+		t.Fatalf("%d bytes, and not even what must be there: the ear is deaf", len(seen))
+	}
+	for _, word := range []string{
+		"example", "secret", "honeypot", "trapped", "helo", "sasluser", "thesender", "therecipient", "inner", "postfix", "unknown",
+		"theboss", "theclerk", "thecustomer", "ticket",
+	} {
+		if i := bytes.Index(seen, []byte(word)); i >= 0 {
+			t.Errorf("%q went over the wire: %q", word, seen[max(0, i-40):min(len(seen), i+40)])
+		}
+	}
+}
+
+// listenToLoopback captures every packet between addresses in network, a /24. The returned function ends this, and returns
+// the packets. It needs root.
+func listenToLoopback(t *testing.T, network netip.Prefix) func() []byte {
+	t.Helper()
+	lo, err := net.InterfaceByName("lo")
+	if err != nil {
+		t.Skipf("no loopback: %v", err)
+	}
+	const ip4 = 0x0008                                                         // ETH_P_IP, big-endian
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
+	if err != nil {
+		t.Skipf("packets cannot be listened to (root can): %v", err)
+	}
+	const ether = 14
+	filter := []unix.SockFilter{ // accepts packets to network, so that the traffic of other tests cannot fill the buffer
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: ether + 16},
+		{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: 0xffffff00},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: binary.BigEndian.Uint32(network.Addr().AsSlice()), Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 1 << 17},
+		{Code: unix.BPF_RET | unix.BPF_K},
+	}
+	for _, err := range []error{
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: ip4, Ifindex: lo.Index}),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20),
+		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100_000}),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	var heard []byte
+	var stop atomic.Bool
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer unix.Close(fd)
+		b := make([]byte, 1<<17)
+		for {
+			n, _, err := unix.Recvfrom(fd, b, 0)
+			if err != nil {
+				if stop.Load() { // and nothing is left
+					return
+				}
+				continue
+			}
+			if n < ether+20 || len(heard) > 256<<20 {
+				continue
+			}
+			src, dst := [4]byte(b[ether+12:]), [4]byte(b[ether+16:])
+			if network.Contains(netip.AddrFrom4(src)) && network.Contains(netip.AddrFrom4(dst)) {
+				heard = append(heard, b[:n]...)
+			}
+		}
+	}()
+	end := sync.OnceFunc(func() { stop.Store(true); <-done })
+	t.Cleanup(end)
+	return func() []byte { end(); return heard }
+}

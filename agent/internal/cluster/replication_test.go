@@ -1,0 +1,348 @@
+package cluster_test
+
+import (
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// TestBlocksAndUnblocksAreReplicated: a block on one node applies on all nodes, whoever made it. An unblock applies on all nodes too, and all of
+// them still know it after a restart.
+func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+
+	// With peers the verdict would wait for their scores, and the number of lines in its reason would vary.
+	a := c.Add("")
+	a.GuessRecipients("198.18.0.1", 20)
+	a.AwaitRule("198.18.0.1", block.RuleBlock)
+	b, d := c.Add("allow: [198.18.9.0/24]"), c.Add("")
+	c.AwaitRule("198.18.0.1", block.RuleBlock)
+	w := b.Why("198.18.0.1")
+	if w.Decision.By.Origin != "mx1" || w.Decision.By.Cause != block.Dictionary || w.Evidence != nil || !strings.Contains(w.Words, "because it wrote to addresses that do not exist") || w.Grounds.Words != "guesses recipients, 100 points: unknown-recipient 10x +100" {
+		t.Errorf("%+v", w)
+	}
+	there := a.Why("198.18.0.1")
+	if there.Evidence == nil || strings.Contains(there.Words, "node") || !reflect.DeepEqual(there.Grounds, w.Grounds) || there.Evidence.Reason != w.Grounds.Reason {
+		t.Errorf("%+v, on the other node %+v", there, w)
+	}
+
+	// Every node can end it, and the score is reset on the node that made the block.
+	d.Unblock("198.18.0.1")
+	c.AwaitRule("198.18.0.1", block.RuleCleared)
+	a.Await("forgets the score", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
+	w = a.Why("198.18.0.1")
+	if !strings.Contains(w.Words, "unblocked on host mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
+		t.Errorf("%q %+v", w.Words, w.History)
+	}
+	// The hold also applies on nodes other than the one that made the unblock.
+	b.GuessRecipients("198.18.0.1", 30)
+	b.Await("reads on", func() bool { return b.Status().Events["unknown_recipient"] >= 30 })
+	c.AwaitRule("198.18.0.1", block.RuleCleared)
+
+	// Manual blocks, allows and disallows.
+	b.Block("198.18.1.0/24")
+	c.AwaitRule("198.18.1.77", block.RuleManualBlock)
+	var done control.Done
+	d.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
+	c.AwaitRule("198.18.1.7", block.RuleManualAllow)
+	a.Post("/v1/disallow", control.BlockRequest{Prefix: "198.18.1.7"}, &done)
+	c.AwaitRule("198.18.1.7", block.RuleManualBlock)
+	a.Unblock("198.18.1.0/24")
+	c.AwaitRule("198.18.1.77", block.RuleCleared)
+
+	// A score under a wide clear of another node goes too.
+	b.GuessRecipients("198.18.2.5", 6)
+	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
+	d.Unblock("198.18.2.0/24")
+	b.Await("forgets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
+
+	// The allows in a node's config apply on that node only.
+	a.Block("198.18.9.7")
+	a.AwaitRule("198.18.9.7", block.RuleManualBlock)
+	d.AwaitRule("198.18.9.7", block.RuleManualBlock)
+	b.Await("has it too", func() bool { return len(b.Why("198.18.9.7").Entries) > 0 })
+	b.AwaitRule("198.18.9.7", block.RuleConfig)
+
+	// Peers are never blocked.
+	never := func(s control.Status) bool {
+		return slices.ContainsFunc(s.Never, func(n block.Never) bool {
+			return n.Rule == "cluster peer mx3" && n.Prefix.Addr() == netip.MustParseAddrPort(d.Bind).Addr()
+		})
+	}
+	a.Await("keeps mx3 open", func() bool { return never(a.Status()) })
+
+	// A node that was away still has its own entries, and gets the new ones.
+	a.GuessRecipients("198.18.0.2", 20)
+	c.AwaitRule("198.18.0.2", block.RuleBlock)
+	if here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds; here == nil || !reflect.DeepEqual(here, there) {
+		t.Errorf("reason %+v, on the other node %+v", here, there)
+	}
+	known := len(entries(t, b))
+	b.Await("has written all", func() bool { return entriesOnDisk(t, b) >= known })
+	b.Stop()
+	a.Unblock("198.18.0.2")
+	d.GuessRecipients("198.18.0.3", 20)
+	b.Start()
+	c.AwaitRule("198.18.0.1", block.RuleCleared)
+	c.AwaitRule("198.18.0.2", block.RuleCleared)
+	c.AwaitRule("198.18.0.3", block.RuleBlock)
+	awaitSameEntries(t, c)
+}
+
+// entries lists all that a node has.
+func entries(t *testing.T, a *agenttest.Node) (list []string) {
+	t.Helper()
+	for _, kind := range []string{"block", "allow", "clear", "disallow"} {
+		var l control.List
+		a.Get("/v1/list", url.Values{"kind": {kind}, "all": {"1"}, "limit": {"0"}}, &l)
+		for _, e := range l.Entries {
+			list = append(list, fmt.Sprint(e.Origin, " ", e.Kind, " ", e.Prefix, " ", e.Cause, " ", e.Until.Unix(), " ", uint64(e.Stamp)))
+		}
+	}
+	slices.Sort(list)
+	return list
+}
+
+// entriesOnDisk returns how many entries the state file has, as if the agent had crashed. It reads a copy of the file.
+func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "copy")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	b, err := os.ReadFile(a.Path("state.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "state.db")
+	if err := os.WriteFile(path, b, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s, aside, err := store.Open(path, time.Now())
+	if err != nil {
+		return 0
+	}
+	defer s.Close()
+	if aside != "" {
+		return 0 // the file was copied during a commit
+	}
+	keys := map[string]bool{}
+	err = s.Load(store.State{
+		Entry:    func(e block.Entry) { keys[fmt.Sprint(e.Origin, e.Kind, e.Prefix, e.Automatic())] = true },
+		BadEntry: func(err error) { t.Error(err) },
+		Mark:     func(string, []byte) {}, Extra: func(string, []byte) {},
+	})
+	if err != nil {
+		return 0
+	}
+	return len(keys)
+}
+
+// awaitSameEntries waits until all nodes have the same entries.
+func awaitSameEntries(t *testing.T, c *agenttest.Cluster) {
+	t.Helper()
+	last := c.Nodes[len(c.Nodes)-1]
+	for _, a := range c.Nodes {
+		a.Await("the same entries as "+last.Name, func() bool { return slices.Equal(entries(t, a), entries(t, last)) })
+	}
+}
+
+// TestSuspendResumeAndClearOrigin: the entries of a node can be ignored, here or on all nodes, and count again later.
+func TestSuspendResumeAndClearOrigin(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b, d := c.Add(""), c.Add(""), c.Add("")
+	var done control.Done
+	a.GuessRecipients("198.18.0.1", 20)
+	a.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.5.5"}, &done)
+	c.AwaitRule("198.18.0.1", block.RuleBlock)
+	c.AwaitRule("198.18.5.5", block.RuleManualAllow)
+
+	b.Post("/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx1"}, &done)
+	b.AwaitRule("198.18.0.1", block.RuleNone)
+	b.AwaitRule("198.18.5.5", block.RuleNone)
+	warned := func() bool {
+		return slices.ContainsFunc(b.Status().Warnings, func(w string) bool {
+			return strings.Contains(w, `"mx1" is suspended`) && strings.Contains(w, "origin clear mx1")
+		})
+	}
+	if !warned() || !b.Peer("mx1").Suspended || d.Peer("mx1").Suspended {
+		t.Errorf("%q %+v", b.Status().Warnings, b.Peer("mx1"))
+	}
+	d.AwaitRule("198.18.0.1", block.RuleBlock)
+	a.GuessRecipients("198.18.0.2", 20)
+	d.AwaitRule("198.18.0.2", block.RuleBlock)
+	b.Await("has it too", func() bool { return len(b.Why("198.18.0.2").Entries) > 0 })
+	b.AwaitRule("198.18.0.2", block.RuleNone)
+	b.Stop()
+	b.Start()
+	if !warned() {
+		t.Error("forgotten by a restart")
+	}
+	b.AwaitRule("198.18.0.2", block.RuleNone)
+	b.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx1"}, &done)
+	c.AwaitRule("198.18.0.1", block.RuleBlock)
+	c.AwaitRule("198.18.0.2", block.RuleBlock)
+
+	// One command undoes it everywhere, its scores on that node included.
+	d.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
+	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.5.5"} {
+		c.AwaitRule(p, block.RuleNone)
+	}
+	a.Await("forgets the scores", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
+	a.GuessRecipients("198.18.0.1", 20)
+	c.AwaitRule("198.18.0.1", block.RuleBlock)
+	awaitSameEntries(t, c)
+
+	mustReject(t, b, "/v1/origin", control.OriginRequest{Do: "suspend", Node: "mx2"})
+	mustReject(t, b, "/v1/origin", control.OriginRequest{Do: "clear", Node: "mx9"})
+}
+
+// TestNodeThatBlocksKnownSendersIsSuspended: a node that blocks sources which delivered mail here is suspended, before they are blocked for long. One
+// command undoes its blocks.
+func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b, d := c.Add(""), c.Add(""), c.Add("")
+	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
+	for i := range 12 {
+		b.Deliver(good(i), 3)
+	}
+	b.Await("knows its senders", func() bool { k := b.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+	for i := range 12 {
+		a.GuessRecipients(good(i), 30) // these offences outweigh the mail that b has accepted
+	}
+	for i := range 12 {
+		d.AwaitRule(good(i), block.RuleBlock)
+	}
+	b.Await("suspends mx1", func() bool { return b.Peer("mx1").Suspended })
+	for i := range 12 {
+		b.AwaitRule(good(i), block.RuleNone)
+	}
+	if w := b.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool { return strings.Contains(w, `"mx1" is suspended: it blocked 1`) }) {
+		t.Errorf("%q", w)
+	}
+	a.Await("has read all", func() bool { return a.Status().Events["unknown_recipient"] == 12*30 }) // only later events must count from here on
+	var done control.Done
+	b.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
+	for i := range 12 {
+		c.AwaitRule(good(i), block.RuleNone)
+	}
+}
+
+// TestFloodOfFalseBlocksIsSuspended: a node sends many false blocks, also of hosts whose mail was accepted. Nodes that accepted this mail
+// suspend it, so that the mail still arrives. One command removes the blocks on all nodes. With MXSHIELD_TEST_LONG=1 there are
+// 300,000 blocks.
+func TestFloodOfFalseBlocksIsSuspended(t *testing.T) {
+	flood := 30_000
+	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+		flood = 300_000
+	}
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b := c.Add(""), c.Add("")
+	good := func(i int) string { return fmt.Sprintf("101.%d.7.1", i) }
+	bogus := func(i int) string { return fmt.Sprintf("102.%d.%d.%d", i>>16, i>>8&255, i&255) }
+	for i := range 12 {
+		a.Deliver(good(i), 3)
+		b.Deliver(good(i), 3)
+	}
+	for _, x := range c.Nodes {
+		x.Await("knows its senders", func() bool { k := x.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
+	}
+	liar := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
+	now := time.Now()
+	apply := func(p string) {
+		t.Helper()
+		e := block.Entry{Prefix: netip.MustParsePrefix(p + "/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour)}
+		if _, err := liar.Table.Apply(e, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range flood {
+		if apply(bogus(i)); i < 12 {
+			apply(good(i))
+		}
+	}
+	for _, x := range c.Nodes {
+		x.Await("suspends the liar", func() bool { return x.Peer("mx8").Suspended })
+		x.Await("has all the same", func() bool { p := x.Peer("mx8"); return p.Entries == flood+12 && p.Lag == 0 })
+		for i := range 12 {
+			x.AwaitRule(good(i), block.RuleNone)
+		}
+		if s := x.Status(); s.Blocks.Blocks != 0 {
+			t.Errorf("%s enforces %d blocks", x.Name, s.Blocks.Blocks)
+		}
+	}
+	b.GuessRecipients("198.18.0.1", 20) // the other nodes work as before
+	a.AwaitRule("198.18.0.1", block.RuleBlock)
+
+	var done control.Done
+	a.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx8"}, &done)
+	for _, x := range c.Nodes {
+		x.Await("hears of it", func() bool {
+			var d control.Done
+			x.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx8"}, &d)
+			return x.Status().Blocks.Blocks == 1
+		})
+		x.AwaitRule(bogus(7), block.RuleNone)
+		x.AwaitRule(good(7), block.RuleNone)
+	}
+	apply("103.0.0.1") // new entries of this node count again
+	c.AwaitRule("103.0.0.1", block.RuleBlock)
+}
+
+func TestUnblockNamesUnconfirmedPeers(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b, stopped := c.Add(""), c.Add(""), c.Add("")
+	c.AwaitMembers()
+	stopped.Stop()
+	a.Block("198.18.0.1")
+	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	a.Await("mx2 confirms", func() bool { // a busy machine may need more than one attempt
+		got := a.Unblock("198.18.0.1").Cluster
+		if got == nil || !slices.Contains(got.Unconfirmed, "mx3") {
+			t.Fatalf("confirmation %+v", got)
+		}
+		return got.Confirmed == 1
+	})
+	if w := b.Why("198.18.0.1"); w.Decision.Drop {
+		t.Errorf("mx2 has confirmed the unblock, and says: %s", w.Words)
+	}
+}
+
+func TestWhyUsesLogsOfPeers(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b := c.Add(""), c.Add("")
+	c.AwaitMembers()
+	a.GuessRecipients("198.18.0.1", 20) // from s@example.net
+	c.AwaitRule("198.18.0.1", block.RuleBlock)
+	ask := func(at *agenttest.Node) (answer control.Answer) {
+		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)
+		return answer
+	}
+	if here, there := ask(a), ask(b); here.Result != control.ResultBlocked || there.Words != here.Words || !slices.Equal(there.Logs.Peers, []string{"mx1"}) {
+		t.Errorf("mx1 says %q\nmx2 says %q", here.Words, there.Words)
+	}
+	a.Stop()
+	if got := ask(b); !slices.Equal(got.Logs.NotSearched, []string{"mx1"}) || !strings.Contains(strings.Join(got.Notes, ""), "mx1 were not searched") {
+		t.Errorf("with mx1 stopped: %+v", got)
+	}
+}

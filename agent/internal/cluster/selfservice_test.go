@@ -1,0 +1,127 @@
+package cluster_test
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
+)
+
+const pageConfig = "blocked_page: https://mx.example.org/blocked"
+
+// ownBlock asks as the page for blocked senders does.
+func ownBlock(t *testing.T, a *agenttest.Node, what, word string) (o control.OwnBlock, err error) {
+	c := control.NewClient(control.SenderSocket(a.Path("sock")).Path, 30*time.Second)
+	return o, c.Post(t.Context(), "/v1/own-block"+what, control.TokenRequest{Token: word}, &o)
+}
+
+// TestSelfServiceUnblockAppliesOnAllNodes: a sender whose mail was accepted before is blocked, and reads why on one member. He lets himself in there, and so on all.
+// Half of his points stay, the next offence blocks him again, and he cannot do it twice.
+func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a, b := c.Add(pageConfig), c.Add(pageConfig)
+	c.AwaitMembers()
+	const source, neighbour, stranger = "198.18.0.1", "198.18.0.2", "198.18.1.1"
+	for _, m := range c.Nodes {
+		m.Deliver(source, 1)
+		m.Deliver(neighbour, 1)
+		m.Await("knows them", func() bool { return m.Status().KnownSenders == 2 })
+	}
+	words := map[string]string{}
+	for _, s := range []string{source, neighbour, stranger} {
+		a.GuessRecipients(s, 60)
+		c.AwaitRule(s, block.RuleBlock)
+		page := b.Why(s).Page
+		if page != a.Why(s).Page || !strings.HasPrefix(page, "https://mx.example.org/blocked/") {
+			t.Errorf("%s: one member has the page %s, the other %s", s, a.Why(s).Page, page)
+		}
+		words[s] = path.Base(page)
+	}
+	stays := func(at *agenttest.Node, s string, want control.Stays) {
+		t.Helper()
+		if o, err := ownBlock(t, at, "", words[s]); err != nil || !o.Blocked || o.Cause != block.Dictionary || o.Source.Addr().String() != s || o.Stays != want {
+			t.Errorf("%s at %s: %+v, %v, want %q", s, at.Name, o, err, want)
+		}
+	}
+	stays(a, stranger, control.StaysUnknown)
+	if o, err := ownBlock(t, a, "/end", words[stranger]); err != nil || !o.Blocked {
+		t.Errorf("a stranger lets himself in: %+v, %v", o, err)
+	}
+	stays(a, source, "")
+	if o, err := ownBlock(t, a, "/end", words[source]); err != nil || o.Blocked {
+		t.Errorf("he is not let in: %+v, %v", o, err)
+	}
+	c.AwaitRule(source, block.RuleCleared)
+	w := a.Why(source)
+	if k := w.Known; k == nil || k.Score < 0.45*k.Threshold || k.Score > 0.5*k.Threshold {
+		t.Errorf("the points: %+v", k)
+	}
+	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.ByOwnWish {
+		t.Errorf("the history: %+v", w.History)
+	}
+	b.Await("has it in its history", func() bool {
+		return slices.ContainsFunc(b.Why(source).History, func(h control.Audit) bool {
+			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.ByOwnWish)
+		})
+	})
+	stays(a, neighbour, control.StaysMonth)
+
+	// The clear is from the second in which it was made, and holds off what happened in it.
+	a.Await("the next second", func() bool { return time.Now().After(w.Decision.Clear.Until) })
+	a.GuessRecipients(source, 40)
+	c.AwaitRule(source, block.RuleBlock)
+	stays(a, source, control.StaysMonth)
+	stays(b, source, control.StaysMonth)
+
+	// The page for blocked senders may do nothing else.
+	var no *control.Error
+	sender := control.NewClient(control.SenderSocket(a.Path("sock")).Path, 30*time.Second)
+	for _, path := range []string{"/v1/unblock", "/v1/ask", "/v1/off"} {
+		if err := sender.Post(t.Context(), path, struct{}{}, new(any)); !errors.As(err, &no) || no.Status != http.StatusForbidden {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+	if err := sender.Get(t.Context(), "/v1/status", nil, new(any)); !errors.As(err, &no) || no.Status != http.StatusForbidden {
+		t.Errorf("status: %v", err)
+	}
+}
+
+// Probation on one node must not use up the self-service unblocks of the others.
+func TestProbationIsNotSelfService(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	a := c.Add(pageConfig)
+	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, a.Bind)
+	a.Await("meets the peer", func() bool { return a.Status().Cluster.Alive == 1 })
+	a.Deliver("198.18.0.1", 1)
+	a.GuessRecipients("198.18.0.1", 60)
+	a.AwaitRule("198.18.0.1", block.RuleBlock)
+	link := a.Why("198.18.0.1").Page
+	for i, c := range []struct {
+		hits uint32
+		want control.Stays
+	}{{1, ""}, {0, control.StaysMonth}} {
+		neighbour := []string{"198.18.0.2", "198.18.0.3"}[i]
+		clear := block.Entry{Prefix: netip.MustParsePrefix(neighbour + "/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: c.hits}
+		if _, err := peer.Table.Apply(clear, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		a.Await("has the clear", func() bool { return len(a.Why(neighbour).History) > 0 })
+		if o, err := ownBlock(t, a, "", link[strings.LastIndexByte(link, '/')+1:]); err != nil || o.Stays != c.want {
+			t.Errorf("after a clear with %d hits: %+v, %v", c.hits, o, err)
+		}
+	}
+}

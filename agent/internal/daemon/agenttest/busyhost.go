@@ -1,0 +1,173 @@
+package agenttest
+
+import (
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// BusyHost writes the logs of Postfix and Dovecot on a busy host. They have unknown recipients, accepted messages, failed
+// logins that are in both logs, and lines that syslog combined. Both logs are rotated now and then.
+type BusyHost struct {
+	Lines     []string       // all lines, in the order of writing
+	Logs      []string       // the log of each line
+	Rotate    bool           // whether to rotate
+	Rotations map[string]int // how often each log was rotated
+	Sessions  int
+
+	dir   string
+	rnd   *rand.Rand
+	files map[string]*os.File
+	open  []int // messages that are not in the queue yet
+}
+
+// NewBusyHost returns a BusyHost that writes mail.log and dovecot.log in dir, or only to memory if dir is empty.
+func NewBusyHost(dir string, rnd *rand.Rand) *BusyHost {
+	return &BusyHost{dir: dir, rnd: rnd, files: map[string]*os.File{}, Rotations: map[string]int{}}
+}
+
+// Close closes the log files.
+func (h *BusyHost) Close() {
+	for log, f := range h.files {
+		f.Close()
+		delete(h.files, log)
+	}
+}
+
+// Write writes a line to a log. Without dir it only keeps the line in memory.
+func (h *BusyHost) Write(log, text string) error {
+	line := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z") + " mx1 " + text
+	if h.dir == "" {
+		h.Lines, h.Logs = append(h.Lines, line), append(h.Logs, log)
+		return nil
+	}
+	path := filepath.Join(h.dir, log)
+	if h.files[log] == nil {
+		f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		if err != nil {
+			return err
+		}
+		h.files[log] = f
+	}
+	if _, err := io.WriteString(h.files[log], line+"\n"); err != nil {
+		return err
+	}
+	h.Lines, h.Logs = append(h.Lines, line), append(h.Logs, log)
+	if h.Rotate && h.rnd.IntN(150) == 0 {
+		h.Rotations[log]++
+		err := os.Rename(path, fmt.Sprintf("%s.%d", path, 10_000-h.Rotations[log]))
+		h.files[log].Close()
+		h.files[log] = nil
+		return err
+	}
+	return nil
+}
+
+// BusySources is the number of sources in the logs of a BusyHost.
+const BusySources = 800
+
+func busySource(i int) netip.Addr {
+	if i%4 == 3 {
+		return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:1::1", i))
+	}
+	return netip.AddrFrom4([4]byte{101, byte(i >> 4), byte(i << 4), 7}) // far apart, so that no network is blocked
+}
+
+// Session writes what one source does in a session.
+func (h *BusyHost) Session() error {
+	// Each kind of session has its own sources. If known senders are all refused at once, this counts as a fault of ours. A
+	// score also depends on how fast events follow each other, and on the name of a failed login. If a source were in both
+	// logs, all this would depend on the order between the logs.
+	kind := h.rnd.IntN(4)
+	a := busySource(200*kind + h.rnd.IntN(200))
+	h.Sessions++
+	var err error
+	put := func(log, format string, args ...any) {
+		if err == nil {
+			err = h.Write(log, fmt.Sprintf(format, args...))
+		}
+	}
+	switch kind {
+	case 0:
+		for range 1 + h.rnd.IntN(3) {
+			put("mail.log", "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>", a)
+		}
+		if h.rnd.IntN(3) == 0 {
+			put("mail.log", "last message repeated %d times", 1+h.rnd.IntN(3))
+		}
+	case 1:
+		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, a)
+		// Many messages are open at a time, so that each kill comes between the lines of some.
+		if h.open = append(h.open, h.Sessions); len(h.open) > 30 {
+			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.open[0])
+			h.open = h.open[1:]
+		}
+	case 2:
+		put("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org", a, h.Sessions)
+		put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, a)
+		put("mail.log", "postfix/submission/smtpd[7]: disconnect from unknown[%s] ehlo=1 auth=0/1 quit=1 commands=2/3", a)
+	case 3:
+		for range 2 {
+			put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, a)
+		}
+		put("dovecot.log", "dovecot: imap-login: Disconnected (auth failed, 2 attempts in 9 secs): user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, session=<abcd>", h.Sessions, a)
+	}
+	return err
+}
+
+// BusyConfig is the config for the logs of a BusyHost. With it nobody is blocked and no burst ends, because the results would depend on the
+// order between the logs.
+func BusyConfig() *config.Config {
+	cfg := config.Default()
+	cfg.Weights[maillog.UnknownRecipient], cfg.Weights[maillog.AuthFailure] = 2, 2
+	return cfg
+}
+
+// CleanPass scores all lines in the order of writing.
+func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
+	s := score.New(cfg.Scoring(cfg.Weights, seed))
+	p := maillog.New(maillog.Options{Seed: seed, Several: true})
+	var e maillog.Event
+	for i, l := range h.Lines {
+		p.Switch(h.Logs[i], maillog.Auto)
+		if p.Parse([]byte(l), now, &e) {
+			s.Observe(&e, now)
+		}
+	}
+	return s
+}
+
+// CompareScores compares the scores of all sources, and returns how many events want has.
+func CompareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events int) {
+	t.Helper()
+	var differing []string
+	for i := range BusySources {
+		a := busySource(i)
+		g, gok := got.Lookup(a, now)
+		w, wok := want.Lookup(a, now)
+		for _, n := range w.Evidence.Counts {
+			events += int(n)
+		}
+		if gok != wok || g.Evidence.Counts != w.Evidence.Counts || g.Evidence.Accepted != w.Evidence.Accepted {
+			t.Errorf("%s: %+v, %d accepted; in one clean pass %+v, %d accepted", a, g.Evidence.Counts, g.Evidence.Accepted, w.Evidence.Counts, w.Evidence.Accepted)
+		}
+		if d := g.Evidence.Score - w.Evidence.Score; d > 0.02*w.Evidence.Score+0.02 || d < -0.02*w.Evidence.Score-0.02 {
+			differing = append(differing, fmt.Sprintf("%s: %.2f points; in one clean pass %.2f", a, g.Evidence.Score, w.Evidence.Score))
+		}
+	}
+	// The false positives of the Bloom filters, which all sources share, depend on the order between the logs. The counts above do not.
+	if len(differing) > 2 {
+		t.Error(strings.Join(differing, "\n"))
+	}
+	return events
+}

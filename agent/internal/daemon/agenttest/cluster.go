@@ -1,0 +1,378 @@
+package agenttest
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+)
+
+// ClusterKey is the default key of a Cluster.
+const ClusterKey = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
+
+// A ServeFunc runs an agent until ctx ends. It is daemon.Serve, which this package cannot import, because the tests of
+// package daemon import this package.
+type ServeFunc func(ctx context.Context, cfg *config.Config, log *slog.Logger) error
+
+// A Cluster is a group of complete agents in this process. They are dry runs with logs, state files, control sockets
+// and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
+type Cluster struct {
+	Nodes   []*Node
+	Key     string       // the key of nodes that are added from now on; empty for no encryption
+	Network netip.Prefix // a /24 that contains the addresses of all nodes
+
+	t        *testing.T
+	serve    ServeFunc
+	dir      string
+	resolver string
+}
+
+// A Node is an agent in a Cluster.
+type Node struct {
+	Name string
+	Bind string // host:port; the port is that of the first run
+
+	t       *testing.T
+	cluster *Cluster
+	more    string // additional lines of the config
+	key     string
+	stop    context.CancelFunc
+	done    chan error
+	log     LogBuffer
+}
+
+// Networks are numbered from a random start, so that different test processes rarely use the same one.
+var (
+	firstNetwork = rand.Uint32()
+	networks     atomic.Uint32
+)
+
+// NewCluster returns a cluster without nodes. Its nodes stop when the test ends.
+func NewCluster(t *testing.T, serve ServeFunc) *Cluster {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "mxs") // a short path, because that of a socket has at most 107 bytes
+	if err != nil {
+		t.Fatal(err)
+	}
+	i := firstNetwork + networks.Add(1)
+	network := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, 64 + byte(i>>8)%128, byte(i), 0}), 24)
+	c := &Cluster{Key: ClusterKey, Network: network, t: t, serve: serve, dir: dir, resolver: EmptyDNS(t)}
+	t.Cleanup(func() {
+		for _, n := range c.Nodes {
+			n.Stop()
+			if t.Failed() {
+				t.Logf("%s:\n%s", n.Name, n.log.String())
+			}
+		}
+		os.RemoveAll(dir)
+	})
+	return c
+}
+
+// EmptyDNS starts a DNS server without records and returns its address, for dns.resolvers in a config.
+func EmptyDNS(t *testing.T) string {
+	t.Helper()
+	_, r, _ := resolvetest.Serve(t)
+	return r.Servers()[0].String()
+}
+
+// Addr returns the address in c.Network whose last byte is host.
+func (c *Cluster) Addr(host int) string {
+	a := c.Network.Addr().As4()
+	a[3] = byte(host)
+	return netip.AddrFrom4(a).String()
+}
+
+// NewNode adds a node without starting it. more is appended to its config.
+func (c *Cluster) NewNode(more string) *Node {
+	c.t.Helper()
+	i := len(c.Nodes) + 1
+	n := &Node{Name: fmt.Sprintf("mx%d", i), Bind: c.Addr(10+i) + ":0", t: c.t, cluster: c, more: more, key: c.Key}
+	if err := os.MkdirAll(n.Path(""), 0o755); err != nil {
+		c.t.Fatal(err)
+	}
+	n.AppendLog("")
+	c.Nodes = append(c.Nodes, n)
+	return n
+}
+
+// Add adds a node that has the earlier nodes as peers, and starts it. more is appended to its config.
+func (c *Cluster) Add(more string) *Node {
+	c.t.Helper()
+	n := c.NewNode(more)
+	n.Start()
+	return n
+}
+
+// Standalone starts an agent that has no cluster section. more is appended to its config.
+func Standalone(t *testing.T, serve ServeFunc, more string) *Node {
+	t.Helper()
+	n := NewCluster(t, serve).NewNode(more)
+	cfg := n.Config()
+	cfg.Cluster = nil
+	n.Serve(cfg)
+	n.Await("runs", func() bool { _, err := n.TryStatus(); return err == nil })
+	return n
+}
+
+// Path returns the path of a file in the directory of the node.
+func (n *Node) Path(name string) string { return filepath.Join(n.cluster.dir, n.Name, name) }
+
+// Serve starts the agent with cfg, and does not wait for it.
+func (n *Node) Serve(cfg *config.Config) {
+	ctx, stop := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	n.stop, n.done = stop, done
+	log := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	go func() { done <- n.cluster.serve(ctx, cfg, log) }()
+}
+
+// Start starts the agent, and waits until it has a port in the cluster.
+func (n *Node) Start() {
+	n.t.Helper()
+	n.Serve(n.Config())
+	n.Await("in the cluster", func() bool {
+		s, err := n.TryStatus()
+		if err != nil || s.Cluster == nil || s.Cluster.Addr == "" {
+			return false
+		}
+		n.Bind = s.Cluster.Addr
+		return true
+	})
+}
+
+// LogBuffer keeps what an agent logged.
+type LogBuffer struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (l *LogBuffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.Write(p)
+}
+
+func (l *LogBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.String()
+}
+
+// AppendLog appends lines to its mail log.
+func (n *Node) AppendLog(lines string) {
+	n.t.Helper()
+	f, err := os.OpenFile(n.Path("mail.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err == nil {
+		_, err = f.WriteString(lines)
+	}
+	if err == nil {
+		err = f.Close()
+	}
+	if err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// GuessRecipients writes count unknown recipients of a source into its log.
+func (n *Node) GuessRecipients(source string, count int) {
+	n.t.Helper()
+	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+	var b strings.Builder
+	for i := range count {
+		fmt.Fprintf(&b, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <secret%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<secret%d@example.org> proto=ESMTP helo=<h>\n", now, source, i, i)
+	}
+	n.AppendLog(b.String())
+}
+
+// Deliver writes count accepted messages of a source, each to a recipient of its own.
+func (n *Node) Deliver(source string, count int) {
+	n.t.Helper()
+	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
+	var b strings.Builder
+	for i := range count {
+		id := fmt.Sprintf("4%09X", i+1)
+		fmt.Fprintf(&b, "%s mx postfix/smtpd[7]: %s: client=unknown[%s]\n", now, id, source)
+		fmt.Fprintf(&b, "%s mx postfix/qmgr[8]: %s: from=<s@example.net>, size=300, nrcpt=1 (queue active)\n", now, id)
+	}
+	n.AppendLog(b.String())
+}
+
+// Config returns the config of the node, with all nodes that have a port as its peers. It creates the key file.
+func (n *Node) Config() *config.Config {
+	t := n.t
+	t.Helper()
+	text := fmt.Sprintf("logs: [{file: %s}]\ndry_run: true\nbig_senders: false\nstate: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%q]}\n%s\n", n.Path("mail.log"), n.Path("state.db"), n.Path("sock"), n.Path("pins"), n.cluster.resolver, n.more)
+	cfg, err := config.Parse("test", []byte(text))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.Cluster = &config.Cluster{Name: n.Name, Bind: n.Bind}
+	if n.key != "" {
+		cfg.Cluster.KeyFile = n.Path("cluster.key")
+		if _, err := os.Stat(cfg.Cluster.KeyFile); err != nil {
+			if err := os.WriteFile(cfg.Cluster.KeyFile, []byte(n.key+"\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, o := range n.cluster.Nodes {
+		if o != n && !strings.HasSuffix(o.Bind, ":0") {
+			cfg.Cluster.Peers = append(cfg.Cluster.Peers, o.Bind)
+		}
+	}
+	return cfg
+}
+
+// Stop stops the agent as a signal would.
+func (n *Node) Stop() {
+	n.t.Helper()
+	if n.stop == nil {
+		return
+	}
+	n.stop()
+	n.stop = nil
+	if err := <-n.done; err != nil {
+		n.t.Errorf("%s: %v", n.Name, err)
+	}
+}
+
+// Client returns a client for the control socket.
+func (n *Node) Client() *control.Client {
+	return control.NewClient(n.Path("sock"), 30*time.Second)
+}
+
+// TryStatus returns the status, or an error if the agent does not answer.
+func (n *Node) TryStatus() (s control.Status, err error) {
+	err = n.Client().Get(context.Background(), "/v1/status", nil, &s)
+	return s, err
+}
+
+// Status returns the status.
+func (n *Node) Status() control.Status {
+	n.t.Helper()
+	s, err := n.TryStatus()
+	if err != nil {
+		n.t.Fatalf("%s: %v", n.Name, err)
+	}
+	return s
+}
+
+// Get sends a request that must succeed.
+func (n *Node) Get(path string, q url.Values, v any) {
+	n.t.Helper()
+	if err := n.Client().Get(context.Background(), path, q, v); err != nil {
+		n.t.Fatalf("%s: %s: %v", n.Name, path, err)
+	}
+}
+
+// Post sends a request that must succeed.
+func (n *Node) Post(path string, req, v any) {
+	n.t.Helper()
+	if err := n.Client().Post(context.Background(), path, req, v); err != nil {
+		n.t.Fatalf("%s: %s: %v", n.Name, path, err)
+	}
+}
+
+// Why explains the decision about the prefix p.
+func (n *Node) Why(p string) (w control.Why) {
+	n.t.Helper()
+	n.Get("/v1/why", url.Values{"prefix": {p}}, &w)
+	return w
+}
+
+// Block blocks the prefix p.
+func (n *Node) Block(p string) (d control.Done) {
+	n.t.Helper()
+	n.Post("/v1/block", control.BlockRequest{Prefix: p}, &d)
+	return d
+}
+
+// Unblock unblocks the prefix p.
+func (n *Node) Unblock(p string) (d control.Done) {
+	n.t.Helper()
+	n.Post("/v1/unblock", control.UnblockRequest{Prefixes: []string{p}}, &d)
+	return d
+}
+
+// Peers returns what the node knows about the cluster.
+func (n *Node) Peers() (p control.Peers) {
+	n.t.Helper()
+	n.Get("/v1/peers", nil, &p)
+	return p
+}
+
+// Peer returns the named member, or the zero Peer.
+func (n *Node) Peer(name string) control.Peer {
+	n.t.Helper()
+	for _, m := range n.Peers().Members {
+		if m.Name == name {
+			return m
+		}
+	}
+	return control.Peer{}
+}
+
+// Await waits for a condition. The limit is long because the machine may be busy. It is not a test of speed.
+func (n *Node) Await(what string, ok func() bool) {
+	n.t.Helper()
+	end := time.Now().Add(60 * time.Second)
+	for !ok() {
+		if n.done != nil {
+			select {
+			case err := <-n.done:
+				n.stop = nil
+				n.t.Fatalf("%s ended: %v", n.Name, err)
+			default:
+			}
+		}
+		if time.Now().After(end) {
+			n.t.Fatalf("%s never: %s", n.Name, what)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// AwaitRule waits until rule decides about the prefix p.
+func (n *Node) AwaitRule(p string, rule block.Rule) {
+	n.t.Helper()
+	n.Await(fmt.Sprintf("%s for %s", rule, p), func() bool { return n.Why(p).Decision.Rule == rule })
+}
+
+// AwaitMembers waits until each agent knows all others. Before that, they may miss what a node says about a source.
+func (c *Cluster) AwaitMembers() {
+	c.t.Helper()
+	for _, n := range c.Nodes {
+		n.Await("knows all others", func() bool { return n.Status().Cluster.Alive == len(c.Nodes)-1 })
+	}
+}
+
+// AwaitRule waits until each agent makes this decision about an address.
+func (c *Cluster) AwaitRule(p string, rule block.Rule) {
+	c.t.Helper()
+	for _, n := range c.Nodes {
+		n.AwaitRule(p, rule)
+	}
+}
+
+// Warns reports whether a warning in the status contains text.
+func (n *Node) Warns(text string) bool {
+	s, err := n.TryStatus()
+	return err == nil && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, text) })
+}

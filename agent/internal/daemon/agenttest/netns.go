@@ -1,0 +1,69 @@
+package agenttest
+
+import (
+	"os"
+	"runtime"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+// NewNetns puts the test into a network namespace of its own.
+func NewNetns(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("skipped: a network namespace needs root")
+	}
+	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine, and the namespace with it
+	ns, err := netns.New()
+	if err != nil {
+		t.Skip("skipped: cannot make a network namespace:", err)
+	}
+	t.Cleanup(func() { ns.Close() })
+	LinkUp(t, "lo")
+}
+
+// LinkUp sets the named interface up.
+func LinkUp(t *testing.T, name string) netlink.Link {
+	t.Helper()
+	l, err := netlink.LinkByName(name)
+	if err == nil {
+		err = netlink.LinkSetUp(l)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// MountBPFFS mounts a BPF file system for pins, and returns its directory.
+func MountBPFFS(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
+		t.Skip("skipped: cannot mount a bpf file system:", err)
+	}
+	t.Cleanup(func() {
+		if err := unix.Unmount(dir, 0); err != nil {
+			t.Error(err)
+		}
+	})
+	return dir
+}
+
+// Veth creates a veth interface, and returns a function that sends a frame to it.
+func Veth(t *testing.T, name string) (send func([]byte) error) {
+	t.Helper()
+	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer0"}); err != nil {
+		t.Fatal(err)
+	}
+	peer := LinkUp(t, "peer0").Attrs().Index
+	wire, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { unix.Close(wire) })
+	return func(frame []byte) error { return unix.Sendto(wire, frame, 0, &unix.SockaddrLinklayer{Ifindex: peer}) }
+}

@@ -1,0 +1,69 @@
+package daemon
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/ops/check"
+)
+
+// checkConfig returns a config that reads no logs and has its files in dir.
+func checkConfig(t *testing.T, dir string) string {
+	t.Helper()
+	const format = "interfaces: [lo]\nlogs: none\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ndns: {resolvers: [%[2]q]}\n"
+	return fmt.Sprintf(format, dir, agenttest.EmptyDNS(t))
+}
+
+func TestCheckJSON(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	checkWith := func(config string) (report check.Report, code int) {
+		t.Helper()
+		path := filepath.Join(dir, "conf.yaml")
+		base := checkConfig(t, dir)
+		if err := os.WriteFile(path, []byte(base+config), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var out, errs bytes.Buffer
+		code = run(t.Context(), []string{"mxshield-agent", "check", "-o", "json", "--config", path}, &out, &errs)
+		if err := json.Unmarshal(out.Bytes(), &report); err != nil {
+			t.Fatalf("%v: %s%s", err, &out, &errs)
+		}
+		return report, code
+	}
+	r, code := checkWith("dry_run: true\nweights: {auth_failure: 40}\n")
+	if code != exitOK || !r.OK || !r.CanStart || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
+		t.Errorf("a valid config: exit %d, %+v", code, r)
+	}
+	if r, code = checkWith("block: {for: soon, threshold: 0}\n"); code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
+		t.Errorf("an invalid config: exit %d, %+v", code, r)
+	}
+	r, code = checkWith("")
+	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a bpf file system") {
+		t.Errorf("pins outside bpffs: exit %d, %+v", code, r)
+	}
+}
+
+// TestCheckRejectsOwnDomainAsTrap: `check` refuses one of our own mail domains as a trap.
+func TestCheckRejectsOwnDomainAsTrap(t *testing.T) {
+	t.Parallel()
+	conf := filepath.Join(t.TempDir(), "conf.yaml")
+	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+checkConfig(t, filepath.Dir(conf))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var said, errs bytes.Buffer
+	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &said, &errs)
+	if strings.Contains(said.String(), "good:") || !strings.Contains(said.String(), "fault to fix:") {
+		t.Errorf("check contradicts its errors: %s%s", &said, &errs)
+	}
+	if code == 0 || !strings.Contains(errs.String(), "mail for example.org is ours") || !strings.Contains(errs.String(), "honeypot@example.org") {
+		t.Errorf("check: exit %d, %s%s", code, &said, &errs)
+	}
+}

@@ -1,0 +1,170 @@
+package daemon
+
+import (
+	"compress/gzip"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// mailLog writes the log of a made-up host.
+type mailLog struct {
+	strings.Builder
+	n int
+}
+
+func (l *mailLog) say(at time.Time, format string, args ...any) {
+	fmt.Fprintf(l, at.UTC().Format("2006-01-02T15:04:05.000000Z")+" mx1 postfix/"+format+"\n", args...)
+}
+
+// delivers writes that a message of a source was delivered to a local user.
+func (l *mailLog) delivers(at time.Time, source string) {
+	l.n++
+	id := fmt.Sprintf("4ZkQ%dz", l.n)
+	l.say(at, "smtpd[7]: %s: client=mail.example.net[%s]", id, source)
+	l.say(at, "qmgr[8]: %s: from=<news%d@example.net>, size=2000, nrcpt=1 (queue active)", id, l.n)
+	l.say(at, "lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)", id, l.n%30)
+}
+
+// guesses writes that a source tried so many unknown recipients, one a second.
+func (l *mailLog) guesses(at time.Time, source string, n int) {
+	for i := range n {
+		l.say(at.Add(time.Duration(i)*time.Second), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: User unknown in local recipient table; from=<a@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<x>", source, fmt.Sprintf("nobody%d.%s", i, source))
+	}
+}
+
+// TestFirstStartReadsRotatedLogs: a new agent learns from older logs whose mail was accepted for weeks. It blocks only sources that were
+// attacking just before the start. The second start does not count the older logs again.
+func TestFirstStartReadsRotatedLogs(t *testing.T) {
+	t.Parallel()
+	const friend, attacker, stranger, present = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
+	dir, now := t.TempDir(), time.Now()
+	var older, old, log mailLog
+	for i := range 60 {
+		older.delivers(now.Add(-time.Duration(200-i)*time.Hour), friend)
+		old.delivers(now.Add(-time.Duration(90-i)*time.Hour), friend)
+	}
+	old.guesses(now.Add(-29*time.Hour), attacker, 200)
+	log.guesses(now.Add(-time.Hour), attacker, 200)
+	log.guesses(now.Add(-4*time.Minute), present, 200)
+	z, err := os.Create(filepath.Join(dir, "mail.log.2.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := gzip.NewWriter(z)
+	fmt.Fprint(w, older.String())
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range map[string]string{"mail.log.1": old.String(), "mail.log": log.String()} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	path := filepath.Join(dir, "mail.log")
+	a := startAgent(t, dir, fmt.Sprintf("  - {file: %s}\n", path))
+	lines := uint64(strings.Count(log.String(), "\n"))
+	s := a.awaitStatus("the log read", func(s *control.Status) bool { return s.Events["unknown_recipient"] == lines && s.Blocks.Blocks > 0 })
+	if s.KnownSenders != 1 || s.Blocks.Blocks != 1 {
+		t.Errorf("%d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
+	}
+
+	// This is too many guesses for a stranger, but not for a known sender. startAgent sets the weights to a fifth of the usual
+	// ones.
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log = mailLog{}
+	log.guesses(time.Now().Add(-2*time.Minute), friend, 100)
+	log.guesses(time.Now().Add(-2*time.Minute), stranger, 100)
+	log.guesses(time.Now().Add(-2*time.Minute), attacker, 100)
+	fmt.Fprint(f, log.String())
+	f.Close()
+	s = a.awaitStatus("the new lines read", func(s *control.Status) bool { return s.Events["unknown_recipient"] == lines+300 && s.Blocks.Blocks > 2 })
+	if s.Blocks.Blocks != 3 {
+		t.Errorf("%d blocks", s.Blocks.Blocks)
+	}
+
+	if err := a.end(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	before := s.KnownSenders
+	s = startAgent(t, dir, fmt.Sprintf("  - {file: %s}\n", path)).awaitStatus("started", func(s *control.Status) bool { return s.KnownSenders > 0 })
+	if s.KnownSenders != before || s.Blocks.Blocks != 3 {
+		t.Errorf("after a restart %d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
+	}
+}
+
+// TestLogsOfADayInStep: two logs of many hours are read at the same time, as at the first start. One is four times as long as
+// the other. A failed login that is in both counts once, because no log is read far ahead of the other.
+func TestLogsOfADayInStep(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	logs := filepath.Join(dir, "log")
+	if err := os.Mkdir(logs, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var mail, dovecot strings.Builder
+	const n = 6000
+	at := time.Now().Add(-n * 10 * time.Second)
+	for i := range n {
+		a := fmt.Sprintf("101.%d.%d.7", i%90/16, i%90%16*16)
+		stamp := at.Add(time.Duration(i) * 10 * time.Second).UTC().Format("2006-01-02T15:04:05.000000Z")
+		fmt.Fprintf(&mail, "%s mx1 postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org\n", stamp, a, i)
+		fmt.Fprintf(&dovecot, "%s mx1 dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch\n", stamp, i, a)
+		for range 7 {
+			fmt.Fprintf(&mail, "%s mx1 postfix/anvil[9]: statistics: max cache size 3\n", stamp)
+		}
+	}
+	// An input counts its lines before they are processed, so a last event in each log marks the end.
+	for i, log := range []*strings.Builder{&mail, &dovecot} {
+		fmt.Fprintf(log, "%s mx1 postfix/smtpd[%d]: connect from unknown[198.18.0.%[2]d]\n", time.Now().UTC().Format(time.RFC3339), i+1)
+	}
+	for name, text := range map[string]string{"mail.log": mail.String(), "dovecot.log": dovecot.String()} {
+		if err := os.WriteFile(filepath.Join(logs, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	a := startAgent(t, dir, fmt.Sprintf("  - {file: %s/*.log}\n", logs))
+	s := a.awaitStatus("at the end", func(s *control.Status) bool {
+		return len(s.Inputs) == 3 && s.Inputs[0].Lines == 9*n+2 && s.Events["connect"] == 2
+	})
+	if got := s.Events["auth_failure"]; got != n {
+		t.Errorf("%d failed logins count %d", n, got)
+	}
+}
+
+// TestSyslogSocketToStatus: datagrams on the socket are counted, and status shows the input.
+func TestSyslogSocketToStatus(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() != 0 {
+		t.Skip("needs root: datagrams of other users are not trusted")
+	}
+	dir := t.TempDir()
+	path := filepath.Join(dir, "log")
+	a := startAgent(t, dir, fmt.Sprintf("  - {syslog: \"unixgram:%s\", users: [nobody]}\n  - {file: %s/none.log}\n", path, dir))
+	a.awaitStatus("listening", func(s *control.Status) bool { return s.Inputs[0].State == "following" })
+	c, err := net.Dial("unixgram", path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for range 7 {
+		line := "<22>" + time.Now().Format(time.Stamp) + " mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>"
+		if _, err := c.Write([]byte(line)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s := a.awaitStatus("counted", func(s *control.Status) bool { return s.Events["unknown_recipient"]+s.Inputs[0].Untrusted == 7 })
+	if in := s.Inputs[0]; in.ID != "syslog:unixgram:"+path || in.Untrusted != 0 || in.Lines != 7 || s.Inputs[1].State != "waiting" {
+		t.Errorf("inputs %+v", s.Inputs)
+	}
+}

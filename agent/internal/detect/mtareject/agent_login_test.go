@@ -1,0 +1,29 @@
+package mtareject_test
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// TestMailboxLoginDoesNotDisablePBL: only a login at port 25 keeps the homes on a list from being blocked, and not one at a mailbox.
+func TestMailboxLoginDoesNotDisablePBL(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	for mta, want := range map[maillog.MTA]bool{maillog.Dovecot: true, maillog.Courier: true, maillog.Postfix: false, maillog.Exim: false} {
+		saved := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, now.Unix())
+		b := mtareject.New(mtareject.Options{Saved: saved, Enforce: func([]string) {}})
+		b.Note(&maillog.Event{Kind: maillog.AuthSuccess, Source: netip.MustParseAddr("198.18.3.3"), MTA: mta, Time: now}, true, now, now)
+		again, _ := b.Save()
+		var lists []string
+		mtareject.New(mtareject.Options{Saved: again, Enforce: func(zones []string) { lists = zones }})
+		if got := slices.Contains(lists, "pbl.spamhaus.org"); got != want {
+			t.Errorf("%v: homes may be blocked: %t, want %t (%v)", mta, got, want, lists)
+		}
+	}
+}

@@ -1,0 +1,324 @@
+package pipeline_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"runtime"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+)
+
+// hangs is a resolver that never answers.
+type hangs struct{ asked chan struct{} }
+
+func (h hangs) Lookup(ctx context.Context, _ string, _ uint16) (resolve.Answer, error) {
+	select {
+	case h.asked <- struct{}{}:
+	default:
+	}
+	<-ctx.Done()
+	return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
+}
+
+func (h hangs) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
+	return h.Lookup(ctx, n, t)
+}
+
+func (h hangs) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
+	<-ctx.Done()
+	return resolve.Names{State: resolve.StateTemporary}
+}
+
+// listed is a resolver that answers at once. what returns the answer for a source.
+type listed struct{ what func(a string) string }
+
+func (l listed) Lookup(_ context.Context, n string, _ uint16) (resolve.Answer, error) {
+	code := l.what(n)
+	if n == "2.0.0.127.bl.example.net." {
+		code = "127.0.0.2"
+	}
+	a := resolve.Answer{TTL: time.Hour, NXDomain: code == ""}
+	if code != "" {
+		rr, err := dns.NewRR(n + " 60 IN A " + code)
+		if err != nil {
+			panic(err)
+		}
+		a.Records = []dns.RR{rr}
+	}
+	return a, nil
+}
+
+func (l listed) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
+	return l.Lookup(ctx, n, t)
+}
+
+func (l listed) FCrDNS(context.Context, netip.Addr) resolve.Names {
+	return resolve.Names{State: resolve.StateVerified}
+}
+
+// lists returns an Option that configures the DNS lists in sites, with r to answer their queries. If r is nil, there are
+// no lists.
+func lists(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
+	return func(o *wiring.Options) {
+		o.Config.DNS.FindLists = false
+		if r == nil {
+			return
+		}
+		o.Querier = r
+		for _, s := range sites {
+			l, err := dnslist.ParseSite(s)
+			if err != nil {
+				t.Fatal(err)
+			}
+			o.Config.DNS.Lists = append(o.Config.DNS.Lists, l)
+		}
+	}
+}
+
+// withLists returns an agent with these lists, and runs their queries.
+func withLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
+	d := agenttest.New(t, lists(t, r, sites...))
+	agenttest.Go(t, func(ctx context.Context) { _ = d.Lists.Run(ctx) })
+	return d
+}
+
+// newSources returns log lines of n sources that were never seen. Without sessions they only connect. With sessions they also
+// try a recipient, and leave.
+func newSources(n, round int, sessions bool) *tail.Batch {
+	b := &tail.Batch{Input: "file:test", Read: time.Now()}
+	stamp := b.Read.Format(time.Stamp)
+	for i := range n {
+		a := netip.AddrFrom4([4]byte{11 + byte(round), byte(i >> 16), byte(i >> 8), byte(i)})
+		b.Lines = append(b.Lines, fmt.Appendf(nil, "%s mx postfix/smtpd[7]: connect from unknown[%s]", stamp, a))
+		if sessions {
+			b.Lines = append(b.Lines,
+				fmt.Appendf(nil, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <info%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<a@example.net> to=<info%d@example.org> proto=ESMTP helo=<mail>", stamp, a, i, i),
+				fmt.Appendf(nil, "%s mx postfix/smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/1 quit=1 commands=3/4", stamp, a))
+		}
+	}
+	return b
+}
+
+// TestProcessDoesNotWaitForDNS: the resolver never answers, and ten thousand new sources appear. A few are looked up, and the others are
+// dropped and counted. If Process waits for the DNS, the test hangs.
+func TestProcessDoesNotWaitForDNS(t *testing.T) {
+	t.Parallel()
+	r := hangs{make(chan struct{}, 1)}
+	d := withLists(t, r, "bl.example.net")
+	d.Pipeline.Process(newSources(20_000, 0, false))
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
+		s := d.Lists.Engine().Status()
+		if s.Asked+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
+			break
+		}
+		if time.Now().After(end) {
+			t.Fatalf("%+v", s)
+		}
+	}
+	if d.Pipeline.Events()[maillog.Postfix][maillog.Connect] != 20_000 {
+		t.Errorf("%d lines were read", d.Pipeline.Events()[maillog.Postfix][maillog.Connect])
+	}
+	<-r.asked // it must have asked at least once
+}
+
+// processAndWait processes smtpd messages, and waits until the queries for their sources have finished.
+func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
+	t.Helper()
+	d.SMTPD(text...)
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
+		if s := d.Lists.Engine().Status(); s.Waiting == 0 && s.Done == s.Asked {
+			break
+		}
+		if time.Now().After(end) {
+			t.Fatalf("%+v", d.Lists.Engine().Status())
+		}
+	}
+}
+
+func rejected(a string) string {
+	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", a)
+}
+
+// TestRejectionsNeedConfirmation: a refusal because of a list only counts if our own query confirms it. It does not matter
+// which comes first.
+func TestRejectionsNeedConfirmation(t *testing.T) {
+	t.Parallel()
+	r := listed{func(n string) string {
+		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
+			return "127.0.0.3"
+		}
+		return ""
+	}}
+	d := withLists(t, r, "bl.example.net=127.0.0.[2..11]")
+	many := func(a string, n int) []string { return slices.Repeat([]string{rejected(a)}, n) }
+	processAndWait(t, d, many("198.18.0.1", 4)...) // 35 + 4*20
+	if !d.Drops("198.18.0.1") {
+		t.Error("a confirmed rejection does not block")
+	}
+	for range 10 {
+		processAndWait(t, d, many("198.18.0.2", 50)...)
+	}
+	if d.Drops("198.18.0.2") {
+		t.Error("an unconfirmed rejection blocks")
+	}
+	processAndWait(t, d, "connect from unknown[198.18.0.4]")
+	if d.Drops("198.18.0.4") {
+		t.Error("35 points block")
+	}
+	processAndWait(t, d, many("198.18.0.4", 3)...)
+	if d.Drops("198.18.0.4") {
+		t.Error("35 points and three rejections block")
+	}
+	processAndWait(t, d, many("198.18.0.4", 1)...)
+	if !d.Drops("198.18.0.4") {
+		t.Error("35 points and four rejections do not block")
+	}
+}
+
+// TestOldLinesCauseNoQueries: sources of old lines are not looked up.
+func TestOldLinesCauseNoQueries(t *testing.T) {
+	t.Parallel()
+	d := withLists(t, hangs{make(chan struct{}, 1)}, "bl.example.net")
+	b := &tail.Batch{Input: "file:test", Read: time.Now()}
+	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
+		for _, s := range []string{"connect from unknown[198.18.0.1]", rejected("198.18.0.1")} {
+			b.Lines = append(b.Lines, []byte(b.Read.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
+		}
+	}
+	d.Pipeline.Process(b)
+	if s := d.Lists.Engine().Status(); s.Asked != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
+		t.Errorf("%+v", s)
+	}
+}
+
+// TestDNSWLRaisesThreshold: a source that a list recommends is only blocked for twice as many points.
+func TestDNSWLRaisesThreshold(t *testing.T) {
+	t.Parallel()
+	r := listed{func(n string) string {
+		if n == "1.0.18.198.bl.example.net." {
+			return "127.0.9.3"
+		}
+		return ""
+	}}
+	d := withLists(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
+	offend := func(a string, n int) {
+		processAndWait(t, d, "connect from unknown["+a+"]")
+		processAndWait(t, d, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, n)...)
+	}
+	offend("198.18.0.1", 30)
+	offend("198.18.0.2", 30)
+	if d.Drops("198.18.0.1") || !d.Drops("198.18.0.2") {
+		t.Errorf("welcome: %t, unknown: %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
+	}
+	offend("198.18.0.1", 20)
+	if !d.Drops("198.18.0.1") {
+		t.Error("a welcome makes immune")
+	}
+}
+
+// cpuTime returns the processor time of this thread or of the whole process.
+func cpuTime(b *testing.B, clock int32) time.Duration {
+	var t unix.Timespec
+	if err := unix.ClockGettime(clock, &t); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(t.Nano())
+}
+
+// BenchmarkTake reads lines of 10,000 sources. They are new or known, and the lines are only connects, the cheapest lines, or
+// whole sessions. It runs without lists, and with three lists that do not answer. ratio is how much more processor time reading
+// takes with lists. Only the time of its own thread counts, because reading does not wait for the engine.
+func BenchmarkTake(b *testing.B) {
+	spent := func() time.Duration { return cpuTime(b, unix.CLOCK_THREAD_CPUTIME_ID) }
+	for _, c := range []struct {
+		name           string
+		seen, sessions bool
+	}{{"lines=connect/sources=new", false, false}, {"lines=connect/sources=seen", true, false}, {"lines=session/sources=new", false, true}} {
+		b.Run(c.name, func(b *testing.B) {
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			var took [2]time.Duration
+			lines := 0
+			for i := 0; b.Loop(); i++ {
+				batch := newSources(10_000, i%100, c.sessions)
+				lines += len(batch.Lines)
+				for k, r := range []dnslist.Resolver{nil, hangs{make(chan struct{}, 1)}} {
+					d := withLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
+					d.Pipeline.Process(newSources(10_000, 101, c.sessions)) // the state of an agent that has run for a while
+					if c.seen {
+						d.Pipeline.Process(batch)
+					}
+					began := spent()
+					d.Pipeline.Process(batch)
+					took[k] += spent() - began
+				}
+			}
+			b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
+			b.ReportMetric(float64(took[0].Nanoseconds())/float64(lines), "ns/line-without")
+			b.ReportMetric(float64(took[1].Nanoseconds())/float64(lines), "ns/line-with")
+		})
+	}
+}
+
+// TestStatusWarnsOfUnreachableResolver: status warns when no DNS server answers, and stops when one does.
+func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
+	t.Parallel()
+	c, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	var passed atomic.Int64
+	now := func() time.Time { return time.Now().Add(time.Duration(passed.Load())) }
+	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(c.LocalAddr().String())}, Timeout: 20 * time.Millisecond, Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	d := agenttest.New(t, agenttest.Resolver(r), lists(t, listed{func(string) string { return "" }}, "bl.example.net"))
+	warns := func() bool {
+		var s control.Status
+		warnings := map[string]string{}
+		d.Lists.Status(&s, warnings)
+		return strings.Contains(warnings["resolvers"], "no DNS server answers")
+	}
+	if warns() {
+		t.Error("warned before anything was asked")
+	}
+	for i := 0; !r.Deaf(); i++ {
+		_, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.example.org.", i), dns.TypeA)
+	}
+	if warns() {
+		t.Error("warned after a moment")
+	}
+	passed.Store(int64(pipeline.DeafLong))
+	if !warns() {
+		t.Error("no warning")
+	}
+	go func() {
+		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
+	}()
+	for i := 0; r.Deaf(); i++ {
+		_, _ = r.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)
+	}
+	if warns() {
+		t.Error("the warning stays")
+	}
+}

@@ -1,0 +1,60 @@
+package pipeline_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// batchAt returns a batch of Postfix messages that were logged at the given time.
+func batchAt(at time.Time, messages ...string) *tail.Batch {
+	b := &tail.Batch{Input: "file:/log", Mark: []byte("1")}
+	for _, m := range messages {
+		b.Lines = append(b.Lines, []byte(at.UTC().Format("2006-01-02T15:04:05.000000Z")+" mx1 postfix/"+m))
+	}
+	return b
+}
+
+// TestKnownSendersSurviveRestart: the log lines of some days make senders known, and a restarted agent knows them too.
+func TestKnownSendersSurviveRestart(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	process := func(at time.Time, messages ...string) { d.Pipeline.Process(batchAt(at, messages...)) }
+	n := 0
+	deliver := func(at time.Time, source string) {
+		n++
+		id := fmt.Sprintf("4ZkQ%dz", n)
+		process(at,
+			fmt.Sprintf("smtpd[7]: %s: client=mail.example.net[%s]", id, source),
+			fmt.Sprintf("qmgr[8]: %s: from=<news%d@example.net>, size=2000, nrcpt=1 (queue active)", id, n),
+			fmt.Sprintf("lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)", id, n))
+	}
+	now := time.Now()
+	for day := range 12 {
+		at := now.AddDate(0, 0, day-12)
+		deliver(at, "192.0.2.1")
+		if day == 3 {
+			deliver(at, "192.0.2.2")
+		}
+		process(at, fmt.Sprintf("smtpd[7]: 4F00000A%02d: client=home[203.0.113.4], sasl_method=PLAIN, sasl_username=reader1@example.org", day))
+	}
+	process(now, "smtpd[7]: 4F00000B01: client=home[203.0.113.5], sasl_method=PLAIN, sasl_username=reader1@example.org")
+	process(now, "qmgr[8]: 4F00000B01: from=<reader1@example.org>, size=2000, nrcpt=1 (queue active)")
+	process(now, "smtp[9]: 4F00000B01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)")
+	d.Known.Hurry()
+	d.Commit(t)
+	for _, d := range []*agenttest.Agent{d, d.Restart(t)} {
+		for source, want := range map[string]string{
+			"192.0.2.1": "mail accepted on 12 days", "192.0.2.2": "", "203.0.113.4": "users log in from it",
+			"198.51.100.3": "our users write to it", "192.0.2.3": "",
+		} {
+			if got := d.Known.Of(netip.MustParseAddr(source), now).String(); got != want {
+				t.Errorf("%s: %q, want %q", source, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,59 @@
+package pipeline_test
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+)
+
+// TestMTARejectBlockSurvivesRestart: a block on the word of a DNS list still counts when the agent has restarted and has asked nobody yet. With other
+// lists in the config it does not.
+func TestMTARejectBlockSurvivesRestart(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	d.State.Put(wiring.MTARejectsKey, fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix()))
+	d.Commit(t)
+	d = d.Restart(t)
+	d.Pipeline.OnMTAReject(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2})
+	p, now := netip.MustParsePrefix("198.51.100.7/32"), time.Now()
+	by := d.Table.Decide(p, now)
+	if !by.Drop || by.Scope != block.ScopeMX || by.By.Cause != block.DNSBL || by.By.List != dnslist.ListNumber("zen.spamhaus.org") || by.Until.After(now.Add(mtareject.Lasts+time.Minute)) {
+		t.Fatalf("%+v", by)
+	}
+	d.Commit(t)
+	next := d.Restart(t)
+	if !next.Table.Decide(p, now).Drop {
+		t.Error("a restart lets it in")
+	}
+	next = d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.FindLists = false }))
+	if next.Table.Decide(p, now).Drop {
+		t.Error("it is still blocked, although the config names its own lists")
+	}
+}
+
+// TestWhyNamesDNSBLOfMTAReject: why and list name the list. The evidence for another block of the same source stays.
+func TestWhyNamesDNSBLOfMTAReject(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	d.State.PutEvidence(netip.MustParsePrefix("198.51.100.7/32"), []byte(`{"reason": "trap 1x"}`))
+	defer func() {
+		if e := d.Pipeline.StoredEvidence(netip.MustParsePrefix("198.51.100.7/32")); e == nil || e.Reason != "trap 1x" {
+			t.Errorf("the evidence is now %+v", e)
+		}
+	}()
+	d.Table.SetRefusing([]uint16{dnslist.ListNumber("zen.spamhaus.org")}, time.Now())
+	d.Pipeline.OnMTAReject(mtareject.Refusal{Source: netip.MustParseAddr("198.51.100.7"), List: "zen.spamhaus.org", Words: "zen.spamhaus.org (XBL)", Sessions: 2, First: time.Now(), Last: time.Now()})
+	w, err := d.Server.Why(netip.MustParsePrefix("198.51.100.7/32"))
+	if err != nil || !strings.HasSuffix(w.Words, "because the mail server refuses it by zen.spamhaus.org") || !strings.Contains(w.Words, "BLOCKED") {
+		t.Errorf("%v: %s", err, w.Words)
+	}
+}

@@ -1,0 +1,199 @@
+package pipeline_test
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
+)
+
+// TestAllowByDomain: four hosts try 500 unknown recipients each. One has a confirmed name in an allowed domain. It is not
+// blocked, and `why` gives the reason. The others only claim such a name, or have none, and are blocked.
+func TestAllowByDomain(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	for a, name := range map[string]string{"198.18.0.1": "mta1.yahoo.test.", "198.18.0.2": "mta2.yahoo.test.", "198.18.0.4": "mail.notyahoo.test."} {
+		n.Set(resolvetest.Reverse(t, a), "PTR", name)
+		if a != "198.18.0.2" {
+			n.Set(name, "A", a)
+		}
+	}
+	stop := d.RunLookups(t)
+	for _, a := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4"} {
+		d.GuessRecipients(a, 500)
+	}
+	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.4"} {
+		agenttest.Eventually(t, a+" is blocked", func() bool { return d.Drops(a) })
+	}
+	p := netip.MustParsePrefix("198.18.0.1/32")
+	agenttest.Eventually(t, "the allowed one is known to the table", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
+	w, err := d.Server.Why(p)
+	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by domain:yahoo.test") {
+		t.Errorf("%v %+v", err, w.Words)
+	}
+	if len(w.History) != 1 || w.History[0].Action != "spare" {
+		t.Errorf("%+v", w.History)
+	}
+
+	// The allow survives a restart without any query.
+	stop()
+	d.Commit(t)
+	if rule, ok := d.Restart(t).Names.Allowed(p.Addr()); !ok || rule != "domain:yahoo.test" {
+		t.Errorf("after a restart: %q", rule)
+	}
+}
+
+// TestVerdictWaitsForReverseLookup: while the DNS does not answer, lines are processed and the verdict waits, also in the state file. Then the
+// source is blocked and looked up again. When its name is known, it is let in.
+func TestVerdictWaitsForReverseLookup(t *testing.T) {
+	t.Parallel()
+	n, r, ahead := resolvetest.Serve(t)
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	rev := resolvetest.Reverse(t, "198.18.0.1")
+	n.Hush(rev)
+	d.GuessRecipients("198.18.0.1", 100) // no lookup runs yet, so reading would hang here if it waited for one
+	if d.Drops("198.18.0.1") || len(d.Pipeline.Pending()) != 1 {
+		t.Fatal("the verdict does not wait")
+	}
+	d.Commit(t)
+	// The agent is killed. The next one continues with the verdict.
+	next := d.Restart(t)
+	if len(next.Pipeline.Pending()) != 1 || next.Pipeline.Pending()[netip.MustParsePrefix("198.18.0.1/32")].Verdict.Evidence.Score < 100 {
+		t.Fatalf("after a restart: %+v", next.Pipeline.Pending())
+	}
+	next.RunLookups(t)
+	agenttest.Eventually(t, "it is blocked in the end", func() bool { return next.Drops("198.18.0.1") })
+	agenttest.Eventually(t, "it is to be asked for again", func() bool { return next.Pipeline.Retries() == 1 })
+
+	n.Set(rev, "PTR", "mta1.yahoo.test.")
+	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
+	ahead.Store(int64(time.Minute)) // the resolver no longer remembers the failure
+	next.Pipeline.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
+	agenttest.Eventually(t, "it is let in", func() bool { return !next.Drops("198.18.0.1") })
+	if next.Pipeline.Retries() != 0 {
+		t.Error("it is asked for for ever")
+	}
+}
+
+// TestVerdictDoesNotWaitForUnreachableResolver: while no server answers at all, verdicts do not wait for names.
+func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("skipped: long")
+	}
+	n, r, _ := resolvetest.Serve(t)
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
+		n.Hush(name)
+	}
+	if r.Deaf() {
+		t.Error("deaf before anything was asked")
+	}
+	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		if _, err := r.Lookup(ctx, name, dns.TypeA); err == nil {
+			t.Error("an answer")
+		}
+		cancel()
+	}
+	if !r.Deaf() {
+		t.Error("not deaf")
+	}
+	d.GuessRecipients("198.18.0.1", 50)
+	if !d.Drops("198.18.0.1") || d.Pipeline.Retries() != 1 {
+		t.Error("it waits")
+	}
+	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Deaf() {
+		t.Errorf("deaf after an answer: %v", err)
+	}
+}
+
+// TestPendingVerdictsAreLimited: if there are many verdicts at once, they wait at the same time, and only a limited number waits.
+func TestPendingVerdictsAreLimited(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	var list []string
+	for i := range 2 * pipeline.MaxHeld {
+		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
+		n.Hush(resolvetest.Reverse(t, a))
+		list = append(list, a)
+	}
+	for _, a := range list {
+		d.GuessRecipients(a, 50)
+	}
+	if len(d.Pipeline.Pending()) != pipeline.MaxHeld || !d.Drops(list[len(list)-1]) {
+		t.Fatalf("%d wait", len(d.Pipeline.Pending()))
+	}
+	stop := d.RunLookups(t)
+	stop() // an agent that stops leaves no waiting verdicts
+	for _, a := range list {
+		if !d.Drops(a) {
+			t.Fatalf("%s is not blocked", a)
+		}
+	}
+	if len(d.Pipeline.Pending()) != 0 {
+		t.Errorf("%d wait still", len(d.Pipeline.Pending()))
+	}
+}
+
+// TestAllowlistLookupAddsNoPoints: names that are looked up to spare a source never count against it.
+func TestAllowlistLookupAddsNoPoints(t *testing.T) {
+	t.Parallel()
+	n, r, _ := resolvetest.Serve(t)
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
+	d.RunLookups(t)
+	for range 30 {
+		d.SMTPD("connect from unknown[198.18.0.9]")
+	}
+	agenttest.Eventually(t, "it is asked for", func() bool { s := d.Lists.Engine().Status(); return s.Done == 1 })
+	asked := n.Asked(resolvetest.Reverse(t, "198.18.0.9"))
+	if asked != 1 {
+		t.Errorf("asked %d times", asked)
+	}
+	if acc, ok := d.Pipeline.Lookup(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
+		t.Errorf("%+v", acc)
+	}
+}
+
+// FuzzHeld: with any waiting verdicts in the state file, the result is either a normal automatic block or none.
+func FuzzHeld(f *testing.F) {
+	v := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
+	b, err := json.Marshal([]pipeline.Held{{Verdict: v, Source: v.Prefix.Addr()}})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(b)
+	for _, was := range []string{`"198.18.0.1/32"`, `"198.18.0.1"`, `"mx"`, `"dictionary"`} {
+		for _, is := range []string{`""`, `"0.0.0.0/0"`, `"127.0.0.0/8"`, `"::ffff:198.18.0.1"`, `"all"`, `"manual"`, `null`, `7`} {
+			f.Add([]byte(strings.ReplaceAll(string(b), was, is)))
+		}
+	}
+	f.Add([]byte("["))
+	f.Add([]byte(`[{},{"verdict":{"Prefix":"::/0","Source":"::/0","Until":"9999-12-31T23:59:59Z"},"source":"::1"}]`))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		d := agenttest.New(t)
+		d.State.Put(pipeline.HeldKey, b)
+		d.Commit(t)
+		d = d.Restart(t)
+		list, _ := d.Table.List(block.Query{All: true}, time.Now())
+		for _, e := range list {
+			p := e.Prefix
+			if e.Kind != block.Block || e.Cause == block.Manual || time.Until(e.Until) > 169*time.Hour || p.Bits() < map[bool]int{true: 24, false: 48}[p.Addr().Is4()] || p.Addr().IsLoopback() {
+				t.Fatalf("%q makes %+v", b, e.Entry)
+			}
+		}
+	})
+}

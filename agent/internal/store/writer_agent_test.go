@@ -1,0 +1,122 @@
+package store_test
+
+import (
+	"net/netip"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// TestUnblockSurvivesKill: a change by a person is on disk while many blocks still wait, and it survives a kill.
+func TestUnblockSurvivesKill(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 100), Mark: []byte("1")})
+	d.Commit(t)
+	for i := range 5 {
+		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Mark: []byte("2")})
+		d.State.Cut()
+	}
+	innocent, other := netip.PrefixFrom(agenttest.Attacker(7), 32), netip.PrefixFrom(agenttest.Attacker(8), 32)
+	if _, err := d.Server.Unblock("root", []netip.Prefix{innocent}, 0, "a customer"); err != nil {
+		t.Fatal(err)
+	}
+	next := d.Restart(t)
+	now := time.Now()
+	if n := next.Table.Count(now).Blocks; n != 99 {
+		t.Fatalf("%d blocks are on disk: the answer waited for them", n)
+	}
+	if next.Table.Decide(innocent, now).Drop || !next.Table.Decide(other, now).Drop {
+		t.Errorf("after a kill: %+v and %+v", next.Table.Decide(innocent, now), next.Table.Decide(other, now))
+	}
+	if a, ok := next.Pipeline.Lookup(innocent.Addr(), now); ok && a.Evidence.Score > 0 {
+		t.Errorf("after a kill it has its old score of %.0f again", a.Evidence.Score)
+	}
+	if h, err := next.State.History(innocent, 10); err != nil || len(h) != 2 || h[0].Action != "unblock" {
+		t.Errorf("history: %v, %v", h, err)
+	}
+
+	d.Commit(t)
+	next = d.Restart(t)
+	if n := next.Table.Count(now).Blocks; n != 599 {
+		t.Errorf("%d blocks, not 599", n)
+	}
+	if next.State.Resets() != nil {
+		t.Errorf("scores are reset again at each start: %v", next.State.Resets())
+	}
+}
+
+// TestHistoryOrdersBlockBeforeUnblock: a source is blocked and unblocked at once. The history shows both in this order.
+func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 1), Mark: []byte("1")})
+	p := netip.MustParsePrefix("20.0.0.0/32")
+	if _, err := d.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // first in memory, then on disk
+		h, err := d.State.History(p, 10)
+		if err != nil || len(h) != 2 || h[0].Action != "unblock" || h[1].Action != "block" {
+			t.Errorf("history: %v, %v", h, err)
+		}
+		d.Commit(t)
+	}
+}
+
+// TestTruncatedFileIsRecreated: somebody truncates the state file of a running agent. The agent writes all blocks into a new file.
+func TestTruncatedFileIsRecreated(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 400), Mark: []byte("1")})
+	d.Commit(t)
+	if err := os.Truncate(d.Config.State, 8192); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.Server.Why(netip.MustParsePrefix("20.7.0.0/32")); err != nil {
+		t.Errorf("why: %v", err)
+	}
+	if _, err := d.Server.Block("root", netip.MustParsePrefix("198.18.0.1/32"), 0, true, ""); err != nil {
+		t.Errorf("block: %v", err)
+	}
+	next := d.Restart(t)
+	if n := next.Table.Count(time.Now()).Blocks; n != 401 || next.State.Seed() != d.State.Seed() {
+		t.Errorf("%d blocks are in the new file, seed %d for %d", n, next.State.Seed(), d.State.Seed())
+	}
+	if d.Warnings.All()["state"] == "" {
+		t.Error("nothing tells of it")
+	}
+}
+
+// TestFileIsCopiedWeekly: the state file is copied once a week, also across a restart.
+func TestFileIsCopiedWeekly(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	now := time.Now()
+	is := func() os.FileInfo {
+		fi, err := os.Stat(d.Config.State)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return fi
+	}
+	for day, want := range []bool{true, false, false, false, false, false, false, true, false} {
+		before := is()
+		d.State.Renew(now.AddDate(0, 0, day))
+		if got := !os.SameFile(before, is()); got != want {
+			t.Errorf("day %d: copied %v", day, got)
+		}
+		d.Commit(t)
+	}
+	for day, want := range map[int]bool{13: false, 15: true} {
+		next := d.Restart(t)
+		before, _ := os.Stat(next.Config.State)
+		next.State.Renew(now.AddDate(0, 0, day))
+		if after, _ := os.Stat(next.Config.State); os.SameFile(before, after) == want {
+			t.Errorf("after a restart, day %d: copied %v", day, !want)
+		}
+	}
+}
