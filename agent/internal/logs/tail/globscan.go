@@ -172,6 +172,10 @@ func (w *globber) beginAll(found []match) {
 	if w.first && len(found) > 1 {
 		back = max(back/int64(len(found)), 16<<20)
 	}
+	if pace := w.opts.File.Pace; pace != nil { // no file may read ahead before the last one has joined
+		pace.join(w.g.ID())
+		defer pace.leave(w.g.ID())
+	}
 	taken := w.taken()
 	for _, m := range found {
 		w.begin(m, back, taken)
