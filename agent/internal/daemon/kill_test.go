@@ -27,7 +27,6 @@ import (
 // TestKilledUnderLoad kills the agent at random points while two logs are written and rotated. At the end, each source must
 // have the score that it gets if all lines are read once without a kill. There are 5 rounds, and 100 with MXSHIELD_TEST_LONG=1.
 func TestKilledUnderLoad(t *testing.T) {
-	t.Parallel()
 	rounds := 5
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		rounds = 100
