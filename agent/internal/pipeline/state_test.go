@@ -1,4 +1,4 @@
-package daemon
+package pipeline_test
 
 import (
 	"compress/gzip"
@@ -6,18 +6,20 @@ import (
 	"math"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // openFixture starts an agent on a copy of a compressed state file. No record may be rejected.
-func openFixture(t *testing.T, path string) *agent {
+func openFixture(t *testing.T, path string) *agenttest.Agent {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -32,12 +34,8 @@ func openFixture(t *testing.T, path string) *agent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "state.db"), b, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	d := openTrapped(t, dir)
-	if w := d.Alarms.All()["state"]; w != "" {
+	d := agenttest.Open(t, b, agenttest.Trap)
+	if w := d.Warnings.All()["state"]; w != "" {
 		t.Errorf("%s", w)
 	}
 	return d
@@ -46,6 +44,7 @@ func openFixture(t *testing.T, path string) *agent {
 // TestStateOfRelease030 opens a state file that commit 3087e3ec wrote after it had read four days of a synthetic log and
 // run block, unblock and allow.
 func TestStateOfRelease030(t *testing.T) {
+	t.Parallel()
 	d := openFixture(t, "testdata/state-0.3.0.db.gz")
 	then := time.Date(2026, 12, 25, 20, 47, 30, 0, time.UTC)
 	decide := func(a string) block.Decision {
@@ -77,7 +76,7 @@ func TestStateOfRelease030(t *testing.T) {
 	}
 
 	evidence := func(a string) score.Evidence {
-		x, _ := d.Scorer.Lookup(netip.MustParseAddr(a), then)
+		x, _ := d.Pipeline.Lookup(netip.MustParseAddr(a), then)
 		return x.Evidence
 	}
 	if e := evidence("198.18.4.4"); e.Counts[maillog.AuthFailure] != 3 || math.Round(e.Score) != 45 {
@@ -93,17 +92,17 @@ func TestStateOfRelease030(t *testing.T) {
 	// This message was not yet in the queue when the agent stopped.
 	var e maillog.Event
 	const line = "2026-12-25T20:47:29+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
-	d.Parser.Switch("file:/srv/mail.log", maillog.Auto)
-	if !d.Parser.Parse([]byte(line), then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
+	if !d.Pipeline.Parse("file:/srv/mail.log", line, then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
 		t.Errorf("the parser's state is lost: %+v", e)
 	}
 }
 
-// TestStateOfFirstRelease: the agent opens a state file of 0.1.0 without refusing a record, and uses its content.
+// TestStateOfRelease010: the agent opens a state file of 0.1.0 without refusing a record, and uses its content.
 // testdata/state-0.1.0.db.gz was written by an agent of that release. It read a made-up log, and got one command of each kind.
-func TestStateOfFirstRelease(t *testing.T) {
+func TestStateOfRelease010(t *testing.T) {
+	t.Parallel()
 	d := openFixture(t, "testdata/state-0.1.0.db.gz")
-	if at := d.Scorer.Began(); !at.IsZero() {
+	if at := d.Pipeline.Installed(); !at.IsZero() {
 		t.Errorf("an upgraded installation counts as new: %v", at)
 	}
 	then := time.Date(2026, 12, 18, 6, 10, 26, 0, time.UTC)
@@ -118,7 +117,7 @@ func TestStateOfFirstRelease(t *testing.T) {
 		accepted, unknown uint32
 		spared            string
 	}) {
-		x, ok := d.Scorer.Lookup(netip.MustParseAddr(a), then)
+		x, ok := d.Pipeline.Lookup(netip.MustParseAddr(a), then)
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
@@ -145,24 +144,72 @@ func TestStateOfFirstRelease(t *testing.T) {
 	// This message was not delivered yet when the agent stopped.
 	var e maillog.Event
 	const line = "2026-12-18T06:10:27+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
-	d.Parser.Switch("file:/srv/mail.log", maillog.Auto)
-	if !d.Parser.Parse([]byte(line), then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
+	if !d.Pipeline.Parse("file:/srv/mail.log", line, then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
 		t.Errorf("what the parser knew is lost: %+v", e)
 	}
 }
 
-// TestInstalled: a new state file makes a new installation, and it stays that after a restart.
-func TestInstalled(t *testing.T) {
-	d := openTrapped(t, t.TempDir())
-	began := d.Scorer.Began()
+// TestInstallTimeSurvivesRestart: a new state file makes a new installation, and it stays that after a restart.
+func TestInstallTimeSurvivesRestart(t *testing.T) {
+	t.Parallel()
+	d := agenttest.New(t, agenttest.Trap)
+	began := d.Pipeline.Installed()
 	if age := time.Since(began); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
 	}
-	d.Take(&tail.Batch{Input: "file:/log", Lines: attackLines(0, 10), Mark: []byte("1")})
-	if err := d.Keeper.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	if again := d.onDisk(t).Scorer.Began(); !again.Equal(began) {
+	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Mark: []byte("1")})
+	d.Commit(t)
+	if again := d.Restart(t).Pipeline.Installed(); !again.Equal(began) {
 		t.Errorf("installed %v, after the restart %v", began, again)
 	}
+}
+
+// TestWrongClockExpiresNothing: an agent starts while the clock is a year ahead. That deletes no account and no known sender, also not from
+// the state file. If the clock stands for an hour, it is right, and they are too old.
+func TestWrongClockExpiresNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := netip.MustParseAddr("198.18.0.1")
+		d := agenttest.New(t, agenttest.Trap)
+		e := maillog.Event{Kind: maillog.AuthSuccess, Source: client, Login: []byte("anna"), User: 7, Time: time.Now()}
+		d.Logins.Note(&e, e.Time)
+		d.Known.Note(&e, e.Time)
+		d.Pipeline.Process(batchAt(e.Time,
+			"submission/smtpd[7]: 4F00000A01: client=home[198.18.0.1], sasl_method=PLAIN, sasl_username=anna",
+			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
+			"smtp[9]: 4F00000A01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)",
+			"qmgr[8]: 4F00000A01: removed"))
+		look := func(d *agenttest.Agent) (accounts int, known, mail bool) {
+			now := d.Table.Steady(time.Now())
+			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
+			d.Accounts.AddMail(&anna, now)
+			return len(d.Logins.About("anna", now).Accounts), d.Known.Of(client, now).Login, anna.Accounts[0].Mail != nil
+		}
+		save := func(d *agenttest.Agent) {
+			d.Known.Hurry()
+			d.Accounts.ForceSave()
+			d.Commit(t)
+		}
+		save(d)
+		time.Sleep(365 * 24 * time.Hour)
+		for range 2 { // the first one writes what it knows
+			d = d.Restart(t)
+			for range 30 {
+				time.Sleep(time.Minute / 2)
+				now := d.Table.Steady(time.Now())
+				d.Accounts.Tick(now)
+			}
+			if accounts, known, mail := look(d); accounts != 1 || !known || !mail {
+				t.Errorf("while the clock is wrong: %d accounts, known %v, habits %v", accounts, known, mail)
+			}
+			save(d)
+		}
+		time.Sleep(time.Hour)
+		for range 20 {
+			now := d.Table.Steady(time.Now())
+			d.Accounts.Tick(now)
+		}
+		if accounts, known, mail := look(d); accounts != 0 || known || mail {
+			t.Errorf("a year later: %d accounts, known %v, habits %v", accounts, known, mail)
+		}
+	})
 }

@@ -1,12 +1,10 @@
-package daemon
+package pipeline_test
 
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -18,13 +16,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
-	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
-	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
@@ -77,38 +73,29 @@ func (l listed) FCrDNS(context.Context, netip.Addr) resolve.Names {
 	return resolve.Names{State: resolve.StateVerified}
 }
 
-// bareDaemon returns what take needs, without files, sockets and kernel. If r is nil, there are no lists.
-func bareDaemon(t testing.TB, r dnslist.Resolver, sites ...string) *agent {
-	cfg := config.Default()
-	cfg.Senders = nil                                  // no server answers here, so no verdict may wait for names
-	cfg.State = filepath.Join(t.TempDir(), "state.db") // not that of the host
-	log := slog.New(slog.DiscardHandler)
-	d := &agent{dispatch.Join(pipeline.New(cfg, "test", nil, nil, log, health.NewWarnings(log)))}
-	d.Keeper.Seed = 1
-
-	d.NewScorer()
-	d.Inputs = inputs.New(cfg, nil, log, d.Alarms)
-	var err error
-	if err = d.OpenCluster(nil); err != nil {
-		t.Fatal(err)
-	}
-	d.OpenNeverBlock()
-	for _, s := range sites {
-		l, err := dnslist.ParseSite(s)
-		if err != nil {
-			t.Fatal(err)
+// lists returns an Option that configures the DNS lists in sites, with r to answer their queries. If r is nil, there are
+// no lists.
+func lists(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
+	return func(o *wiring.Options) {
+		o.Config.DNS.FindLists = false
+		if r == nil {
+			return
 		}
-		cfg.DNS.Lists = append(cfg.DNS.Lists, l)
+		o.Querier = r
+		for _, s := range sites {
+			l, err := dnslist.ParseSite(s)
+			if err != nil {
+				t.Fatal(err)
+			}
+			o.Config.DNS.Lists = append(o.Config.DNS.Lists, l)
+		}
 	}
-	d.Lists = pipeline.NewDNSLists(d.Pipeline, r)
-	d.Judges = d.NewJudge()
-	d.NewParser()
-	if r != nil {
-		ctx, cancel := context.WithCancel(context.Background())
-		done := make(chan struct{})
-		go func() { _ = d.Lists.Engine.Run(ctx); close(done) }()
-		t.Cleanup(func() { cancel(); <-done })
-	}
+}
+
+// withLists returns an agent with these lists, and runs their queries.
+func withLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
+	d := agenttest.New(t, lists(t, r, sites...))
+	agenttest.Go(t, func(ctx context.Context) { _ = d.Lists.Run(ctx) })
 	return d
 }
 
@@ -129,14 +116,15 @@ func newSources(n, round int, sessions bool) *tail.Batch {
 	return b
 }
 
-// TestTakeNeverWaits: the resolver never answers, and ten thousand new sources appear. A few are looked up, and the others are
-// dropped and counted. If take waits for the DNS, the test hangs.
-func TestTakeNeverWaits(t *testing.T) {
+// TestProcessDoesNotWaitForDNS: the resolver never answers, and ten thousand new sources appear. A few are looked up, and the others are
+// dropped and counted. If Process waits for the DNS, the test hangs.
+func TestProcessDoesNotWaitForDNS(t *testing.T) {
+	t.Parallel()
 	r := hangs{make(chan struct{}, 1)}
-	d := bareDaemon(t, r, "bl.example.net")
-	d.Take(newSources(20_000, 0, false))
+	d := withLists(t, r, "bl.example.net")
+	d.Pipeline.Process(newSources(20_000, 0, false))
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		s := d.Lists.Engine.Status()
+		s := d.Lists.Engine().Status()
 		if s.Asked+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
 			break
 		}
@@ -144,118 +132,103 @@ func TestTakeNeverWaits(t *testing.T) {
 			t.Fatalf("%+v", s)
 		}
 	}
-	if d.Events[maillog.Postfix][maillog.Connect] != 20_000 {
-		t.Errorf("%d lines were read", d.Events[maillog.Postfix][maillog.Connect])
+	if d.Pipeline.Events()[maillog.Postfix][maillog.Connect] != 20_000 {
+		t.Errorf("%d lines were read", d.Pipeline.Events()[maillog.Postfix][maillog.Connect])
 	}
 	<-r.asked // it must have asked at least once
 }
 
-// lines passes log lines to the daemon, and waits until the engine has processed their sources.
-func (d *agent) lines(t *testing.T, text ...string) {
+// processAndWait processes smtpd messages, and waits until the queries for their sources have finished.
+func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
 	t.Helper()
-	b := &tail.Batch{Input: "file:test", Read: time.Now()}
-	for _, s := range text {
-		b.Lines = append(b.Lines, []byte(b.Read.Format(time.Stamp)+" mx postfix/smtpd[7]: "+s))
-	}
-	d.Take(b)
+	d.SMTPD(text...)
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
-		if s := d.Lists.Engine.Status(); s.Waiting == 0 && s.Done == s.Asked {
+		if s := d.Lists.Engine().Status(); s.Waiting == 0 && s.Done == s.Asked {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%+v", d.Lists.Engine.Status())
+			t.Fatalf("%+v", d.Lists.Engine().Status())
 		}
 	}
-}
-
-// readLine passes one line to the daemon.
-func (d *agent) readLine(text string) {
-	now := time.Now()
-	d.Take(&tail.Batch{Input: "file:test", Read: now, Lines: [][]byte{[]byte(now.Format(time.Stamp) + " mx postfix/smtpd[7]: " + text)}})
 }
 
 func rejected(a string) string {
 	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", a)
 }
 
-func unknown(a string) string {
-	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<x@example.org> proto=ESMTP helo=<h>", a)
-}
-
 // TestRejectionsNeedConfirmation: a refusal because of a list only counts if our own query confirms it. It does not matter
 // which comes first.
 func TestRejectionsNeedConfirmation(t *testing.T) {
+	t.Parallel()
 	r := listed{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
 			return "127.0.0.3"
 		}
 		return ""
 	}}
-	d := bareDaemon(t, r, "bl.example.net=127.0.0.[2..11]")
+	d := withLists(t, r, "bl.example.net=127.0.0.[2..11]")
 	many := func(a string, n int) []string { return slices.Repeat([]string{rejected(a)}, n) }
-	d.lines(t, many("198.18.0.1", 4)...) // 35 + 4*20
-	if !drops(d, "198.18.0.1") {
+	processAndWait(t, d, many("198.18.0.1", 4)...) // 35 + 4*20
+	if !d.Drops("198.18.0.1") {
 		t.Error("a confirmed rejection does not block")
 	}
 	for range 10 {
-		d.lines(t, many("198.18.0.2", 50)...)
+		processAndWait(t, d, many("198.18.0.2", 50)...)
 	}
-	if drops(d, "198.18.0.2") {
+	if d.Drops("198.18.0.2") {
 		t.Error("an unconfirmed rejection blocks")
 	}
-	d.lines(t, "connect from unknown[198.18.0.4]")
-	if drops(d, "198.18.0.4") {
+	processAndWait(t, d, "connect from unknown[198.18.0.4]")
+	if d.Drops("198.18.0.4") {
 		t.Error("35 points block")
 	}
-	d.lines(t, many("198.18.0.4", 3)...)
-	if drops(d, "198.18.0.4") {
+	processAndWait(t, d, many("198.18.0.4", 3)...)
+	if d.Drops("198.18.0.4") {
 		t.Error("35 points and three rejections block")
 	}
-	d.lines(t, many("198.18.0.4", 1)...)
-	if !drops(d, "198.18.0.4") {
+	processAndWait(t, d, many("198.18.0.4", 1)...)
+	if !d.Drops("198.18.0.4") {
 		t.Error("35 points and four rejections do not block")
 	}
 }
 
-func drops(d *agent, a string) bool {
-	return d.Table.Decide(netip.PrefixFrom(netip.MustParseAddr(a), 32), time.Now()).Drop
-}
-
-// TestOldLinesAskNobody: sources of old lines are not looked up.
-func TestOldLinesAskNobody(t *testing.T) {
-	d := bareDaemon(t, hangs{make(chan struct{}, 1)}, "bl.example.net")
+// TestOldLinesCauseNoQueries: sources of old lines are not looked up.
+func TestOldLinesCauseNoQueries(t *testing.T) {
+	t.Parallel()
+	d := withLists(t, hangs{make(chan struct{}, 1)}, "bl.example.net")
 	b := &tail.Batch{Input: "file:test", Read: time.Now()}
 	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
 		for _, s := range []string{"connect from unknown[198.18.0.1]", rejected("198.18.0.1")} {
 			b.Lines = append(b.Lines, []byte(b.Read.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
 		}
 	}
-	d.Take(b)
-	if s := d.Lists.Engine.Status(); s.Asked != 0 || d.Events[maillog.Postfix][maillog.DNSBLReject] != 2 {
+	d.Pipeline.Process(b)
+	if s := d.Lists.Engine().Status(); s.Asked != 0 || d.Pipeline.Events()[maillog.Postfix][maillog.DNSBLReject] != 2 {
 		t.Errorf("%+v", s)
 	}
 }
 
-// TestWelcome: a source that a list recommends is only blocked for twice as many points.
-func TestWelcome(t *testing.T) {
+// TestDNSWLRaisesThreshold: a source that a list recommends is only blocked for twice as many points.
+func TestDNSWLRaisesThreshold(t *testing.T) {
+	t.Parallel()
 	r := listed{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." {
 			return "127.0.9.3"
 		}
 		return ""
 	}}
-	d := bareDaemon(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
+	d := withLists(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
 	offend := func(a string, n int) {
-		d.lines(t, "connect from unknown["+a+"]")
-		d.lines(t, slices.Repeat([]string{unknown(a)}, n)...)
+		processAndWait(t, d, "connect from unknown["+a+"]")
+		processAndWait(t, d, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, n)...)
 	}
 	offend("198.18.0.1", 30)
 	offend("198.18.0.2", 30)
-	if drops(d, "198.18.0.1") || !drops(d, "198.18.0.2") {
-		t.Errorf("welcome: %t, unknown: %t", drops(d, "198.18.0.1"), drops(d, "198.18.0.2"))
+	if d.Drops("198.18.0.1") || !d.Drops("198.18.0.2") {
+		t.Errorf("welcome: %t, unknown: %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
 	}
 	offend("198.18.0.1", 20)
-	if !drops(d, "198.18.0.1") {
+	if !d.Drops("198.18.0.1") {
 		t.Error("a welcome makes immune")
 	}
 }
@@ -287,13 +260,13 @@ func BenchmarkTake(b *testing.B) {
 				batch := newSources(10_000, i%100, c.sessions)
 				lines += len(batch.Lines)
 				for k, r := range []dnslist.Resolver{nil, hangs{make(chan struct{}, 1)}} {
-					d := bareDaemon(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
-					d.Take(newSources(10_000, 101, c.sessions)) // the state of an agent that has run for a while
+					d := withLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
+					d.Pipeline.Process(newSources(10_000, 101, c.sessions)) // the state of an agent that has run for a while
 					if c.seen {
-						d.Take(batch)
+						d.Pipeline.Process(batch)
 					}
 					began := spent()
-					d.Take(batch)
+					d.Pipeline.Process(batch)
 					took[k] += spent() - began
 				}
 			}
@@ -304,14 +277,14 @@ func BenchmarkTake(b *testing.B) {
 	}
 }
 
-// TestDeafResolver: status warns when no DNS server answers, and stops when one does.
-func TestDeafResolver(t *testing.T) {
+// TestStatusWarnsOfUnreachableResolver: status warns when no DNS server answers, and stops when one does.
+func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
+	t.Parallel()
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	d := bareDaemon(t, listed{func(string) string { return "" }}, "bl.example.net")
 	var passed atomic.Int64
 	now := func() time.Time { return time.Now().Add(time.Duration(passed.Load())) }
 	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(c.LocalAddr().String())}, Timeout: 20 * time.Millisecond, Now: now})
@@ -319,7 +292,7 @@ func TestDeafResolver(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	d.Resolver = r
+	d := agenttest.New(t, agenttest.Resolver(r), lists(t, listed{func(string) string { return "" }}, "bl.example.net"))
 	warns := func() bool {
 		var s control.Status
 		warnings := map[string]string{}

@@ -1,4 +1,4 @@
-package daemon
+package allowlist_test
 
 import (
 	"net/netip"
@@ -7,14 +7,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestOwnMX: the MXs of our own domains pass on hundreds of guesses. They are not blocked, and `why` gives the reason. Their
+// TestOwnMXIsNotBlocked: the MXs of our own domains pass on hundreds of guesses. They are not blocked, and `why` gives the reason. Their
 // addresses are still known after a restart, and if the DNS fails. The MX of another domain is blocked.
-func TestOwnMX(t *testing.T) {
+func TestOwnMXIsNotBlocked(t *testing.T) {
 	n, r, ahead := resolvetest.Serve(t)
 	n.Set("example.org.", "MX", "10 mx2.example.org.")
 	n.Set("mx2.example.org.", "A", "198.18.0.2")
@@ -24,23 +25,22 @@ func TestOwnMX(t *testing.T) {
 	n.Set("nomail.example.org.", "A", "198.18.0.9")
 	n.Set("odd.example.org.", "MX", "0 odd.example.org.")
 	n.Set("odd.example.org.", "A", "127.0.0.1")
-	d := namedDaemon(t, r, "domain:yahoo.test")
-	d.Config.OwnDomains = []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
-	d.OpenNeverBlock()
-	mxs := d.MXs
 	t.Setenv("PATH", t.TempDir()) // no Postfix here
+	own := []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
+	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"), agenttest.Config(func(c *config.Config) { c.OwnDomains = own }))
+	mxs := d.MXs
 	if !mxs.Refresh(t.Context()) {
 		t.Error("not all could be asked for")
 	}
-	d.Never.Refresh(t.Context(), false)
-	stop := d.runNames(t)
+	d.Rules.Refresh(t.Context(), false)
+	stop := d.RunLookups(t)
 	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
-		d.read(a, 300)
+		d.GuessRecipients(a, 300)
 	}
-	eventually(t, "the stranger is blocked", func() bool { return drops(d, "198.18.0.9") })
+	agenttest.Eventually(t, "the stranger is blocked", func() bool { return d.Drops("198.18.0.9") })
 	stop()
 	for a, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
-		w, err := api.New(d.Office, nil, nil).Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
+		w, err := d.Server.Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
 		if err != nil || w.Decision.Drop || w.Decision.Rule != "sender_allow" || !strings.Contains(w.Words, "would be blocked because of 300 unknown recipients") || !strings.Contains(w.Words, rule) {
 			t.Errorf("%s: %v %s", a, err, w.Words)
 		}
@@ -58,13 +58,8 @@ func TestOwnMX(t *testing.T) {
 		t.Errorf("%q", mine)
 	}
 
-	if err := d.Keeper.Commit(); err != nil {
-		t.Fatal(err)
-	}
-	next := namedDaemon(t, r, "domain:yahoo.test")
-	next.Config.OwnDomains, next.Keeper.Kept = d.Config.OwnDomains[:2], d.saved(t)
-	next.OpenNeverBlock()
-	mxs = next.MXs
+	d.Commit(t)
+	mxs = d.Restart(t, agenttest.Config(func(c *config.Config) { c.OwnDomains = own[:2] })).MXs
 	n.Hush("example.org.")
 	n.Set("bare.example.org.", "A", "198.18.0.4")
 	ahead.Store(int64(2 * time.Hour))
@@ -74,7 +69,7 @@ func TestOwnMX(t *testing.T) {
 	if domains, got := mxs.Ours(); len(domains) != 2 || !slices.Contains(got, netip.MustParseAddr("198.18.0.2")) || !slices.Contains(got, netip.MustParseAddr("198.18.0.4")) {
 		t.Errorf("%v", got)
 	}
-	if d.Events[maillog.Postfix][maillog.UnknownRecipient] != 900 {
-		t.Errorf("the test shows nothing: %v", d.Events)
+	if d.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient] != 900 {
+		t.Errorf("the test shows nothing: %v", d.Pipeline.Events())
 	}
 }

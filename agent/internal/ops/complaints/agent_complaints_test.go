@@ -1,4 +1,4 @@
-package daemon
+package complaints_test
 
 import (
 	"context"
@@ -12,36 +12,39 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
+	"github.com/mxshield/mxshield/agent/internal/daemon"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
 // mailbox is a host whose users complain.
 type mailbox struct {
-	*reloaded
+	*agenttest.Node
+	t     *testing.T
 	users *control.Client // at the socket for complaints
 	admin *control.Client
 }
 
 func newMailbox(t *testing.T, more ...string) *mailbox {
-	_, resolver, _ := resolvetest.Serve(t)
-	m := &mailbox{reloaded: &reloaded{t: t, dir: t.TempDir(), dns: resolver.Servers()[0].String()}}
-	m.start("dry_run: true\n" + strings.Join(more, ""))
-	m.users, m.admin = control.NewClient(m.path("complain.sock"), 30*time.Second), control.NewClient(m.path("sock"), 30*time.Second)
-	eventually(t, "the socket for complaints is open", func() bool { return control.Answers(m.path("complain.sock")) })
+	m := &mailbox{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
+	m.users, m.admin = control.NewClient(m.Path("complain.sock"), 30*time.Second), control.NewClient(m.Path("sock"), 30*time.Second)
+	agenttest.Eventually(t, "the socket for complaints is open", func() bool { return control.Answers(m.Path("complain.sock")) })
 	return m
 }
 
 // logs appends lines to the mail log, with the time in front.
 func (m *mailbox) logs(at time.Time, lines ...string) {
 	m.t.Helper()
-	f, err := os.OpenFile(m.path("mail.log"), os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	defer f.Close()
+	var b strings.Builder
 	for _, line := range lines {
-		fmt.Fprintf(f, "%s mx1 %s\n", at.Format(time.RFC3339), line)
+		fmt.Fprintf(&b, "%s mx1 %s\n", at.Format(time.RFC3339), line)
 	}
+	m.AppendLog(b.String())
+}
+
+// await waits until ok accepts the status.
+func (m *mailbox) await(what string, ok func(*control.Status) bool) {
+	m.t.Helper()
+	m.Await(what, func() bool { s := m.Status(); return ok(&s) })
 }
 
 // arrives logs a message that a client sends, and returns it as it lies in the mailbox.
@@ -57,14 +60,6 @@ func (m *mailbox) hasHistory() {
 		m.arrives(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day), "198.18.9.9")
 	}
 	m.await("it has read of earlier days", func(s *control.Status) bool { return s.Events["delivered"] == 12 })
-}
-
-func (m *mailbox) why(a string) (w control.Why) {
-	m.t.Helper()
-	if err := m.admin.Get(context.Background(), "/v1/why", url.Values{"prefix": {a}}, &w); err != nil {
-		m.t.Fatal(err)
-	}
-	return w
 }
 
 func received(id, client string) string {
@@ -83,6 +78,7 @@ func (m *mailbox) complain(user, text string, more ...string) (control.Complaine
 
 // TestComplaintsBlock: twenty users complain about the same unknown source, and it is blocked. A known one is not.
 func TestComplaintsBlock(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	m.hasHistory()
 	spam, news := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.arrives(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
@@ -98,10 +94,10 @@ func TestComplaintsBlock(t *testing.T) {
 	if c, err := m.complain("User1@ours.example", spam); err == nil || !strings.Contains(err.Error(), "counts once") {
 		t.Errorf("again: %+v, %v", c, err)
 	}
-	if w := m.why("198.18.0.1"); !w.Decision.Drop || w.Evidence == nil || !strings.HasPrefix(w.Evidence.Words, "20 complaints") {
+	if w := m.Why("198.18.0.1"); !w.Decision.Drop || w.Evidence == nil || !strings.HasPrefix(w.Evidence.Words, "20 complaints") {
 		t.Errorf("%s, %+v", w.Words, w.Evidence)
 	}
-	if w := m.why("198.18.9.9"); w.Decision.Drop || w.Known == nil || w.Known.Counts["complaint"] != 20 {
+	if w := m.Why("198.18.9.9"); w.Decision.Drop || w.Known == nil || w.Known.Counts["complaint"] != 20 {
 		t.Errorf("%s, %+v", w.Words, w.Known)
 	}
 	if err := m.admin.Post(t.Context(), "/v1/unblock", control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Hold: "0s"}, new(control.Done)); err != nil {
@@ -114,6 +110,7 @@ func TestComplaintsBlock(t *testing.T) {
 
 // TestNewsletterFromNewHost: a company that sends newsletters has many hosts. Hundreds sort one from a new host into Junk, and it is not blocked.
 func TestNewsletterFromNewHost(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	m.hasHistory()
 	for day := 2; day > 0; day-- {
@@ -132,6 +129,7 @@ func TestNewsletterFromNewHost(t *testing.T) {
 
 // TestComplaintWithdrawn: who moves a mail out of Junk takes his complaint back, and praises nobody.
 func TestComplaintWithdrawn(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	if c, err := m.complain("anna", spam, "not_spam"); err != nil || !strings.Contains(c.Words, "nothing changes") {
@@ -143,13 +141,14 @@ func TestComplaintWithdrawn(t *testing.T) {
 	if c, err := m.complain("anna", spam, "not_spam"); err != nil || c.Reporters != 0 || !strings.Contains(c.Words, "taken back") {
 		t.Errorf("%+v, %v", c, err)
 	}
-	if w := m.why("198.18.0.1"); w.Known != nil && (w.Known.Score != 0 || w.Known.Counts["complaint"] != 0) {
+	if w := m.Why("198.18.0.1"); w.Known != nil && (w.Known.Score != 0 || w.Known.Counts["complaint"] != 0) {
 		t.Errorf("%+v", w.Known)
 	}
 }
 
-// TestComplaintMistaken: who moves a mail to Junk by mistake, and back at once, has not complained.
-func TestComplaintMistaken(t *testing.T) {
+// TestComplaintWithdrawnAtOnce: who moves a mail to Junk by mistake, and back at once, has not complained.
+func TestComplaintWithdrawnAtOnce(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 20 {
@@ -166,8 +165,9 @@ func TestComplaintMistaken(t *testing.T) {
 	}
 }
 
-// TestListOfOurs: subscribers of a mailing list on this host complain about the list, and not about the host of somebody who wrote to it.
-func TestListOfOurs(t *testing.T) {
+// TestComplaintAboutLocalListIsRejected: subscribers of a mailing list on this host complain about the list, and not about the host of somebody who wrote to it.
+func TestComplaintAboutLocalListIsRejected(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	m.hasHistory()
 	post := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
@@ -186,6 +186,7 @@ func TestListOfOurs(t *testing.T) {
 
 // TestFeedbackLoop: a provider's report about one of our users opens a case, and blocks nobody.
 func TestFeedbackLoop(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	m.logs(time.Now(),
 		"postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[198.18.0.5], sasl_method=PLAIN, sasl_username=carl@ours.example",
@@ -217,7 +218,7 @@ func TestFeedbackLoop(t *testing.T) {
 		}
 	}
 	for _, address := range []string{"198.18.0.5", "198.18.0.6"} {
-		if w := m.why(address); w.Decision.Drop || w.Known != nil && w.Known.Score > 0 {
+		if w := m.Why(address); w.Decision.Drop || w.Known != nil && w.Known.Score > 0 {
 			t.Errorf("%s", w.Words)
 		}
 	}
@@ -226,6 +227,7 @@ func TestFeedbackLoop(t *testing.T) {
 // TestManyComplaints: one reporter complains about a thousand messages of as many sources, in the long test about ten thousand. It takes
 // seconds, and harms nobody.
 func TestManyComplaints(t *testing.T) {
+	t.Parallel()
 	n := 1000
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		n = 10_000
@@ -251,8 +253,9 @@ func TestManyComplaints(t *testing.T) {
 	t.Log("it took", time.Since(start))
 }
 
-// TestComplaintsRefused: each complaint that does not count says why, and status counts it.
-func TestComplaintsRefused(t *testing.T) {
+// TestRejectedComplaintsAreCounted: each complaint that does not count says why, and status counts it.
+func TestRejectedComplaintsAreCounted(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	mail := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for want, text := range map[string]string{
@@ -278,6 +281,7 @@ func TestComplaintsRefused(t *testing.T) {
 
 // TestComplaintsOnSmallHost: where thirty people read mail, two of them are enough. One is not, and a known sender stays.
 func TestComplaintsOnSmallHost(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t)
 	for day := 12; day > 0; day-- {
 		at, id := time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day)
@@ -301,6 +305,7 @@ func TestComplaintsOnSmallHost(t *testing.T) {
 
 // TestSpamReport: a spam that a user has leads to a mail to the abuse desk of its source, blocked or not. One that the log does not know leads to none.
 func TestSpamReport(t *testing.T) {
+	t.Parallel()
 	m := newMailbox(t, "report: {from: abuse@ours.example}\nown_domains: [ours.example]\n")
 	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1") + "To: reader7@ours.example"
 	write := func(text string) (r control.AbuseReport, err error) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -28,22 +29,23 @@ func TestClusterMemory(t *testing.T) {
 	}
 	dir := t.TempDir()
 	// The others are full before it comes, and call it for ever.
-	c := &crew{t: t, dir: t.TempDir(), hosts: []*crewAgent{{bind: "127.0.0.91:7946"}}}
+	c := agenttest.NewCluster(t, Serve)
+	bind := c.Addr(91) + ":7946"
 	began := time.Now().Add(-2 * time.Hour)
 	for i := range origins {
-		o := c.other(fmt.Sprintf("mx%d", i+2), gossip.Wire{Min: 1, Max: 1})
+		o := c.AddReplica(fmt.Sprintf("mx%d", i+2), gossip.Wire{Min: 1, Max: 1}, bind)
 		for k := range each {
 			n := uint32(i*each + k)
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{101, byte(n >> 16), byte(n >> 8), byte(n)}), 32)
 			e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: began.Add(72 * time.Hour), Hits: 12}
-			if _, err := o.table.Apply(e, began.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
+			if _, err := o.Table.Apply(e, began.Add(time.Duration(k)*5*time.Millisecond)); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 	for name, text := range map[string]string{
-		"cluster.key": crewKey + "\n", "mail.log": "",
-		"conf.yaml": fmt.Sprintf("logs: [{file: %[1]s/mail.log}]\ndry_run: true\nbig_senders: false\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ncluster: {name: mx1, bind: \"127.0.0.91:7946\", key_file: %[1]s/cluster.key}\n", dir),
+		"cluster.key": agenttest.ClusterKey + "\n", "mail.log": "",
+		"conf.yaml": fmt.Sprintf("logs: [{file: %[1]s/mail.log}]\ndry_run: true\nbig_senders: false\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ncluster: {name: mx1, bind: %[2]q, key_file: %[1]s/cluster.key}\ndns: {resolvers: [%[3]q]}\n", dir, bind, agenttest.EmptyDNS(t)),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -1,4 +1,4 @@
-package daemon
+package pipeline_test
 
 import (
 	"bytes"
@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -18,7 +19,7 @@ import (
 // crashed is an agent that gets its lines from the test, and saves when the test wants it.
 type crashed struct {
 	t *testing.T
-	*agent
+	*agenttest.Agent
 	at map[string]int // how far each log has been read
 }
 
@@ -27,41 +28,38 @@ const (
 	crashDovecot = "file:/log/dovecot.log"
 )
 
-// openCrashed starts an agent from the state file in dir, as serve does.
-func openCrashed(t *testing.T, dir string) *crashed {
+// openCrashed starts an agent with the given content of the state file.
+func openCrashed(t *testing.T, state []byte) *crashed {
 	t.Helper()
-	d := bareDaemon(t, nil)
-	d.Config = busyConfig()
-	d.Config.Senders, d.Node = nil, "test"
-	d.Config.State = filepath.Join(dir, "state.db")
-	for _, id := range []string{crashMail, crashDovecot} {
-		d.Inputs.All = append(d.Inputs.All, tail.NewFile(strings.TrimPrefix(id, "file:"), tail.FileOptions{}))
+	d := agenttest.Open(t, state, agenttest.Config(func(c *config.Config) {
+		c.Weights = agenttest.BusyConfig().Weights
+		c.Logs = append(c.Logs, config.Log{File: c.Logs[0].File + "2"}) // the parser must expect several logs
+		if err := os.WriteFile(c.Logs[1].File, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}))
+	if len(d.Warnings.All()) > 0 {
+		t.Fatal(d.Warnings.All())
 	}
-	marks, err := d.OpenState()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(d.Alarms.All()) > 0 {
-		t.Fatal(d.Alarms.All())
-	}
-	d.Judges = d.NewJudge()
-	c := &crashed{t: t, agent: d, at: map[string]int{}}
-	for id, m := range marks {
+	c := &crashed{t: t, Agent: d, at: map[string]int{}}
+	for id, m := range d.Pipeline.Checkpoints() {
 		var n int
 		if err := json.Unmarshal(m, &n); err != nil {
 			t.Fatal(err)
 		}
 		c.at[id] = n
 	}
-	d.NewParser()
 	return c
 }
 
-func (c *crashed) save() {
+// state returns the content of the state file.
+func (c *crashed) state() []byte {
 	c.t.Helper()
-	if err := c.Keeper.Commit(); err != nil {
+	b, err := os.ReadFile(c.Config.State)
+	if err != nil {
 		c.t.Fatal(err)
 	}
+	return b
 }
 
 // readOn reads the rest of the logs in batches of a few lines. One log may be far ahead of the other. It calls after when a
@@ -79,7 +77,7 @@ func (c *crashed) readOn(logs map[string][]string, rnd *rand.Rand, after func())
 				}
 				c.at[id] += n
 				b.Mark = fmt.Append(nil, c.at[id])
-				c.Take(&b)
+				c.Pipeline.Process(&b)
 				after()
 			}
 		}
@@ -90,45 +88,38 @@ func (c *crashed) readOn(logs map[string][]string, rnd *rand.Rand, after func())
 // during the save, when only half of the pages or all pages but the file's head are written. The next agent reads the logs in
 // another order. Each source must have the score that it gets without a crash.
 func TestCrashAtEverySave(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
 	seed := seeds.Of(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
-	h := &busyHost{rnd: rnd}
+	h := agenttest.NewBusyHost("", rnd)
 	for range 60 {
-		if err := h.session(); err != nil {
+		if err := h.Session(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	logs := map[string][]string{}
-	for i, l := range h.lines {
-		id := "file:/log/" + h.logs[i]
+	for i, l := range h.Lines {
+		id := "file:/log/" + h.Logs[i]
 		logs[id] = append(logs[id], l)
 	}
 
 	for _, every := range []int{1, 4} { // batches between two saves
-		dir := t.TempDir()
-		first := openCrashed(t, dir)
-		state := func() []byte {
-			b, err := os.ReadFile(first.Config.State)
-			if err != nil {
-				t.Fatal(err)
-			}
-			return b
-		}
-		files := [][]byte{state()}
-		first.save() // the seed
-		files = append(files, state())
+		first := openCrashed(t, nil)
+		files := [][]byte{first.state()}
+		first.Commit(t) // the seed
+		files = append(files, first.state())
 		n := 0
 		first.readOn(logs, rnd, func() {
 			if n++; n%every == 0 {
-				first.save()
-				files = append(files, state())
+				first.Commit(t)
+				files = append(files, first.state())
 			}
 		})
-		seedOf := first.Keeper.Seed
-		first.Keeper.Store.Close()
+		seedOf := first.State.Seed()
+		first.State.Close()
 
 		page := os.Getpagesize()
 		for k, file := range files {
@@ -147,21 +138,18 @@ func TestCrashAtEverySave(t *testing.T) {
 				cases["in the midst of"] = half
 			}
 			for name, file := range cases {
-				dir := t.TempDir()
-				if err := os.WriteFile(filepath.Join(dir, "state.db"), file, 0o600); err != nil {
-					t.Fatal(err)
-				}
-				c := openCrashed(t, dir)
-				if k > 0 && c.Keeper.Seed != seedOf {
+				c := openCrashed(t, file)
+				if k > 0 && c.State.Seed() != seedOf {
 					t.Fatalf("save %d: another seed", k)
 				}
 				c.readOn(logs, rnd, func() {})
-				c.save()
-				c.Keeper.Store.Close()
+				c.Commit(t)
+				c.State.Close()
 				now := time.Now()
-				last := openCrashed(t, dir) // checks what the file has in the end
-				events := compareScores(t, last.Scorer, h.cleanPass(busyConfig(), last.Keeper.Seed, now), now)
-				last.Keeper.Store.Close()
+				last := openCrashed(t, c.state()) // checks what the file has in the end
+				want, events := h.CleanPass(agenttest.BusyConfig(), last.State.Seed(), now), 0
+				last.Pipeline.WithScores(func(got *score.Scorer) { events = agenttest.CompareScores(t, got, want, now) })
+				last.State.Close()
 				if events < 30 {
 					t.Errorf("only %d events", events)
 				}
@@ -170,6 +158,6 @@ func TestCrashAtEverySave(t *testing.T) {
 				}
 			}
 		}
-		t.Logf("%d saves, %d lines", len(files), len(h.lines))
+		t.Logf("%d saves, %d lines", len(files), len(h.Lines))
 	}
 }

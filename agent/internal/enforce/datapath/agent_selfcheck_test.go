@@ -1,12 +1,10 @@
-package daemon
+package datapath_test
 
 import (
 	"fmt"
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -15,48 +13,17 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
-	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/health"
-	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
-	"github.com/mxshield/mxshield/agent/internal/pipeline"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// ownNetwork puts the test into a network namespace of its own.
-func ownNetwork(t *testing.T) {
-	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("skipped: a network namespace needs root")
-	}
-	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine, and the namespace with it
-	ns, err := netns.New()
-	if err != nil {
-		t.Skip("skipped: cannot make a network namespace:", err)
-	}
-	t.Cleanup(func() { ns.Close() })
-	linkUp(t, "lo")
-}
-
-func linkUp(t *testing.T, name string) netlink.Link {
-	t.Helper()
-	l, err := netlink.LinkByName(name)
-	if err == nil {
-		err = netlink.LinkSetUp(l)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
-}
-
-// TestLogStops: clients talk to the mail server for minutes, and the log has no new line. The connections are real and the
+// TestWarnsWhenLogStops: clients talk to the mail server for minutes, and the log has no new line. The connections are real and the
 // clock is not. One line ends the warning. If the config says that no log is read, there is no warning.
-func TestLogStops(t *testing.T) {
-	ownNetwork(t)
+func TestWarnsWhenLogStops(t *testing.T) {
+	agenttest.NewNetns(t)
 	l, err := net.Listen("tcp4", "127.0.0.1:25")
 	if err != nil {
 		t.Fatal(err)
@@ -84,16 +51,16 @@ func TestLogStops(t *testing.T) {
 	}()
 
 	now := time.Now()
-	log := slog.New(slog.DiscardHandler)
-	d := &agent{dispatch.Join(pipeline.New(&config.Config{MXPorts: []uint16{25}, State: filepath.Join(t.TempDir(), "state.db")}, "test", nil, nil, log, health.NewWarnings(log)))}
+	const inspectEvery = 5 * time.Second // as in the daemon
+	d := agenttest.New(t)
 	minutes := func(n int, want bool) {
 		t.Helper()
 		for range n * int(time.Minute/inspectEvery) {
 			now = now.Add(inspectEvery)
-			d.Sight.Tell(now)
+			d.SelfCheck.Tell(now)
 		}
-		if got := strings.Contains(d.Alarms.All()["blind silent"], "`logs`"); got != want {
-			t.Errorf("warned: %v, want %v: %q", got, want, d.Alarms.All())
+		if got := strings.Contains(d.Warnings.All()["blind silent"], "`logs`"); got != want {
+			t.Errorf("warned: %v, want %v: %q", got, want, d.Warnings.All())
 		}
 	}
 	come("EHLO x\r\n")
@@ -103,16 +70,17 @@ func TestLogStops(t *testing.T) {
 	come("EHLO x\r\n")
 	minutes(4, false)
 	minutes(2, true)
-	d.Events[maillog.Postfix][maillog.Connect]++
+	d.SMTPD("connect from unknown[198.18.0.1]")
 	minutes(1, false)
-	d.Config.NoLogs = true
+	d = agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs, c.NoLogs = nil, true }))
+	minutes(1, false)
 	come("EHLO x\r\n")
 	minutes(20, false)
 }
 
-// TestStandstill: packets arrive, but the kernel does not pass them to the program. The counts alone show this. The cure works
+// TestReattachesWhenProgramSeesNoPackets: packets arrive, but the kernel does not pass them to the program. The counts alone show this. The cure works
 // the first time, and also when it happens again.
-func TestStandstill(t *testing.T) {
+func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		kind   string // of interface
@@ -130,15 +98,15 @@ func TestStandstill(t *testing.T) {
 			s.minute()
 			for i, text := range []string{"it is attached anew", "With `attach: auto` tcx or clsact is tried now"} {
 				blindfold(t, s.pin)
-				if s.minute(); s.d.Alarms.All()["blind still"] != "" {
-					t.Errorf("after a minute: %q", s.d.Alarms.All())
+				if s.minute(); s.d.Warnings.All()["blind still"] != "" {
+					t.Errorf("after a minute: %q", s.d.Warnings.All())
 				}
-				if s.minute(); !strings.Contains(s.d.Alarms.All()["blind still"], text) {
-					t.Errorf("warnings: %q, want %q", s.d.Alarms.All(), text)
+				if s.minute(); !strings.Contains(s.d.Warnings.All()["blind still"], text) {
+					t.Errorf("warnings: %q, want %q", s.d.Warnings.All(), text)
 				}
 				before := s.seen()
-				if s.minute(); s.d.Alarms.All()["blind still"] != "" || s.seen() < before+packets {
-					t.Errorf("%s: it still sees nothing: %q", text, s.d.Alarms.All())
+				if s.minute(); s.d.Warnings.All()["blind still"] != "" || s.seen() < before+packets {
+					t.Errorf("%s: it still sees nothing: %q", text, s.d.Warnings.All())
 				}
 				on := s.on("eth0")
 				if (on.Mode == bpf.Native) != c.native[i] {
@@ -156,8 +124,8 @@ func TestStandstill(t *testing.T) {
 			if err := s.d.Shield.Detach(); err != nil {
 				t.Fatal(err)
 			}
-			s.d.Power.SwitchOff("root", "")
-			s.d.Power.AttachAnew([]string{"eth0"})
+			s.d.Attachment.SwitchOff("root", "")
+			s.d.Attachment.AttachAnew([]string{"eth0"})
 			if on := s.on("eth0"); on.Mode != "" {
 				t.Errorf("it is off, and attached: %+v", on)
 			}
@@ -171,15 +139,15 @@ const packets = 200
 // standstill is an agent with a busy interface, eth0, and a quiet one, eth1. The test sends packets to both.
 type standstill struct {
 	t           *testing.T
-	d           *agent
+	d           *agenttest.Agent
 	pin         string // of eth0's link
 	busy, quiet func(frame []byte) error
 }
 
 func newStandstill(t *testing.T, kind string, attach bpf.Mode) *standstill {
 	t.Helper()
-	ownNetwork(t)
-	dir := bpfFolder(t)
+	agenttest.NewNetns(t)
+	dir := agenttest.MountBPFFS(t)
 	// Without IPv6 the kernel sends no packets of its own. If the file does not exist, there is no IPv6.
 	if err := os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0); err != nil && !os.IsNotExist(err) {
 		t.Fatal(err)
@@ -188,11 +156,11 @@ func newStandstill(t *testing.T, kind string, attach bpf.Mode) *standstill {
 	if kind == "tap" { // auto uses native XDP on a tap
 		s.busy, s.quiet = tap(t, "eth0"), tap(t, "eth1")
 	} else {
-		s.busy, s.quiet = veth(t, "eth0"), func([]byte) error { return nil } // packets to eth1 would hide the standstill of eth0
+		s.busy, s.quiet = agenttest.Veth(t, "eth0"), func([]byte) error { return nil } // packets to eth1 would hide the standstill of eth0
 		tap(t, "eth1")
 	}
-	linkUp(t, "eth0")
-	linkUp(t, "eth1")
+	agenttest.LinkUp(t, "eth0")
+	agenttest.LinkUp(t, "eth1")
 	log := slog.New(slog.DiscardHandler)
 	shield, err := bpf.Open(bpf.Options{Pins: dir + "/pins", Interfaces: []string{"eth0", "eth1"}, Attach: attach, MaxExact: 1024, MaxCIDRs: 1024, Log: log})
 	if err != nil {
@@ -202,7 +170,7 @@ func newStandstill(t *testing.T, kind string, attach bpf.Mode) *standstill {
 	if err := shield.Attach(); err != nil {
 		t.Fatal(err)
 	}
-	s.d = &agent{dispatch.Join(pipeline.New(&config.Config{Attach: string(attach), State: filepath.Join(t.TempDir(), "state.db")}, "test", shield, nil, log, health.NewWarnings(log)))}
+	s.d = agenttest.New(t, func(o *wiring.Options) { o.Shield, o.Config.Attach = shield, string(attach) })
 	return s
 }
 
@@ -219,8 +187,8 @@ func (s *standstill) minute() {
 	if err := s.quiet(frame); err != nil {
 		s.t.Fatal(err)
 	}
-	s.d.Sight.Compare()
-	s.d.Sight.Tell(time.Now())
+	s.d.SelfCheck.Compare()
+	s.d.SelfCheck.Tell(time.Now())
 }
 
 func (s *standstill) seen() uint64 {
@@ -245,35 +213,6 @@ func (s *standstill) on(name string) bpf.Attachment {
 		}
 	}
 	return bpf.Attachment{}
-}
-
-// bpfFolder returns a folder for pins.
-func bpfFolder(t *testing.T) string {
-	t.Helper()
-	dir := t.TempDir()
-	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
-		t.Skip("skipped: cannot mount a bpf file system:", err)
-	}
-	t.Cleanup(func() {
-		if err := unix.Unmount(dir, 0); err != nil {
-			t.Error(err)
-		}
-	})
-	return dir
-}
-
-func veth(t *testing.T, name string) (send func([]byte) error) {
-	t.Helper()
-	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer0"}); err != nil {
-		t.Fatal(err)
-	}
-	peer := linkUp(t, "peer0").Attrs().Index
-	wire, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { unix.Close(wire) })
-	return func(frame []byte) error { return unix.Sendto(wire, frame, 0, &unix.SockaddrLinklayer{Ifindex: peer}) }
 }
 
 func tap(t *testing.T, name string) (send func([]byte) error) {

@@ -1,4 +1,4 @@
-package daemon
+package datapath_test
 
 import (
 	"errors"
@@ -11,8 +11,9 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// TestKernelRefusesFloods: a kernel that refuses the part for floods gets the program without it, and status says so. Other errors stay.
-func TestKernelRefusesFloods(t *testing.T) {
+// TestOpenFallsBackWithoutFloodControl: a kernel that refuses the part for floods gets the program without it, and status says so. Other errors stay.
+func TestOpenFallsBackWithoutFloodControl(t *testing.T) {
+	t.Parallel()
 	refuses, fails := errors.New("the verifier says no"), errors.New("no permission")
 	for name, c := range map[string]struct {
 		with, without error
