@@ -125,7 +125,7 @@ func (s *interfaces) forgetGone(links []netlink.Link) {
 }
 
 // tryUnderVLAN attaches to the device under a VLAN device that auto chose, if that is the better place. It returns the
-// name of that device, "" if it did not attach there. See devices.go.
+// name of that device, "" if it did not attach there. See attach_devices.go.
 func (s *interfaces) tryUnderVLAN(a *attacher, links []netlink.Link, name string, auto bool) string {
 	dev := byLinkName(links, name)
 	if dev == nil {

@@ -14,19 +14,19 @@
 // # Go files
 //
 //	shield.go       Shield and all its methods; open.go: Open; options.go
-//	tables.go       the block tables: which table an entry belongs into; entries.go: one entry of one table
-//	exact.go        the table of IPv4 /32 and IPv6 /64; cidrs.go, keys.go: the others, and the keys of all
-//	generation.go   a set of tables with its programs and pins; builder.go makes them; grow.go: when
-//	admission.go    new connections: who is allowed, the hold; limits.go; strangers.go, penalties.go: who waits in a flood
+//	map_tables.go       the block tables: which table an entry belongs into; map_entries.go: one entry of one table
+//	map_exact.go        the table of IPv4 /32 and IPv6 /64; map_cidrs.go, map_keys.go: the others, and the keys of all
+//	map_generation.go   a set of tables with its programs and pins; load.go makes them; map_grow.go: when
+//	admission.go    new connections: who is allowed, the hold; admission_limits.go; flood.go, flood_penalties.go: who waits in a flood
 //	answers.go      blocked sources that may hear why
-//	attach.go       which interfaces; attacher.go: one interface
-//	ways.go         native XDP, tcx or clsact; refusal.go: why not, and what to do about it
-//	hooks.go        what is attached: links.go, pinned links; clsact.go, filters
-//	interfaces.go   names, globs and "auto"; devices.go: bonds, bridges and VLANs; routes.go, rtnetlink.go
-//	watch.go        when interfaces come, go or change their names
-//	rescue.go       Off and On, which need no agent
+//	attach.go       which interfaces; attach_interface.go: one interface
+//	attach_mode.go         native XDP, tcx or clsact; load_error.go: why not, and what to do about it
+//	attach_hooks.go        what is attached: attach_links.go, pinned links; attach_clsact.go, filters
+//	attach_names.go   names, globs and "auto"; attach_devices.go: bonds, bridges and VLANs; attach_routes.go, attach_rtnetlink.go
+//	attach_watch.go        when interfaces come, go or change their names
+//	off.go       Off and On, which need no agent
 //	clock.go        wall time and the time of the programs
-//	needs.go        what the kernel, the file system and the process must offer
+//	requirements.go        what the kernel, the file system and the process must offer
 //
 // # C files
 //

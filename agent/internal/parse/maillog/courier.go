@@ -3,7 +3,7 @@ package maillog
 import "bytes"
 
 // courier reads the lines of Courier, and the logins of Cyrus, which logs under the same tags. Courier writes its clients as
-// ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Its logins are in courierlogin.go.
+// ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Its logins are in courier_login.go.
 type courier struct {
 	*shared
 	mailboxes mailboxes

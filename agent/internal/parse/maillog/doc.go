@@ -2,7 +2,7 @@
 // judge: what an event means is for package verdict. On request it also tells what became of the mail that our own side
 // sends, see Outgoing (outgoing.go).
 //
-//	line -> headers (header.go, forms.go) -> Parser (parser.go) -> a type for each mail server (postfix.go, ...) -> Event
+//	line -> headers (header.go, header_forms.go) -> Parser (parser.go) -> a type for each mail server (postfix.go, ...) -> Event
 //
 // To add a line, find the function in the server's file that reads its neighbours, and add a row to its table or a case.
 // Match fixed words from the start of the message to the address. Log lines are hostile: the address counts only where
@@ -11,5 +11,5 @@
 // pattern, run go test -update, and read the diff.
 //
 // To add a server, give it a constant and its tags in servers.go, and a type with a parse method that Parser.event calls.
-// Package tail finds the logs of the server by its table in agent/internal/logs/tail/daemons.go.
+// Package tail finds the logs of the server by its table in agent/internal/logs/tail/discover_daemons.go.
 package maillog

@@ -8,9 +8,9 @@ import (
 // exim reads the lines of Exim 4. It logs to files of its own ("YYYY-MM-DD HH:MM:SS [+zzzz] [[pid]] message") or to syslog.
 //
 //	this file        how a line begins, and the client in it
-//	eximrefusal.go   refused commands, recipients, messages and logins
-//	eximmail.go      accepted messages and their deliveries
-//	eximcopies.go    lines that Exim writes twice
+//	exim_reject.go   refused commands, recipients, messages and logins
+//	exim_mail.go      accepted messages and their deliveries
+//	exim_duplicates.go    lines that Exim writes twice
 //
 // A client is HOSTTEXT: "[name ][(helo) ][IP][:PORT][ I=[LOCAL]:P][ U=ident]". Exim has verified the name. The helo is
 // the client's. I= is our own address. With helo_accept_junk_hosts the helo may have any byte, and so imitate the address

@@ -55,7 +55,7 @@ const (
 // read takes a line apart: the stamp, "host tag[pid]: ", and the message. Everything in front of the message is written by
 // syslogd and the mail server. So blanks separate reliably, and every part has its place: nothing is searched for.
 //
-// The common forms are here, the rare ones in forms.go.
+// The common forms are here, the rare ones in header_forms.go.
 func (r *headers) read(b []byte, h *header) bool {
 	if n := len(b); n > 0 && b[n-1] <= ' ' {
 		b = h.trim(b)

@@ -13,7 +13,7 @@ import (
 //
 // So sessions are remembered by their 16 hex digits. A line of a session whose beginning was not seen is no event. 6.0 to
 // 6.3 write the address on every line ("ID smtp event=failed-command address=IP host=NAME ..."). For 5.x see
-// opensmtpd5.go.
+// opensmtpd_v5.go.
 //
 // The address stands in front of everything that the client wrote. TEXT has its quotes escaped, but not in 6.8 and 7. So
 // the last result= counts: no text behind it has a blank of the client's.

@@ -60,7 +60,7 @@ type outgoing struct {
 	// filtered are the messages that a content filter has given back, by their new id, with their first client and writer.
 	filtered pending
 	scripts  pending             // of PHP, by the recipient of their mail
-	program  []byte              // for the name that programs.go makes
+	program  []byte              // for the name that exim_programs.go makes
 	networks []netip.Prefix      // Options.Networks
 	domains  map[uint64]struct{} // that this host takes mail for, as in Outgoing.Domain
 }

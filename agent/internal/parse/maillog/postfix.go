@@ -7,10 +7,10 @@ import (
 
 // postfix reads the lines of Postfix 2.3 and later. Each of its daemons has a reader of its own:
 //
-//	smtpd                      this file, postfixrefusal.go and postfixwarning.go: talks to clients
-//	postscreen                 postscreen.go: talks to clients before smtpd does
-//	cleanup, qmgr, pickup      postfixqueue.go: take a message in
-//	local, virtual, lmtp, ...  postfixqueue.go: deliver it, and name its recipients
+//	smtpd                      this file, postfix_reject.go and postfix_warning.go: talks to clients
+//	postscreen                 postfix_postscreen.go: talks to clients before smtpd does
+//	cleanup, qmgr, pickup      postfix_queue.go: take a message in
+//	local, virtual, lmtp, ...  postfix_queue.go: deliver it, and name its recipients
 //	saslauthd                  saslauthd.go: checks passwords for smtpd
 //
 // All other daemons speak of our destinations, of answers of DNS lists or of statistics. They give no events.

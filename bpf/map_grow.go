@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The exact tables change their size by getting a new generation, see generation.go.
+// The exact tables change their size by getting a new generation, see map_generation.go.
 
 // withRoom runs a change of the tables. If the exact table has no room for p, it makes room and runs the change again.
 func (s *Shield) withRoom(p netip.Prefix, change func(t *tables) error) error {

@@ -20,7 +20,7 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// watcher keeps the screen of top up to date. toppage.go says what it shows.
+// watcher keeps the screen of top up to date. cmd_top_page.go says what it shows.
 type watcher struct {
 	ctl     *ctl
 	ctx     context.Context

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hook is what holds a program of ours on an interface: a pinned link (links.go), or a filter at clsact (clsact.go).
+// hook is what holds a program of ours on an interface: a pinned link (attach_links.go), or a filter at clsact (attach_clsact.go).
 type hook interface {
 	// attachment asks the kernel where the program is attached; false if nowhere in this network namespace.
 	attachment() (Attachment, bool)
