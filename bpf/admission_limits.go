@@ -8,7 +8,7 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// The constants of rate.h, hold.h and strangers.h: what a new connection may do.
+// The constants of c/rate.h, c/hold.h and c/strangers.h: what a new connection may do.
 
 const (
 	// SourceBurst and TotalBurst are how many seconds' worth of new connections may come at once, from a source that
@@ -16,7 +16,7 @@ const (
 	SourceBurst, TotalBurst = 5, 1
 
 	maxRate           = 1_000_000 // per second
-	rateShift         = 20        // RATE_SHIFT in rate.h
+	rateShift         = 20        // RATE_SHIFT in c/rate.h
 	defaultHoldBudget = 200
 	bucketSources     = 1 << 16 // how many sources the limit tells apart; 7 MB
 	seenSources       = 1 << 18 // how many sources the hold remembers; 27 MB
@@ -56,7 +56,7 @@ func checkHoldBudget(perSecond int) error {
 	return nil
 }
 
-// rateFor returns the token bucket of rate.h for so many a second.
+// rateFor returns the token bucket of c/rate.h for so many a second.
 func rateFor(perSecond, burst int, hz uint64) shieldRate {
 	if perSecond == 0 {
 		return shieldRate{}

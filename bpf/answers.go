@@ -19,7 +19,7 @@ import (
 	"github.com/cilium/ebpf/link"
 )
 
-// A blocked source may hear why it is blocked. answer.h describes what the programs do for that.
+// A blocked source may hear why it is blocked. c/answer.h describes what the programs do for that.
 
 const (
 	// AnswersPerSecond is how many SYNs of blocked sources [Shield.Knocks] gets a second.
@@ -33,12 +33,12 @@ const (
 
 var errNoAnswers = errors.New("this shield was opened without Answers")
 
-// setAnswers writes the constants of answer.h, and gives its maps the size that they need.
+// setAnswers writes the constants of c/answer.h, and gives its maps the size that they need.
 func setAnswers(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize()) // no ring can be smaller
 	var on uint32
 	if o.Chances {
-		on |= 2 // GIVES_CHANCES in answer.h
+		on |= 2 // GIVES_CHANCES in c/answer.h
 		spec.Maps[shieldMapVisits].MaxEntries = chanceSources
 	}
 	if o.Answers {
@@ -168,7 +168,7 @@ func (s *Shield) Answering(until time.Time) error {
 	})
 }
 
-const answeringUntil = 0 // ANSWERING_UNTIL in answer.h
+const answeringUntil = 0 // ANSWERING_UNTIL in c/answer.h
 
 // Knocks calls f with the SYNs of blocked sources to MX ports, until ctx ends: at most [AnswersPerSecond], and none of sources
 // that are to be quiet. The SYN was dropped. Anybody can forge its source.

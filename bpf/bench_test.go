@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkVerdict runs packets with random sources, as bench.h draws them:
+// BenchmarkVerdict runs packets with random sources, as c/test/bench.h draws them:
 //
 //	table=drop        the generator and XDP_DROP, nothing else
 //	table=parse       Ethernet to port
@@ -125,7 +125,7 @@ func benchSizes() []benchSize {
 	return sizes
 }
 
-// benchSource is source() of bench.h.
+// benchSource is source() of c/test/bench.h.
 func benchSource(x uint32) uint32 {
 	x ^= x >> 16
 	x *= 0x7feb352d

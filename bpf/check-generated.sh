@@ -28,7 +28,7 @@ trap 'rm -rf "$tmp"' EXIT
 trap 'exit 1' INT TERM HUP
 mkdir "$tmp/bpf"
 cp "$root/go.mod" "$root/go.sum" "$tmp/"
-cp "$bpf"/*.c "$bpf"/*.h "$bpf/gen.go" "$bpf/bench_gen_test.go" "$tmp/bpf/"
+cp -R "$bpf/c" "$bpf/gen.go" "$bpf/bench_gen_test.go" "$tmp/bpf/"
 (cd "$tmp/bpf" && GOFLAGS="-buildvcs=false -mod=mod" "${GO:-go}" generate . >/dev/null)
 
 status=0

@@ -14,14 +14,14 @@ import (
 )
 
 // The programs have no wall clock. They count units of half a second to a second since the boot, made of jiffies; see
-// clock.h. The difference between wall time and jiffies is measured once and kept with the pinned maps. It is used for
+// c/clock.h. The difference between wall time and jiffies is measured once and kept with the pinned maps. It is used for
 // writing and for reading, so the end of an entry is read as it was written, also by the next agent.
 //
 // The difference changes when the wall clock is stepped, and while the machine is suspended, because jiffies stand
 // still then. Blocks would end too early or too late. Shield.ClockStepped notices that.
 
 const (
-	timeNoEnd = 0x1fffffff // TIME_NO_END in maps.h
+	timeNoEnd = 0x1fffffff // TIME_NO_END in c/maps.h
 	timeShift = 3          // TIME_SHIFT
 
 	// maxClockStep is how far the difference may change before all entries are written again. NTP slews both clocks

@@ -13,35 +13,41 @@
 //
 // # Go files
 //
-//	shield.go       Shield and all its methods; open.go: Open; options.go
-//	map_tables.go       the block tables: which table an entry belongs into; map_entries.go: one entry of one table
-//	map_exact.go        the table of IPv4 /32 and IPv6 /64; map_cidrs.go, map_keys.go: the others, and the keys of all
-//	map_generation.go   a set of tables with its programs and pins; load.go makes them; map_grow.go: when
-//	admission.go    new connections: who is allowed, the hold; admission_limits.go; flood.go, flood_penalties.go: who waits in a flood
-//	answers.go      blocked sources that may hear why
-//	attach.go       which interfaces; attach_interface.go: one interface
-//	attach_mode.go         native XDP, tcx or clsact; load_error.go: why not, and what to do about it
-//	attach_hooks.go        what is attached: attach_links.go, pinned links; attach_clsact.go, filters
-//	attach_names.go   names, globs and "auto"; attach_devices.go: bonds, bridges and VLANs; attach_routes.go, attach_rtnetlink.go
-//	attach_watch.go        when interfaces come, go or change their names
-//	off.go       Off and On, which need no agent
-//	clock.go        wall time and the time of the programs
-//	requirements.go        what the kernel, the file system and the process must offer
+//	shield.go     Shield and its methods; open.go and options.go create one
+//	load*         loading the programs and maps (load.go), and explaining load and attach errors (load_error.go)
+//	map_*         the block tables: the choice of a table (map_tables.go), single and batched updates (map_entries.go,
+//	              map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes (map_cidrs.go), and resizing
+//	              (map_generation.go, map_grow.go)
+//	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go, attach_routes.go),
+//	              native XDP, tcx or clsact (attach_mode.go), one interface (attach_interface.go), existing attachments
+//	              (attach_hooks.go), and interface changes (attach_watch.go)
+//	admission*    new connections: the allowlist, rate limits and the delay of the first SYN
+//	flood*        admission of unknown clients during a flood
+//	pins*         the pin directory, and access to it without an agent (pins_read.go)
+//	sample*       samples of dropped packets
+//	answers.go    redirecting blocked sources to the SMTP responder; probe.go: probe connections
+//	exempt.go     local addresses that are not protected
+//	off.go        Off and On, which need no agent
+//	reason.go     counters; clock.go: conversion between wall time and the time of the programs
+//
+// requirements.go checks the kernel, the file system and the process. The *_bpfel* files are generated; see gen.go.
 //
 // # C files
 //
-//	shield.c        the programs: for XDP; for tcx and clsact, with and without Ethernet header; and one that reads the clock
-//	shield.h        the way of a packet: parse, port, decision, counter
-//	packet.h        Ethernet, VLAN, IP and TCP headers; bare.h: packets without an Ethernet header
-//	classify.h      protected port -> scope; exempt.h: local addresses that are not shielded
-//	decide.h        source and scope -> reason; table.h: the exact tables, and how they are read while they are written
-//	admit.h         a new connection; admission.h: who is allowed; rate.h: the limits; hold.h: the first SYN;
-//	                strangers.h: who waits in a flood
-//	answer.h        a blocked source that may hear why; visit.h: its connection; answer.c: hands that to the agent
-//	maps.h          the maps and their formats, shared with Go; reason.h: reasons and scopes
-//	sample.h        one of 1024 dropped packets is reported; clock.h: the time
+// The C sources are in the directory c. After any change to them, run "make generate".
 //
-// hash.h, hash.c, bench.h, bench.c, broken.c and flood.c are for tests and benchmarks.
+//	c/shield.c     the programs: for XDP; for tcx and clsact, with and without Ethernet header; and one that reads the clock
+//	c/shield.h     the steps for each packet: parse, check the port, decide, count
+//	c/packet.h     Ethernet, VLAN, IP and TCP headers; c/bare.h: packets without an Ethernet header
+//	c/classify.h   protected port -> scope; c/exempt.h: local addresses that are not protected
+//	c/decide.h     source and scope -> reason; c/table.h: the exact tables, and how they are read while they are written
+//	c/admit.h      a new connection; c/admission.h: the allowlist; c/rate.h: the limits; c/hold.h: the first SYN;
+//	               c/strangers.h, c/backlog.h: admission during a flood
+//	c/answer.h     redirection to the SMTP responder; c/visit.h: such a connection; c/answer.c: passes it to the agent
+//	c/maps.h       the maps and their formats, shared with Go; c/reason.h: reasons and scopes
+//	c/sample.h     one of 1024 dropped packets is reported; c/clock.h: the time; c/uapi.h: kernel definitions
+//
+// The programs in c/test are used only by tests and benchmarks.
 //
 // # Pins
 //

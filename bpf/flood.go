@@ -142,7 +142,7 @@ func (a *admission) closeSenders() {
 	}
 }
 
-// newSenders makes a table for n known senders and some more; see strangers.h. An inner map may be of another size than the one with
+// newSenders makes a table for n known senders and some more; see c/strangers.h. An inner map may be of another size than the one with
 // which the program was loaded since Linux 5.10 (commit 134fede4eecf).
 func newSenders(n int) (*ebpf.Map, error) {
 	size := leastSenders

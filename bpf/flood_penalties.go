@@ -13,7 +13,7 @@ import (
 // unluckySources is how many sources [Shield.Penalize] remembers. They take memory only while they are in the table.
 const unluckySources = 1 << 16
 
-const networkKey = 2 // NETWORK in strangers.h
+const networkKey = 2 // NETWORK in c/strangers.h
 
 // Penalize keeps strangers waiting until this time whenever [Shield.LetIn] keeps any waiting, however many it lets in: a source, which is an
 // IPv4 address or an IPv6 /64, or its network, an IPv4 /24 or IPv6 /48. Known senders and allowed sources do not wait all the same. When there
@@ -49,7 +49,7 @@ func (s *Shield) Forgive(list []netip.Prefix) error {
 	})
 }
 
-// unluckyKey is the key of a source or network in strangers.h.
+// unluckyKey is the key of a source or network in c/strangers.h.
 func unluckyKey(p netip.Prefix) (k shieldSource, err error) {
 	k = sourceOf(p.Masked().Addr())
 	source, network := 32, 24

@@ -56,7 +56,7 @@ func (c *cidrSet) remove(p netip.Prefix) {
 	}
 }
 
-// The bitmap cidr_near stands in front of the tries: a packet whose bit is not set is in no CIDR. See maps.h.
+// The bitmap cidr_near stands in front of the tries: a packet whose bit is not set is in no CIDR. See c/maps.h.
 
 const (
 	nearV4Words = 1 << 18 // NEAR_V4_WORDS

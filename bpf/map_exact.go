@@ -9,12 +9,12 @@ import (
 	"sync/atomic"
 )
 
-// exactTable is an exact table with its Bloom filter. table.h describes both. The programs read this memory while it is
-// written, so every store is atomic and of one word, and table.h relies on their order. There is one writer: it holds
+// exactTable is an exact table with its Bloom filter. c/table.h describes both. The programs read this memory while it is
+// written, so every store is atomic and of one word, and c/table.h relies on their order. There is one writer: it holds
 // the lock of the Shield.
 //
 // A key is an IPv4 address, or the upper half of an IPv6 address, in network order. The word of an entry has its end
-// and scope, see maps.h. It is 0 in an empty slot only.
+// and scope, see c/maps.h. It is 0 in an empty slot only.
 type exactTable struct {
 	v4    []shieldLineV4 // one of the two
 	v6    []shieldLineV6
@@ -61,7 +61,7 @@ func newSeeds() shieldSeeds {
 	return shieldSeeds{AddLow: le.Uint64(b[:]), Mul: le.Uint64(b[8:]) | 1, Odd: le.Uint64(b[16:]) | 1}
 }
 
-// mix is the hash function, mix() of table.h.
+// mix is the hash function, mix() of c/table.h.
 func mix(s *shieldSeeds, key uint64) uint64 {
 	h := (s.AddLow + key&0xffffffff) * (s.Mul + key>>32)
 	h ^= h >> 32

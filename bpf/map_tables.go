@@ -62,7 +62,7 @@ func newTables(o Options, jiffies *jiffyClock) tables {
 
 // entry is what a table says about a prefix.
 type entry struct {
-	word  uint32 // end and scope, see maps.h
+	word  uint32 // end and scope, see c/maps.h
 	drops uint64
 }
 
@@ -78,7 +78,7 @@ func checkEntry(p netip.Prefix, scope uint8) error {
 	return checkPrefix(p)
 }
 
-// word packs the end and the scope of an entry, see maps.h.
+// word packs the end and the scope of an entry, see c/maps.h.
 func (t *tables) word(scope uint8, until time.Time) uint32 {
 	return t.jiffies.toUnits(until, t.clock)<<timeShift | uint32(scope)
 }
@@ -183,7 +183,7 @@ func (t *tables) moveBack(p netip.Prefix) error {
 }
 
 // announceMove is called when an entry is in both tables and is about to leave the trie. A program may have looked into
-// the exact table before the entry came there. The new number makes it look again, see decide.h.
+// the exact table before the entry came there. The new number makes it look again, see c/decide.h.
 func (t *tables) announceMove() { atomic.AddUint64(&t.gen.state.Moves, 1) }
 
 // get returns the entry of exactly p, from whichever table it is in.

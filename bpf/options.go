@@ -124,7 +124,7 @@ func setPorts(spec *ebpf.CollectionSpec, opts Options) error {
 	if err != nil {
 		return err
 	}
-	var bits uint64 // see maybe_protected() in classify.h
+	var bits uint64 // see maybe_protected() in c/classify.h
 	for _, p := range ports {
 		if p.Scope != 0 {
 			bits |= 1 << (p.Port >> 8 & 63)

@@ -250,7 +250,7 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 		return err
 	}
 	for _, t := range p.all {
-		now := uint32((j-bootJiffies(p.jiffies.hz))>>p.jiffies.shift + t.state.Skew) // the programs' time; see clock.h
+		now := uint32((j-bootJiffies(p.jiffies.hz))>>p.jiffies.shift + t.state.Skew) // the programs' time; see c/clock.h
 		if isExactSize(prefix) {
 			x, key := t.exact(prefix)
 			x.end(key, now)

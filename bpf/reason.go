@@ -7,7 +7,7 @@ import (
 )
 
 // Reason says why a packet passed or was dropped. Every packet is counted under exactly one reason. The list of them is
-// in reason.h.
+// in c/reason.h.
 type Reason uint32
 
 const (

@@ -14,7 +14,7 @@ func TestSampleIsFair(t *testing.T) {
 	const n, all = 1 << 22, 1 << 12
 	var picks []uint64
 	for i := uint64(1); i <= n; i++ {
-		if i*0x9e3779b97f4a7c15>>54 == 0 { // is_sample in sample.h
+		if i*0x9e3779b97f4a7c15>>54 == 0 { // is_sample in c/sample.h
 			picks = append(picks, i)
 		}
 	}

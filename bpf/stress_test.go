@@ -19,7 +19,7 @@ import (
 // long says that the tests may take their time: sizes and rounds as a release wants them.
 func long() bool { return os.Getenv("MXSHIELD_TEST_LONG") != "" }
 
-// stressed is one of the programs of bench.h on a shield's tables, in stress mode.
+// stressed is one of the programs of c/test/bench.h on a shield's tables, in stress mode.
 type stressed struct{ coll *ebpf.Collection }
 
 // loadStress loads it. The lock keeps the tables from being replaced meanwhile.

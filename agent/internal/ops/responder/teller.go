@@ -1,6 +1,6 @@
 // Package teller implements tell_blocked: it tells blocked senders why they are blocked. The kernel reports SYNs of blocked sources here, at most 20 a
 // second. If the source may hear why it is blocked, its connection is invited: the SYN that TCP sends again passes, and the kernel hands the
-// connection to package responder. The mail server never sees it. See bpf/answer.h. harm.go finds out when answers would do harm, text.go has what
+// connection to package responder. The mail server never sees it. See bpf/c/answer.h. harm.go finds out when answers would do harm, text.go has what
 // the senders hear.
 package responder
 
