@@ -22,7 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/ops/export"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
@@ -120,7 +120,7 @@ func (c *checkup) shield() {
 
 // spared prints who is never blocked.
 func (c *checkup) spared(ctx context.Context) {
-	nets, notes, err := tail.MyNetworks(ctx, tail.DiscoverOptions{})
+	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
 	if err != nil {
 		notes = append(notes, err.Error())
 	}
@@ -132,7 +132,7 @@ func (c *checkup) spared(ctx context.Context) {
 	for _, n := range append(notes, more...) {
 		c.print("", "note: %s", n)
 	}
-	if open := tail.OpenRelay(ctx, tail.DiscoverOptions{}); open != "" {
+	if open := mtaconf.OpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
 		c.print("relay", "WARNING: %s", open)
 	}
 	domains, notes, err := allowlist.Domains(ctx, c.cfg.OwnDomains)
@@ -240,7 +240,7 @@ func planWords(plan bpf.Plan) string {
 // flood prints what limits.flood does, and whether it can.
 func (c *checkup) flood(ctx context.Context) {
 	c.print("flood", "%s", flood.Plan(os.ReadFile))
-	room, err := tail.RoomAt(ctx, c.cfg.MXPorts, tail.DiscoverOptions{})
+	room, err := mtaconf.RoomAt(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
 	if err != nil {
 		c.print("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -120,7 +120,7 @@ func (o *OwnMXs) Domains() []string {
 
 // Domains returns the domains whose MXs are ours.
 func Domains(ctx context.Context, named []string) (domains, notes []string, err error) {
-	domains, notes, err = tail.MailDomains(ctx, tail.DiscoverOptions{})
+	domains, notes, err = mtaconf.MailDomains(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
 		err = nil
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -118,7 +118,7 @@ func (n *Rules) setNets(nets []netip.Prefix) {
 
 func (n *Rules) askPostfix(ctx context.Context) {
 	alarms := n.o.Warnings
-	nets, notes, err := tail.MyNetworks(ctx, tail.DiscoverOptions{})
+	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		n.setNets(nil) // this host has no Postfix
@@ -136,7 +136,7 @@ func (n *Rules) askPostfix(ctx context.Context) {
 			alarms.Clear("mynetworks")
 		}
 	}
-	if open := tail.OpenRelay(ctx, tail.DiscoverOptions{}); open != "" {
+	if open := mtaconf.OpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
 		alarms.Warn("open relay", open, nil)
 	} else {
 		alarms.Clear("open relay")
@@ -210,7 +210,7 @@ func RulesOf(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (lis
 	}
 	list = append(list, block.BuiltinNever(cfg.Block.Private)...)
 	for _, p := range nets {
-		if tail.WideNetwork(p) { // it is a mistake, and must not switch the shield off
+		if mtaconf.WideNetwork(p) { // it is a mistake, and must not switch the shield off
 			notes = append(notes, fmt.Sprintf("mynetworks has %s, which is too wide to be your own, and is ignored", p))
 			continue
 		}

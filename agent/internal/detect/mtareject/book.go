@@ -217,7 +217,7 @@ func (b *Tracker) listLocked(name string) *list {
 	}
 	n, err := dnslist.Refusing(name)
 	if err != nil && len(b.sites) > 0 && !slices.ContainsFunc(b.sites, func(s site) bool { return s.zone != b.sites[0].zone }) {
-		return b.lists[b.sites[0].zone] // the administrator hides the name of his only list, see tail.RefusingLists
+		return b.lists[b.sites[0].zone] // the administrator hides the name of his only list, see mtaconf.RefusingLists
 	}
 	if err != nil || n.Zone == b.o.Own || l == nil && len(b.lists) >= maxLists {
 		return nil

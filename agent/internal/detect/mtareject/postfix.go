@@ -5,12 +5,12 @@ import (
 	"errors"
 	"os/exec"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // AskPostfix asks Postfix by which lists it refuses.
 func AskPostfix(ctx context.Context) (s Settings, err error) {
-	lists, enough, err := tail.RefusingLists(ctx, tail.DiscoverOptions{})
+	lists, enough, err := mtaconf.RefusingLists(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
 		return s, nil
 	}

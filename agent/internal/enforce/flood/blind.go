@@ -5,12 +5,12 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // Unseen says why a flood at these ports would not be noticed, and what helps; "" if it would. The kernel tells of the sockets of another
 // network namespace only to who enters it. That takes CAP_SYS_ADMIN, which the agent's unit rightly withholds.
-func Unseen(ports []uint16, room tail.Room) string {
+func Unseen(ports []uint16, room mtaconf.Room) string {
 	elsewhere, _ := sessions.Forwarded(ports) // that nothing listens is no sign of a container: the service may be off
 	setting, unlimited := limitNames[room.Server]
 	switch {

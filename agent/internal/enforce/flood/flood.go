@@ -21,7 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -54,7 +54,7 @@ type floods struct {
 	alarms *health.Warnings
 	shield *bpf.Shield
 	door   floodDoor
-	room   tail.Room
+	room   mtaconf.Room
 
 	// Only watch uses these.
 	looked, next time.Time

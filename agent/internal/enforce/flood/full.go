@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // This file is about mail servers that take all clients at once, and refuse them when they are full: Exim, Sendmail and postscreen. A known
@@ -17,7 +17,7 @@ const nearlyFull = 0.9 // of the limit
 
 // askRoom asks the mail server how many clients it serves.
 func (f *floods) askRoom(ctx context.Context) {
-	r, err := tail.RoomAt(ctx, f.door.ports, tail.DiscoverOptions{})
+	r, err := mtaconf.RoomAt(ctx, f.door.ports, mtaconf.DiscoverOptions{})
 	if err != nil {
 		f.log.Info("the mail server did not tell how many clients it serves; that is learnt", "error", err)
 	}

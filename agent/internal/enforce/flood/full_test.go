@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // TestIsFull: a mail server that refuses clients is full of strangers before it is full, and no flood begins while there is room, or while
@@ -16,7 +16,7 @@ func TestIsFull(t *testing.T) {
 		served, strangers int
 		refuses, want     bool
 	}{{20, 18, true, true}, {18, 18, true, true}, {17, 17, true, false}, {20, 8, true, false}, {20, 18, false, false}} {
-		f := &floods{room: tail.Room{Limit: 20, Refuses: c.refuses}, watch: Detector{Limit: 20}}
+		f := &floods{room: mtaconf.Room{Limit: 20, Refuses: c.refuses}, watch: Detector{Limit: 20}}
 		now := time.Now()
 		for i := range 5 {
 			f.watch.Look(now.Add(time.Duration(i)*Every), Count{Served: c.served, Strangers: c.strangers, Full: f.isFull(c.served)})
@@ -57,13 +57,13 @@ func TestMayBeFull(t *testing.T) {
 	}
 	const plenty = 1 << 40 // whatever others open on this machine meanwhile
 	for _, c := range []struct {
-		room tail.Room
+		room mtaconf.Room
 		seen lastSeen
 		want bool
 	}{
-		{tail.Room{Limit: plenty, Refuses: true}, lastSeen{0, opened}, false},
-		{tail.Room{Limit: plenty, Refuses: true}, lastSeen{plenty, opened}, true},
-		{tail.Room{Limit: plenty}, lastSeen{plenty, opened}, false},
+		{mtaconf.Room{Limit: plenty, Refuses: true}, lastSeen{0, opened}, false},
+		{mtaconf.Room{Limit: plenty, Refuses: true}, lastSeen{plenty, opened}, true},
+		{mtaconf.Room{Limit: plenty}, lastSeen{plenty, opened}, false},
 	} {
 		if f := (&floods{room: c.room, seen: c.seen}); f.mayBeFull() != c.want {
 			t.Errorf("%+v: %v", c, !c.want)

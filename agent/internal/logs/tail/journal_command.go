@@ -28,7 +28,7 @@ type entry struct {
 // journalctl is one run of that program.
 type journalctl struct {
 	args   []string
-	stderr lastBytes
+	stderr privsep.LastBytes
 }
 
 // run starts journalctl, sends its entries, and returns when it has ended. It ends journalctl when ctx is done. The error is never
@@ -129,27 +129,4 @@ func scan(in io.Reader, fn func(entry) bool) {
 			return
 		}
 	}
-}
-
-// lastBytes keeps the last 2 KiB that were written to it.
-type lastBytes struct {
-	mu sync.Mutex
-	b  []byte
-}
-
-func (l *lastBytes) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	const limit = 2 << 10
-	l.b = append(l.b, p[max(0, len(p)-limit):]...)
-	if cut := len(l.b) - limit; cut > 0 {
-		l.b = append(l.b[:0], l.b[cut:]...)
-	}
-	return len(p), nil
-}
-
-func (l *lastBytes) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return string(l.b)
 }

@@ -54,7 +54,7 @@ func (j *Journal) textArgs(since, until time.Time) []string {
 type journalText struct {
 	cmd  *privsep.Cmd
 	out  io.Reader
-	said lastBytes
+	said privsep.LastBytes
 	stop func()
 	once sync.Once
 	err  error // why journalctl failed

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // journalState has the mail servers that write to the journal.
@@ -27,7 +29,7 @@ func journalUnits(ctx context.Context, journalctl []string, folder string) journ
 	_, err := os.Stat(folder)
 	j.there = err == nil
 	args := append(slices.Clone(journalctl), "--no-pager", "--field=_SYSTEMD_UNIT")
-	list, err := run(ctx, args[0], args[1:]...)
+	list, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
 		if j.there {
 			j.err = err
@@ -55,7 +57,7 @@ func lastRecord(ctx context.Context, journalctl, units []string) (at time.Time, 
 	for _, u := range units {
 		args = append(args, "--unit="+u)
 	}
-	out, err := run(ctx, args[0], args[1:]...)
+	out, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
 		return at, false
 	}

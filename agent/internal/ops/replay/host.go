@@ -11,7 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
 // This file has what replay finds out about the host on which it runs.
@@ -35,7 +35,7 @@ func (o *replayOptions) lookAround(ctx context.Context, cfg *config.Config, noDN
 		return func() {}, nil
 	}
 	var notes []string
-	if o.nets, notes, err = tail.MyNetworks(ctx, tail.DiscoverOptions{}); err != nil && !errors.Is(err, exec.ErrNotFound) {
+	if o.nets, notes, err = mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{}); err != nil && !errors.Is(err, exec.ErrNotFound) {
 		notes = append(notes, fmt.Sprintf("Postfix does not tell its mynetworks, so that they count as strangers: %v", err))
 	}
 	for _, n := range notes {

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -32,7 +32,7 @@ type MailHost struct {
 }
 
 func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost {
-	return MailHost{Resolver: r, Named: cfg.DNS.Own, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return tail.HeloName(ctx, tail.DiscoverOptions{}) }}
+	return MailHost{Resolver: r, Named: cfg.DNS.Own, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
 }
 
 // sendsFrom says whether the mail server sends from an address: this host has it, or the config names it alone because it stands behind NAT.

@@ -120,7 +120,7 @@ type Event struct {
 	Login []byte
 	// List is the zone of the DNS list by which the mail server refused the client, as the server itself writes it. It may
 	// hold a key, which is a secret. Where the administrator hides the key, it may be any other name of the list, see
-	// tail.RefusingLists. nil: the line names none. Valid until the next Parse, as Login is.
+	// mtaconf.RefusingLists. nil: the line names none. Valid until the next Parse, as Login is.
 	//
 	// Only a DNSBLReject has a List, and only if the server itself found the client's address in it and refused for good
 	// (5xx). A temporary refusal has none. If Failed is set, the event is an Other.
@@ -129,7 +129,7 @@ type Event struct {
 	Failed bool
 	// Rank says of a DNSBLReject that it is postscreen's sum over all its lists ("DNSBL rank"). The line is the same for each
 	// postscreen_dnsbl_action: ignore refuses nobody, enforce writes the refusals with a List afterwards, drop hangs up and
-	// writes nothing more. tail.RefusingLists tells whether postscreen refuses.
+	// writes nothing more. mtaconf.RefusingLists tells whether postscreen refuses.
 	Rank bool
 	// Asked is a hash of the recipient as the sender wrote it, in front of any alias. The upper half equals that of User
 	// when the same address is refused, the lower half is the domain's. A Written has only the lower half.

@@ -1,22 +1,21 @@
-package tail
+package privsep
 
 import (
 	"bytes"
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// run returns the standard output, at most 64 KiB of it, of a command that is given 5 s.
-func run(ctx context.Context, name string, args ...string) (string, error) {
+// Output returns the standard output, at most 64 KiB of it, of a command that is given 5 s.
+func Output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	cmd := privsep.Command(ctx, name, args...)
+	cmd := Command(ctx, name, args...)
 	var out firstBytes
-	var stderr lastBytes
+	var stderr LastBytes
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
@@ -39,3 +38,26 @@ func (f *firstBytes) Write(p []byte) (int, error) {
 }
 
 func (f *firstBytes) String() string { return f.b.String() }
+
+// LastBytes keeps the last 2 KiB that were written to it. It is safe for concurrent use.
+type LastBytes struct {
+	mu sync.Mutex
+	b  []byte
+}
+
+func (l *LastBytes) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	const limit = 2 << 10
+	l.b = append(l.b, p[max(0, len(p)-limit):]...)
+	if cut := len(l.b) - limit; cut > 0 {
+		l.b = append(l.b[:0], l.b[cut:]...)
+	}
+	return len(p), nil
+}
+
+func (l *LastBytes) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return string(l.b)
+}

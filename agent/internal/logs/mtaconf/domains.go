@@ -1,4 +1,4 @@
-package tail
+package mtaconf
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // Bounds of what is read of Postfix's domains.
@@ -23,7 +25,7 @@ const (
 // The error wraps exec.ErrNotFound if there is no Postfix.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
 	opts.defaults()
-	value, err := run(ctx, opts.Postconf, "-x", "-h", "mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains")
+	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains")
 	if err != nil {
 		return nil, nil, err
 	}

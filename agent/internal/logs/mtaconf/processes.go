@@ -1,4 +1,4 @@
-package tail
+package mtaconf
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // Room is how many clients a mail server serves at a time, and what happens to the next one.
@@ -26,7 +28,7 @@ type Room struct {
 func RoomAt(ctx context.Context, ports []uint16, opts DiscoverOptions) (Room, error) {
 	opts.defaults()
 	r, err := postfixRoom(ctx, ports, opts.Postconf)
-	if r.Server != "" || err != nil && !missing(err) {
+	if r.Server != "" || err != nil && !NotInstalled(err) {
 		return r, err
 	}
 	if r := eximRoom(ctx, opts.Exim, opts.Root); r.Server != "" {
@@ -37,11 +39,11 @@ func RoomAt(ctx context.Context, ports []uint16, opts DiscoverOptions) (Room, er
 
 // postfixRoom reads the limits of Postfix (postconf(5) and master(5)). Its server is empty if no service of Postfix has one of the ports.
 func postfixRoom(ctx context.Context, ports []uint16, postconf string) (Room, error) {
-	services, err := run(ctx, postconf, "-M") // since Postfix 2.9
+	services, err := privsep.Output(ctx, postconf, "-M") // since Postfix 2.9
 	if err != nil {
 		return Room{}, err
 	}
-	usual, err := number(run(ctx, postconf, "-h", "default_process_limit"))
+	usual, err := number(privsep.Output(ctx, postconf, "-h", "default_process_limit"))
 	if err != nil {
 		return Room{}, err
 	}
@@ -51,7 +53,7 @@ func postfixRoom(ctx context.Context, ports []uint16, postconf string) (Room, er
 	}
 	// So many may wait until postscreen has checked them; the next gets the answer 421. While there are fewer clients than that and than smtpd
 	// processes, nobody waits for an smtpd, so postscreen_post_queue_limit does not matter.
-	n, err := number(run(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit")) // since Postfix 2.10
+	n, err := number(privsep.Output(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit")) // since Postfix 2.10
 	r.Limit = lower(r.Limit, n)
 	return r, err
 }
@@ -129,8 +131,8 @@ var eximLimit = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_accept_rese
 func eximRoom(ctx context.Context, programs []string, root string) Room {
 	text, installed := "", false
 	for _, program := range programs {
-		answer, err := run(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
-		if installed = installed || !missing(err); err == nil {
+		answer, err := privsep.Output(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
+		if installed = installed || !NotInstalled(err); err == nil {
 			text = answer
 			break
 		}
@@ -138,7 +140,7 @@ func eximRoom(ctx context.Context, programs []string, root string) Room {
 	if !installed {
 		return Room{}
 	}
-	for _, path := range eximConfigs {
+	for _, path := range EximConfigs {
 		if text != "" {
 			break
 		}

@@ -1,7 +1,9 @@
-package tail
+package mtaconf
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 )
 
@@ -53,19 +55,21 @@ func TestRoomAt(t *testing.T) {
 		{name: "Sendmail", sendmailConfig: "#O MaxDaemonChildren=0\nO MaxDaemonChildren=12\n", want: Room{"Sendmail", 12, true, true}},
 		{name: "Sendmail by default", sendmailConfig: "#O MaxDaemonChildren=0\n", want: Room{"Sendmail", 0, true, true}},
 	} {
-		h := newMailHost(t)
+		none := filepath.Join(t.TempDir(), "none")
+		opts := DiscoverOptions{Root: t.TempDir(), Postconf: none, Exim: []string{none}}
 		if c.postconf != "" {
-			h.opts.Postconf = fake(t, c.postconf)
+			opts.Postconf = fake(t, c.postconf)
 		}
 		if c.exim != "" {
-			h.opts.Exim = append(h.opts.Exim, fake(t, c.exim))
+			opts.Exim = append(opts.Exim, fake(t, c.exim))
 		}
 		for path, text := range map[string]string{"/etc/exim4/exim4.conf": c.eximConfig, "/etc/mail/sendmail.cf": c.sendmailConfig} {
 			if text != "" {
-				h.file(path, 0, text)
+				must(t, os.MkdirAll(filepath.Dir(opts.at(path)), 0o755))
+				must(t, os.WriteFile(opts.at(path), []byte(text+"\n"), 0o644))
 			}
 		}
-		if got, err := RoomAt(t.Context(), []uint16{25}, h.opts); err != nil || got != c.want {
+		if got, err := RoomAt(t.Context(), []uint16{25}, opts); err != nil || got != c.want {
 			t.Errorf("%s: %+v, %v, want %+v", c.name, got, err, c.want)
 		}
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package tail_test
+package mtaconf_test
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -79,8 +79,8 @@ submission inet n - n - - smtpd
 			t.Fatal(err)
 		}
 	}
-	got, enough, err := tail.RefusingLists(t.Context(), tail.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
-	want := []tail.RefusingList{
+	got, enough, err := mtaconf.RefusingLists(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	want := []mtaconf.RefusingList{
 		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
 		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},
 	}

@@ -1,4 +1,4 @@
-package tail
+package mtaconf
 
 import (
 	"context"
@@ -6,13 +6,15 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // MyNetworks asks Postfix for mynetworks. notes tell people what could not be used: tables, files and exclusions. The error wraps
 // exec.ErrNotFound if there is no Postfix.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
 	opts.defaults()
-	value, err := run(ctx, opts.Postconf, "-x", "-h", "mynetworks")
+	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mynetworks")
 	if err != nil {
 		return nil, nil, err
 	}

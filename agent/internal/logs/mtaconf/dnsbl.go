@@ -1,4 +1,4 @@
-package tail
+package mtaconf
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // A RefusingList is a DNS list by which Postfix refuses clients.
@@ -28,7 +30,7 @@ func RefusingLists(ctx context.Context, o DiscoverOptions) (lists []RefusingList
 	o.defaults()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	others, err := run(ctx, o.Postconf, "-x", "-h", "multi_instance_directories")
+	others, err := privsep.Output(ctx, o.Postconf, "-x", "-h", "multi_instance_directories")
 	if err != nil {
 		return nil, 0, err
 	}
@@ -71,7 +73,7 @@ func askPostfix(ctx context.Context, postconf, dir string) (p postfixSettings, e
 			args = append([]string{"-c", dir}, args...)
 		}
 		if err == nil {
-			out, err = run(ctx, postconf, args...)
+			out, err = privsep.Output(ctx, postconf, args...)
 		}
 		return out
 	}

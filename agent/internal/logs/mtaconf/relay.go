@@ -1,4 +1,4 @@
-package tail
+package mtaconf
 
 import (
 	"context"
@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // WideNetwork says whether a network is too wide to be somebody's own: with 0.0.0.0/0 in mynetworks, Postfix takes the whole world for friends.
@@ -22,7 +24,7 @@ func OpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	opts.defaults()
 	var values [3]string
 	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
-		v, err := run(ctx, opts.Postconf, "-x", "-h", name)
+		v, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", name)
 		if err != nil {
 			return openExim(ctx, opts.Exim)
 		}
@@ -75,7 +77,7 @@ func isClass(word string) bool {
 // openExim reads the list of hosts that may relay by its name in Exim's example and Debian's config. `exim -bP +NAME` prints a named list.
 func openExim(ctx context.Context, programs []string) string {
 	for _, program := range programs {
-		if v, err := run(ctx, program, "-bP", "+relay_from_hosts"); err == nil {
+		if v, err := privsep.Output(ctx, program, "-bP", "+relay_from_hosts"); err == nil {
 			return openHosts(v)
 		}
 	}
