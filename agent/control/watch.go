@@ -68,21 +68,10 @@ func (s *Server) watch(mux *http.ServeMux) {
 			defer registry.WatchStarted(peerIn(ctx).watcher(r.URL.Query().Get("program")))()
 		}
 		for {
-			give, err := s.turns.take(r.Context())
-			if err != nil {
-				s.reply(w, nil, err)
+			more := s.pollWatch(ctx, w, r, agent)
+			if more == nil {
 				return
 			}
-			v, more := agent.Watch(r.URL.Query().Get("after"))
-			if len(v.Changes) > 0 || more == nil || ctx.Err() != nil {
-				if s.rights != nil && s.rights.anonymous {
-					v.hidePeople()
-				}
-				s.reply(w, v, nil)
-				give()
-				return
-			}
-			give()
 			select {
 			case <-more:
 				time.Sleep(watchRest)
@@ -90,6 +79,26 @@ func (s *Server) watch(mux *http.ServeMux) {
 			}
 		}
 	})
+}
+
+// pollWatch replies and returns nil if there are changes, ctx has expired or the server is busy. Otherwise it returns a
+// channel that signals the next change. It holds a slot for long responses only while it runs, even if the agent panics.
+func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.Request, agent WatchAgent) <-chan struct{} {
+	release, err := s.turns.take(r.Context())
+	if err != nil {
+		s.reply(w, nil, err)
+		return nil
+	}
+	defer release()
+	v, more := agent.Watch(r.URL.Query().Get("after"))
+	if len(v.Changes) == 0 && more != nil && ctx.Err() == nil {
+		return more
+	}
+	if s.rights != nil && s.rights.anonymous {
+		v.hidePeople()
+	}
+	s.reply(w, v, nil)
+	return nil
 }
 
 // hidePeople removes who did something by hand, and what he wrote.
