@@ -220,10 +220,10 @@ func (c *cluster) swap(src []netip.Addr) {
 		if !r.drops(src[i]) {
 			t.Errorf("%s lets a blocked source in", r.host.Name())
 		}
-		if n := r.accepted(friend); n != 2 {
+		// A downgrade to 0.1.0 loses the scores.
+		if n := r.accepted(friend); r == upgraded && n != 2 {
 			t.Errorf("%s knows of %d accepted messages, not 2", r.host.Name(), n)
 		}
-		// 0.1.0 scored otherwise: who goes back to it keeps whom it trusts and whom it blocked, and no guesses.
 		if n := counted(r.why(guesser), "unknown_recipient"); r == upgraded && n != guesses {
 			t.Errorf("%s counts %d guesses, not %d", r.host.Name(), n, guesses)
 		}

@@ -302,10 +302,11 @@ func (n *network) key() []byte {
 	return binary.BigEndian.AppendUint64([]byte{special, networkName, n.bits}, n.net)
 }
 
-func (t *networks) save(fn func(key, val []byte)) {
+func (t *networks) save(fn, old func(key, val []byte)) {
 	for _, k := range t.gone {
 		if n, _ := t.find(binary.BigEndian.Uint64(k[3:]), k[2], false); n == nil {
 			fn(k, nil)
+			old(append([]byte{special, oldNetworkName}, k[2:]...), nil)
 		}
 	}
 	t.gone = nil

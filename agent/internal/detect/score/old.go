@@ -4,15 +4,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"math/bits"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file reads the records of 0.1.0. It also writes such records for sources that have credit or were blocked, so that people
-// can go back to 0.1.0. A record is written again when its numbers have changed by about half.
+// This file reads the records of 0.1.0. They are no longer written, although 0.2.0 and 0.3.0 kept them up to date. Such a
+// record is deleted when its source is saved in the current format or evicted.
 //
 // A record has, in little endian:
 //
@@ -28,36 +27,10 @@ const (
 	oldVersion = 4
 	oldFixed   = 1 + 2*4 + 5*4 + 8 + 2*2 + 2*2 + 2 + 2 + 1
 	oldReach   = 4 + 4 + 16
-	oldCredit  = 5000 // messages or logins
-	oldKnown   = 1 << 5
 	oldHeld    = 1 << 6
+
+	oldNetworkName = 'w' // in place of networkName in the key of a network
 )
-
-// oldSummary has the numbers of the record for 0.1.0 in rough steps. 0 means that there is no record to write.
-func (r *record) oldSummary() uint8 {
-	return uint8(min(15, bits.Len32(r.messages())))<<4 | uint8(min(3, (bits.Len32(r.logins())+1)/2))<<2 | min(3, r.repeat)
-}
-
-// saveOld calls fn with the record for 0.1.0, if that has changed.
-func (r *record) saveOld(key []byte, fn func(key, val []byte)) {
-	summary := r.oldSummary()
-	if summary == r.inOld {
-		return
-	}
-	r.inOld = summary
-	if summary == 0 {
-		fn(key, nil)
-		return
-	}
-	le := binary.LittleEndian
-	b := le.AppendUint32(append(make([]byte, 0, oldFixed), oldVersion), r.at)
-	b = append(b, make([]byte, 4+3*4)...)
-	for _, n := range [...]uint32{r.messages(), r.logins()} {
-		b = le.AppendUint32(b, math.Float32bits(min(oldCredit, float32(n))))
-	}
-	b = append(b, make([]byte, 8+2*2+2*2+2)...)
-	fn(key, append(b, r.repeat, oldKnown, 0))
-}
 
 // LoadOld takes in a record of 0.1.0: what speaks for a source, what it did, and how often it was blocked.
 func (s *Scorer) LoadOld(key, val []byte) error {
@@ -69,7 +42,7 @@ func (s *Scorer) LoadOld(key, val []byte) error {
 		return s.site.share.load(k[0], val)
 	case name == crowdName:
 		return s.site.crowds.load(k, val)
-	case name == 'w' && len(k) == 9 && len(val) > 19:
+	case name == oldNetworkName && len(k) == 9 && len(val) > 19:
 		return s.networks.loadOld(k, val)
 	}
 	return nil // alarms and the like, which this release does without
@@ -88,7 +61,6 @@ func (t *table) loadOld(key, val []byte) error {
 	if err != nil {
 		return err
 	}
-	r.inOld = r.oldSummary()
 	t.place(k, r, l)
 	return nil
 }

@@ -22,14 +22,13 @@ type record struct {
 	repeat  uint8               // blocks so far
 	row     uint8               // refusals without a pause, see tooManyInRow and rushes
 	unnamed uint8               // accepted messages whose recipients the log has not named yet
-	inOld   uint8               // what its record for 0.1.0 says, see oldSummary
 	flags   uint8
 }
 
 const (
 	flagUsed   = 3      // two bits: how many more times the clock hand of the table passes by
 	flagStored = 1 << 2 // the store has this source
-	flagOld    = 1 << 3 // ... in the form of 0.1.0 too
+	flagOld    = 1 << 3 // the store has a record of this source in the format of 0.1.0
 	flagLedger = 1 << 4 // it has, or had, a ledger
 	flagMail   = 1 << 5 // mail was accepted on the day of at
 	flagLogin  = 1 << 6 // somebody logged in on that day

@@ -15,7 +15,7 @@ import (
 //
 // and the value, in little endian,
 //
-//	version (1), at (4), balances (float32 each), listed (float32), names (8), readers (16), since (2), repeat, row, unnamed, inOld (1 each)
+//	version (1), at (4), balances (float32 each), listed (float32), names (8), readers (16), since (2), repeat, row, unnamed, unused (1 each)
 //
 // and, in version 3, the two floors and savedFlags (1 each). If these are all zero, the record is written as version 2,
 // which older releases read. Then follows its ledger, if it has one:
@@ -23,7 +23,7 @@ import (
 //	first, last (4 each), start (float32 each), number of rules (1), and for each its number (1) and times (2), and the same for kinds of events
 //
 // Keys of what is no source begin with 0xff. Their records are described in networks.go, recent.go, share.go and crowd.go. Those
-// of the last two, and those of old.go, are as 0.1.0 reads them, so that people can go back to it.
+// of the last two have the same format as in 0.1.0, and are read by LoadOld.
 const (
 	storeVersion = 2
 	floorVersion = 3
@@ -36,10 +36,11 @@ const (
 var errRecord = errors.New("not a record of the score")
 
 // Changed calls fn with each record that changed since the last call, for Load, and old with those for LoadOld. If val is nil,
-// the record is to be deleted. key and val are valid only during the call.
+// the record is to be deleted. key and val are valid only during the call. For sources and networks, old receives
+// only deletions.
 func (s *Scorer) Changed(fn, old func(key, val []byte)) {
 	s.site.save(fn, old)
-	s.networks.save(fn)
+	s.networks.save(fn, old)
 	s.sources.save(fn, old)
 }
 
@@ -65,15 +66,17 @@ func (t *table) save(fn, old func(key, val []byte)) {
 	for _, k := range t.gone {
 		if _, back := t.lookup(k); !back {
 			fn(t.keys.append(kb[:0], k), nil)
-			old(t.keys.append(kb[:0], k), nil)
 		}
+		old(t.keys.append(kb[:0], k), nil) // even if the source is back: eviction has cleared its flagOld
 	}
 	t.gone = t.gone[:0]
 	t.changed.take(func(slot int) {
 		r, k := t.rec(slot), t.keyAt(slot)
 		key := t.keys.append(kb[:0], k)
-		r.saveOld(key, old)
-		r.flags |= flagStored
+		if r.flags&flagOld != 0 {
+			old(key, nil)
+		}
+		r.flags = r.flags&^flagOld | flagStored
 		fn(key, t.appendRecord(vb[:0], slot, k, r))
 	})
 }
@@ -114,7 +117,7 @@ func (t *table) appendRecord(b []byte, slot int, k key, r *record) []byte {
 		b = le.AppendUint64(b, v)
 	}
 	day := uint16(r.at / 86400)
-	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.since)), r.repeat, r.row, r.unnamed, r.inOld)
+	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.since)), r.repeat, r.row, r.unnamed, 0)
 	if version == floorVersion {
 		b = append(b, r.floors[0], r.floors[1], r.flags&savedFlags)
 	}
@@ -166,7 +169,7 @@ func parseRecord(k key, val []byte) (r record, rest []byte, err error) {
 	r = record{
 		key: k.hi, at: le.Uint32(val[1:]), names: sketch.Hashes64(le.Uint64(val[25:])),
 		readers: sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
-		since:   val[49], repeat: val[51], row: val[52], unnamed: val[53], inOld: val[54], flags: flagStored,
+		since:   val[49], repeat: val[51], row: val[52], unnamed: val[53], flags: flagStored,
 	}
 	if rest = val[storeFixed:]; val[0] == floorVersion {
 		r.floors, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[floorSize:]

@@ -171,25 +171,64 @@ func TestRelease(t *testing.T) {
 	}
 }
 
-// TestWayBack: who goes back to 0.1.0 finds the credit and the repetitions there, also of sources that this release has met first.
-func TestWayBack(t *testing.T) {
+// oldSourceKeys returns the keys of the sources and networks that are stored in the format of 0.1.0.
+func (m shelf) oldSourceKeys() (keys []string) {
+	for k := range m.old {
+		if k[0] != special || k[1] == oldNetworkName {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// TestOldFormatIsNotWritten checks that credit and blocks are saved in the current format only.
+func TestOldFormatIsNotWritten(t *testing.T) {
 	x := newServer()
 	x.others(300)
 	x.each(2, 73*time.Hour, func(int) { x.do(maillog.UnknownRecipient, 20, 0) })
-	sender := netip.MustParseAddr("192.0.2.1")
-	for i := range 100 {
-		x.mail(sender, i+1)
-	}
 	m := newShelf()
 	m.save(x.Scorer)
-	m.now = nil
-	back := m.load(t, x.cfg)
-	for _, a := range []netip.Addr{src, sender} {
-		want, _ := x.Lookup(a, x.now)
-		got, ok := back.Lookup(a, x.now)
-		if !ok || got.Repeat != want.Repeat || 2*got.Evidence.Accepted < want.Evidence.Accepted {
-			t.Errorf("%v: %+v, want %+v", a, got, want)
-		}
+	if keys := m.oldSourceKeys(); len(keys) > 0 || len(m.now) == 0 {
+		t.Errorf("%d records in the current format; in the old format: %x", len(m.now), keys)
+	}
+}
+
+// TestOldRecordIsReplaced checks that an old record stays until its source changes, and cannot undo that change.
+func TestOldRecordIsReplaced(t *testing.T) {
+	x, m := newServer(), records(t)
+	x.now = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
+	x.Scorer = m.load(t, x.cfg)
+	before := len(m.oldSourceKeys())
+	unblocked := netip.MustParsePrefix("198.51.100.1/32")
+	x.Reset(unblocked)
+	m.save(x.Scorer)
+	if _, ok := m.old[string(x.keys.append(nil, x.keys.of(unblocked.Addr())))]; ok || len(m.oldSourceKeys()) != before-1 {
+		t.Errorf("old record kept: %v; %d old records, want %d", ok, len(m.oldSourceKeys()), before-1)
+	}
+	x.Scorer = m.load(t, x.cfg)
+	if a, ok := x.Lookup(unblocked.Addr(), x.now); !ok || a.Repeat != 0 {
+		t.Errorf("the source that was reset: %v, %+v", ok, a)
+	}
+	if a, ok := x.Lookup(netip.MustParseAddr("192.0.2.1"), x.now); !ok || a.Evidence.Accepted != 237 {
+		t.Errorf("an unchanged source: %v, %+v", ok, a)
+	}
+}
+
+// TestEvictionDeletesOldRecords checks that evicted sources and networks do not return from old records after a restart.
+func TestEvictionDeletesOldRecords(t *testing.T) {
+	x, m := newServer(), records(t)
+	x.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
+	cfg := x.cfg
+	cfg.Sources = 64
+	x.use(cfg)
+	delete(m.old, "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00") // 198.51.100.0/24 was never blocked, so LoadOld ignores it
+	x.Scorer = m.load(t, x.cfg)
+	for i := range 1 << 16 { // each in another /24
+		x.see(maillog.Event{Kind: maillog.UnknownRecipient, Source: netip.AddrFrom4([4]byte{11, byte(i >> 8), byte(i), 1})})
+	}
+	m.save(x.Scorer)
+	if keys := m.oldSourceKeys(); len(keys) > 0 {
+		t.Errorf("old records remain: %x", keys)
 	}
 }
 

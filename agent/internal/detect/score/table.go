@@ -145,7 +145,7 @@ func (t *table) evict() int {
 			continue
 		}
 		k := t.keyAt(slot)
-		if r.flags&flagStored != 0 {
+		if r.flags&(flagStored|flagOld) != 0 {
 			t.gone = append(t.gone, k)
 		}
 		t.unlink(k)
