@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"github.com/google/renameio/v2"
 )
 
 // Marker is a file that keeps the shield off. `off` writes it and `on` removes it. An agent that finds it does not attach the
@@ -66,17 +68,16 @@ func WriteMarker(dir string, m *Marker) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, MarkerName+"-*")
+	f, err := renameio.NewPendingFile(filepath.Join(dir, MarkerName), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o644))
 	if err != nil {
 		return fmt.Errorf("leave the off marker: %w", err)
 	}
-	defer os.Remove(f.Name())
+	defer f.Cleanup()
 	if _, err = f.Write(append(b, '\n')); noRoom(err) {
 		err = f.Truncate(0)
 	}
-	err = errors.Join(err, f.Chmod(0o644), f.Sync(), f.Close())
 	if err == nil {
-		err = os.Rename(f.Name(), filepath.Join(dir, MarkerName))
+		err = f.CloseAtomicallyReplace()
 	}
 	if d, oerr := os.Open(dir); err == nil && oerr == nil {
 		err = errors.Join(d.Sync(), d.Close()) // the new name too

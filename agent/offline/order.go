@@ -16,6 +16,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 )
@@ -76,15 +78,15 @@ func save(dir string, orders []Order) error {
 			return err
 		}
 	}
-	f, err := os.CreateTemp(dir, "new-"+orderPrefix+"*")
+	// The names sort by time.
+	name := fmt.Sprintf("%s%019d-%d%s", orderPrefix, orders[0].Time.UnixNano(), os.Getpid(), orderSuffix)
+	f, err := renameio.NewPendingFile(filepath.Join(dir, name), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o640))
 	if err != nil {
 		return notKept(dir, err)
 	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(text.Bytes())
-	err = errors.Join(err, f.Chmod(0o640), f.Sync(), f.Close())
-	if err == nil { // the names of orders are in the order of their times
-		err = os.Rename(f.Name(), filepath.Join(dir, fmt.Sprintf("%s%019d-%d%s", orderPrefix, orders[0].Time.UnixNano(), os.Getpid(), orderSuffix)))
+	defer f.Cleanup()
+	if _, err = f.Write(text.Bytes()); err == nil {
+		err = f.CloseAtomicallyReplace()
 	}
 	if d, oerr := os.Open(dir); err == nil && oerr == nil {
 		err = errors.Join(d.Sync(), d.Close()) // the new name too

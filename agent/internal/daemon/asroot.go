@@ -59,14 +59,17 @@ func ownFiles(path string, named bool) error {
 }
 
 // orderFile matches the files of package offline.
-var orderFile = regexp.MustCompile(`^(new-|damaged-)?order-`)
+var orderFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
+
+// markerTempFile matches the temporary files of control.WriteMarker. Releases up to 0.3.0 used the second form.
+var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
 
 // isStateFile reports whether the agent or mxshieldctl creates an entry of this name beside the state file.
 func isStateFile(name, state string) bool {
 	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedFolder {
 		return true
 	}
-	return strings.HasPrefix(name, state+".corrupt-") || strings.HasPrefix(name, control.MarkerName+"-") || orderFile.MatchString(name)
+	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || orderFile.MatchString(name)
 }
 
 // openSyslogSockets lets the agent make sockets for groups of which its user is no member: see tail.GroupFolder. CAP_CHOWN would do it too, and
@@ -140,9 +143,5 @@ func keepCopy(text []byte) error {
 	if err := os.MkdirAll(filepath.Dir(goodConfig), 0o700); err != nil {
 		return err
 	}
-	fresh := goodConfig + ".new"
-	if err := os.WriteFile(fresh, text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(fresh, goodConfig)
+	return replacePrivateFile(goodConfig, text)
 }

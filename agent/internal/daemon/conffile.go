@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
@@ -108,11 +110,21 @@ func (f *confFile) worked() error {
 	if old, err := os.ReadFile(f.good); err == nil && bytes.Equal(old, b) {
 		return nil
 	}
-	tmp := f.good + ".new"
-	if err := os.WriteFile(tmp, b, 0o600); err != nil {
+	return replacePrivateFile(f.good, b)
+}
+
+// replacePrivateFile atomically replaces path by a file with mode 0600. Unlike renameio.WriteFile, it does not keep
+// the mode of the previous file.
+func replacePrivateFile(path string, data []byte) error {
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
+	if err != nil {
 		return err
 	}
-	return os.Rename(tmp, f.good)
+	defer f.Cleanup()
+	if _, err := f.Write(data); err != nil {
+		return err
+	}
+	return f.CloseAtomicallyReplace()
 }
 
 // works is called when the agent is running. It saves the copy, or warns that the agent is running with the copy.

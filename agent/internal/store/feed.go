@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/mxshield/mxshield/agent/block"
 )
 
@@ -69,14 +71,16 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 	return list, lines.Err()
 }
 
-// newFeed is the pattern for the names of files that are not complete yet.
-const newFeed = ".new-*"
+// tempPatterns match the temporary files of Replace: ".NAME.SUFFIX" and a random number, or ".new-*" up to 0.3.0.
+var tempPatterns = []string{".*.*[0-9]", ".new-*"}
 
 // TidyFeeds removes what an agent left that was killed while it wrote a feed.
 func TidyFeeds(dir string) {
-	left, _ := filepath.Glob(filepath.Join(dir, newFeed))
-	for _, path := range left {
-		_ = os.Remove(path) // it takes room, no more
+	for _, pattern := range tempPatterns {
+		left, _ := filepath.Glob(filepath.Join(dir, pattern))
+		for _, path := range left {
+			_ = os.Remove(path) // it takes room, no more
+		}
 	}
 }
 
@@ -98,21 +102,17 @@ func Replace(path string, write func(io.Writer)) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return err
 	}
-	file, err := os.CreateTemp(filepath.Dir(path), newFeed)
+	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithPermissions(0o600))
 	if err != nil {
 		return err
 	}
-	defer os.Remove(file.Name())
-	defer file.Close()
+	defer file.Cleanup()
 	out := bufio.NewWriterSize(file, 1<<16)
 	write(out)
 	if err := out.Flush(); err != nil {
 		return err
 	}
-	if err := file.Sync(); err != nil {
-		return err
-	}
-	return os.Rename(file.Name(), path)
+	return file.CloseAtomicallyReplace()
 }
 
 func writeLines(to io.Writer, mark string, list *block.Prefixes) {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -22,4 +23,16 @@ func TestTidyFeeds(t *testing.T) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 || left[0].Name() != filepath.Base(feed) {
 		t.Errorf("%v, %v", left, err)
 	}
+}
+
+// TestTidyFeedsMatchesReplace checks that TidyFeeds recognizes the name of the temporary file that Replace creates.
+func TestTidyFeedsMatchesReplace(t *testing.T) {
+	dir := t.TempDir()
+	_ = Replace(filepath.Join(dir, "drop"+FeedSuffix), func(io.Writer) { // fails, because its file is removed
+		before, _ := os.ReadDir(dir)
+		TidyFeeds(dir)
+		if after, err := os.ReadDir(dir); err != nil || len(before) != 1 || len(after) != 0 {
+			t.Errorf("before: %v, after: %v, %v", before, after, err)
+		}
+	})
 }
