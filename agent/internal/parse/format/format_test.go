@@ -1,0 +1,124 @@
+package format
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const authFailure, unknownRecipient = 1, 2
+
+func testKinds(name string) (uint8, bool) {
+	n, ok := map[string]uint8{"auth_failure": authFailure, "unknown_recipient": unknownRecipient}[name]
+	return n, ok
+}
+
+func mustRead(t *testing.T, name, text string) *Format {
+	t.Helper()
+	f, faults := Read(name, text, testKinds)
+	for _, f := range faults {
+		t.Fatalf("%s, line %d: %s", name, f.Line, f.Text)
+	}
+	return f
+}
+
+func TestRead(t *testing.T) {
+	f := mustRead(t, "gateway", `# comment
+read /var/log//gateway/*.log
+read journal gateway.service gateway
+missing auth_failure raise the log level
+auth_failure	gw: no {ip}
+unknown_recipient gw: unknown {ip}
+auth_failure {time} no {ip}
+sample with a result
+	= auth_failure   192.0.2.1
+sample without a result`)
+	if want := []Log{{File: "/var/log/gateway/*.log"}, {Unit: "gateway.service", User: "gateway"}}; !slices.Equal(f.Logs, want) {
+		t.Errorf("Logs = %v, want %v", f.Logs, want)
+	}
+	if want := []Missing{{"auth_failure", "raise the log level"}}; !slices.Equal(f.Missing, want) {
+		t.Errorf("Missing = %v, want %v", f.Missing, want)
+	}
+	want := []Sample{{8, "sample with a result", "auth_failure 192.0.2.1"}, {10, "sample without a result", ""}}
+	if !slices.Equal(f.Samples, want) {
+		t.Errorf("Samples = %v, want %v", f.Samples, want)
+	}
+	if got := f.Tags(); !slices.Equal(got, []string{"gw"}) {
+		t.Errorf("Tags() = %q, want gw", got)
+	}
+}
+
+// TestReadFaults checks the line number and the text of the fault for invalid files.
+func TestReadFaults(t *testing.T) {
+	const read = "read /var/log/x.log\n"
+	for text, want := range map[string]string{
+		"": "1: there is no pattern",
+		"auth_failure {time} no {ip}\n2026-03-02 10:00:00 no 192.0.2.1\n\t= auth_failure 192.0.2.1": "1: patterns with {time} are tried in those logs alone",
+		"read mail.log":                                         `1: "mail.log" names no log`,
+		"read journal x":                                        `1: "journal x" names no log`,
+		read + "auth_fail {time} no {ip}":                       `2: "auth_fail" is no kind of event`,
+		read + "auth_failure no {ip}":                           "2: a pattern begins with {time}, or with the name of the program",
+		read + "auth_failure {time} no {login}":                 "2: the pattern does not say who it was",
+		read + "auth_failure {time} {ip} {ip}":                  "2: {ip} stands there twice",
+		read + "auth_failure {time} {user} {ip}":                "2: {user} is no place",
+		read + "auth_failure {time} {ip}{login}":                "2: nothing stands between {ip} and {login}",
+		read + "auth_failure {time} {id}-{ip}":                  `2: {id} may itself have the '-' that stands behind it`,
+		read + "auth_failure {time} {login} {ip} {text}":        "2: a client can write in front of the address and behind it",
+		read + "auth_failure {time} {login} from {ip}":          "2: a client's text stands at the beginning",
+		read + "auth_failure {time} x {login}:{ip}":             `2: {ip} may begin in the ":" in front of it`,
+		"session x: {ip}":                                       "the pattern does not say who it was",
+		"\t= none":                                              "this is the meaning of no sample",
+		"missing auth_failure":                                  "`missing` needs the kind of an event and a cure",
+		"auth_failure x: {ip} {login} {login}":                  "1: {login} stands there twice",
+		strings.Repeat("x", maxLine+1):                          "1: the line has 2001 bytes",
+		strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1): "1: there are 101 patterns",
+	} {
+		_, faults := Read("x", text, testKinds)
+		var got []string
+		for _, f := range faults {
+			got = append(got, fmt.Sprintf("%d: %s", f.Line, f.Text))
+		}
+		if !strings.Contains(strings.Join(got, "\n"), want) {
+			t.Errorf("%q\n got %q\nwant %q", text, got, want)
+		}
+	}
+}
+
+// TestUntried checks that each pattern needs a sample, and that a quoted field needs one with an escaped quote.
+func TestUntried(t *testing.T) {
+	f := mustRead(t, "x", `auth_failure gw: user "{login}" from {ip}: {text}`)
+	for line, want := range map[string]string{
+		`other line`:                     "no sample fits",
+		`user "a" from 192.0.2.1: no`:    "no sample shows",
+		`user "a\"b" from 192.0.2.1: no`: "",
+	} {
+		var found Found
+		Lines(f.patterns).Read([]byte(line), &found)
+		got := ""
+		for _, fault := range f.Untried([]Found{found}) {
+			got += fault.Text
+		}
+		if (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", line, got, want)
+		}
+	}
+}
+
+func TestShippedFormatsAreValid(t *testing.T) {
+	texts := Shipped()
+	if len(texts) == 0 {
+		t.Fatal("no formats")
+	}
+	for name, text := range texts {
+		kinds := func(word string) (uint8, bool) { // the real names are in package maillog
+			return 1, word != "session" && regexp.MustCompile(`^[a-z_]+$`).MatchString(word)
+		}
+		if f, faults := Read(name, text, kinds); len(faults) > 0 {
+			t.Errorf("%s: %+v", name, faults[0])
+		} else if len(f.Samples) == 0 {
+			t.Errorf("%s has no samples", name)
+		}
+	}
+}
