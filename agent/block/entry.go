@@ -36,7 +36,7 @@ type Entry struct {
 	List uint16 `json:"list,omitzero"`
 	// Reason is what the person who made a manual entry wrote. It stays on this host.
 	Reason string `json:"reason,omitempty"`
-	// Grounds say why an automatic block was made. People read them by package verdict.
+	// Grounds say why an automatic block was made. People read them by package score.
 	Grounds Grounds `json:"-"`
 	// Target is the origin that an origin clear is about.
 	Target string `json:"target,omitempty"`

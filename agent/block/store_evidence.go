@@ -1,6 +1,6 @@
 package block
 
-// Grounds say in a few bytes why an automatic block was made. Unlike a Reason they go to all nodes. Package verdict writes and reads
+// Grounds say in a few bytes why an automatic block was made. Unlike a Reason they go to all nodes. Package score writes and reads
 // them. The table only bounds their length, because another node can send anything.
 type Grounds string
 

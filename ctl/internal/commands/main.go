@@ -1,9 +1,3 @@
-// Package commands is the program mxshieldctl, with a file for each family of commands. A function such as listCommands makes the commands
-// of a family. They ask the agent through an agentClient, which answers from what a dead agent has left where it can, and print to a
-// terminal, as a table or as JSON. testdata/script shows each command, and a test names those that it does not show.
-//
-// Exit codes: 0 done; 1 failed; 2 error in the command line; 3 no agent answers; 4 refused by a safety rule (an address that is never
-// blocked, an allow in the config file, a key that others could read or that only root may change); 5 blocked, for `why --exit-code`.
 package commands
 
 import (

@@ -1,5 +1,5 @@
-// Package verdict adds up what each source does, and says when one is to be blocked. It gets the events of package maillog and what others
-// know of a source, and returns a Verdict. It blocks nothing: whether there is a block is for package judge.
+// Package score adds up what each source does, and says when one is to be blocked. It gets the events of package maillog and what others
+// know of a source, and returns a Verdict. It blocks nothing: whether there is a block is for package policy.
 //
 //	event -> rule (offence.go, credit.go) -> points (rules.go) -> balances of the source (rulebook.go) -> Verdict (score.go)
 //

@@ -9,7 +9,7 @@ import (
 )
 
 // An IPv6 /64 is scored as one source, because one host can use any address in it. But some providers put many
-// customers into one /64. If it has a known sender, package judge therefore blocks single addresses first. This file
+// customers into one /64. If it has a known sender, package policy therefore blocks single addresses first. This file
 // keeps the points of one address from being held against the others.
 
 // HasHistory reports whether mail was recently accepted, or a user has logged in, from the source that contains a.

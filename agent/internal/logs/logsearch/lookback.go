@@ -1,4 +1,4 @@
-// Package lookback searches the mail server's logs backwards for one sender: when its last mail was accepted, what refused it last, and
+// Package logsearch searches the mail server's logs backwards for one sender: when its last mail was accepted, what refused it last, and
 // which hosts used its name. It keeps nothing.
 //
 // Logs may have many gigabytes. So a block of a log is parsed only if it has the name or an address of the sender at all, and a search

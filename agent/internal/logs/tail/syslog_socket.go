@@ -61,7 +61,7 @@ func (r *datagrams) listen() error {
 }
 
 // GroupFolder is where a socket is made for a group of which the agent's user is no member. Files in there belong to the group from the start
-// (inode_init_owner in the kernel's fs/inode.c), and the socket is then moved to its place. Root makes the folder: see package asroot.
+// (inode_init_owner in the kernel's fs/inode.c), and the socket is then moved to its place. Root makes the folder: see daemon/asroot.go.
 func GroupFolder(socket, group string) string {
 	return filepath.Join(filepath.Dir(socket), ".group-"+group)
 }
@@ -93,7 +93,7 @@ func (r *datagrams) bind(fd int, path string) error {
 		r.s.opts.Log.Warn("only root can write to the syslog socket: there is no such group", "input", r.s.ID(), "group", r.s.opts.Group)
 	}
 	fi, err := os.Lstat(path)
-	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // its folder may have seen to that: see package asroot
+	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // its folder may have seen to that: see daemon/asroot.go
 		err = os.Lchown(path, -1, gid)
 	}
 	if err == nil {

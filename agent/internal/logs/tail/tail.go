@@ -1,13 +1,3 @@
-// Package tail follows the inputs that have a mail server's log: files, globs of files, the systemd journal, containers, a syslog
-// socket and standard input. It hands whole lines, in batches, to one consumer. It does not know what they say.
-//
-// Each Batch has a Mark, which stands for all lines up to the last one of the batch. Commit it together with what the lines led
-// to, and give the last one to Run after a restart. Then no line is lost or counted twice; the exceptions are listed at File.
-//
-//	in := tail.NewFile("/var/log/mail.log", tail.FileOptions{Log: log})
-//	out := make(chan tail.Batch)
-//	go func() { done <- in.Run(ctx, mark, out) }()
-//	for b := range out { process(b.Lines); commit(b.Input, b.Mark) }
 package tail
 
 import (

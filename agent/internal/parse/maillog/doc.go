@@ -1,5 +1,5 @@
 // Package maillog turns a line of a mail server's log into at most one Event. It does not follow files, ask DNS, or
-// judge: what an event means is for package verdict. On request it also tells what became of the mail that our own side
+// judge: what an event means is for package score. On request it also tells what became of the mail that our own side
 // sends, see Outgoing (outgoing.go).
 //
 //	line -> headers (header.go, header_forms.go) -> Parser (parser.go) -> a type for each mail server (postfix.go, ...) -> Event
@@ -12,4 +12,19 @@
 //
 // To add a server, give it a constant and its tags in servers.go, and a type with a parse method that Parser.event calls.
 // Package tail finds the logs of the server by its table in agent/internal/logs/tail/discover_daemons.go.
+//
+// # Files
+//
+//	parser.go     Parser; event.go: Event; servers.go: the supported servers and their syslog tags
+//	header*       what precedes the message: syslog headers, timestamps, journal and container records
+//	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
+//	              the parser for each server
+//	format.go     events from user-defined patterns; see package format
+//	state*        what is kept between lines (queue IDs, logins, senders), and its encoding for restarts
+//	dnsbl*        DNSBL names in rejections; reply.go: SMTP replies; harmless.go: errors that are not offences
+//	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers; mua.go: mail clients
+//	traps.go      spam traps
+//	redact.go     removal of secrets from lines; excerpt.go: lines for reports to third parties
+//
+// addr.go, hash.go, loginname.go and text.go have helpers that all parsers use.
 package maillog
