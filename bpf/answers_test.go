@@ -242,9 +242,11 @@ func (st *answerStreet) hears(t *testing.T, from string, patience time.Duration)
 // A blocked source reaches the agent, others the mail server, with and without SYN cookies. When the agent is gone, or the packets
 // do not pass by the program that steers them, the blocked source reaches nobody.
 func TestAnswersOnTheWire(t *testing.T) {
+	t.Parallel()
 	const patience = 3500 * time.Millisecond // for a SYN that comes after a second
 	for _, cookies := range []string{"1", "2"} {
 		t.Run("tcp_syncookies="+cookies, func(t *testing.T) {
+			t.Parallel()
 			st := newAnswerStreet(t)
 			if err := os.WriteFile("/proc/sys/net/ipv4/tcp_syncookies", []byte(cookies), 0); err != nil {
 				t.Skip("skipped:", err)

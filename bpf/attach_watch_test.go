@@ -112,8 +112,10 @@ func pinNames(t *testing.T, dir string) (names []string) {
 // An interface that comes is shielded; one that goes is forgotten without a warning; one that gets
 // another name stays shielded all the time, and its pin follows.
 func TestWatch(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Auto, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
 			if mode == TCX {
 				needTCX(t)
 				if !long() {

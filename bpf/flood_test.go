@@ -312,6 +312,7 @@ func TestWaitingEnds(t *testing.T) {
 }
 
 func TestLetInErrors(t *testing.T) {
+	t.Parallel()
 	s := openTest(t, Options{Flood: true})
 	for _, share := range []float64{-0.1, 1.1, math.NaN()} {
 		if s.LetIn(share, time.Now().Add(time.Second)) == nil {

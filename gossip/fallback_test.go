@@ -90,6 +90,7 @@ func TestFallbackInLargeCluster(t *testing.T) {
 
 // memberlist answers a padded probe, with and without encryption, and the probe has the requested size.
 func TestProbeIsAcknowledged(t *testing.T) {
+	t.Parallel()
 	for _, key := range []string{"", testKey(1)} {
 		var fullSize atomic.Bool
 		a := open(t, "a", key, func(o *Options) {

@@ -549,6 +549,7 @@ func simSeed(t *testing.T) uint64 {
 }
 
 func TestHistories(t *testing.T) {
+	t.Parallel()
 	count := 200
 	if s := os.Getenv("MXSHIELD_SIM"); s != "" {
 		var err error
@@ -569,6 +570,7 @@ func TestHistories(t *testing.T) {
 // TestSimulatorFinds: a simulator that never fails proves nothing. So the model is given a broken rule, which the tables
 // do not have, and the simulator must see that the two disagree. A disk that changes entries must be noticed too.
 func TestSimulatorFinds(t *testing.T) {
+	t.Parallel()
 	seed := simSeed(t)
 	for name, f := range map[string]fault{
 		"clears forgotten at stamp + 7 d": {model: forgetClears},
@@ -579,6 +581,7 @@ func TestSimulatorFinds(t *testing.T) {
 		"all hosts refuse by all lists":   {model: func(v *simView) { v.refuses = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			for i := range uint64(1000) {
 				if h := simulate(seed+i, f); len(h.faults) > 0 {
 					t.Logf("found in history %d (seed %d): %s", i+1, h.seed, h.faults[0])

@@ -121,6 +121,7 @@ func (p *pane) shows(text string) string {
 
 // TestTopOnTerminal: every line has its place, also those with wide characters and long addresses, and the keys do what they say.
 func TestTopOnTerminal(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		width, height int
 		term          string
@@ -142,6 +143,7 @@ func TestTopOnTerminal(t *testing.T) {
 		}},
 	} {
 		t.Run(fmt.Sprintf("%dx%d", c.width, c.height), func(t *testing.T) {
+			t.Parallel()
 			a := &attacked{desk: newDesk()}
 			p := newPane(t, c.width, c.height, "MXSHIELD_SOCKET="+serve(t, a), "TERM="+c.term)
 			p.keys("mxshieldctl top", "Enter")
@@ -322,6 +324,7 @@ func clumsy() {
 
 // TestTopWithoutAgent: while no agent answers, top says so, and it goes on when the agent is back. It follows the size of the terminal.
 func TestTopWithoutAgent(t *testing.T) {
+	t.Parallel()
 	a, socket := &attacked{desk: newDesk()}, filepath.Join(t.TempDir(), "sock")
 	start := func() (stop func()) {
 		t.Helper()

@@ -24,6 +24,7 @@ func (x *server) tries(try func()) (n int) {
 // TestWhatAnAccountBuys: who has an account or a mailbox of his own here, and uses it after each guess, gets fewer than ten more
 // guesses for it.
 func TestWhatAnAccountBuys(t *testing.T) {
+	t.Parallel()
 	recipient := func(x *server) { x.do(maillog.UnknownRecipient, 1, 0) }
 	ownMailbox := func(x *server) { x.mail(src, 1) }
 	ownLogin := func(x *server) { x.login(1, true) }
@@ -72,6 +73,7 @@ func TestWhatAnAccountBuys(t *testing.T) {
 // TestNoSwitch: whatever thousands of other hosts did a short while ago, friends among them, a stranger who does the same gets no
 // more tries than on a quiet day.
 func TestNoSwitch(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []maillog.Kind{maillog.UnknownRecipient, maillog.RelayDenied, maillog.AuthFailure, maillog.SpamReject, maillog.Pregreet,
 		maillog.ProtocolError, maillog.TooManyErrors, maillog.RateLimit, maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS, maillog.Trap} {
 		const runs = 20

@@ -81,6 +81,7 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 // TestSaveLoad: a scorer that is saved and loaded now and then gives the same verdicts as one that runs through, and so does one with
 // another seed.
 func TestSaveLoad(t *testing.T) {
+	t.Parallel()
 	rnd, verdicts := rand.New(rand.NewPCG(seeds.Of(t), 2)), 0
 	for run := range 300 {
 		straight, broken, seeded, m := newServer(), newServer(), newServer(), newShelf()

@@ -1022,11 +1022,13 @@ func TestFileMarkWaits(t *testing.T) {
 // Whatever happens to the reader: with what was committed, every line is there exactly once. A writer writes and
 // rotates in all ways while readers are stopped at random, with the last batch in hand and not committed.
 func TestFileCrashes(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
 	for _, mode := range []string{"rename", "dates", "linger", "copytruncate"} {
 		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
 			checkCrashes(t, mode, seeds.Of(t))
 		})
 	}

@@ -9,6 +9,7 @@ import (
 
 // TestMonthOfUsers: in a month of 200 users each message is told of under the login that sent it.
 func TestMonthOfUsers(t *testing.T) {
+	t.Parallel()
 	for _, o := range []month.Options{{Seed: 1}, {Seed: 1, Exim: true}} {
 		m := month.New(o)
 		owner := map[string]string{} // of the bad messages

@@ -403,6 +403,7 @@ var hostileTexts = []string{
 
 // TestHostileText puts each of them, bare and wrapped in what ends a field, into each place of every MTA.
 func TestHostileText(t *testing.T) {
+	t.Parallel()
 	for mta := range places {
 		for _, text := range hostileTexts {
 			for _, wrap := range []string{"@", `"@`, ">@", ")@", ", @", "@" + strings.Repeat("y", 900)} {
