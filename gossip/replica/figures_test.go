@@ -70,6 +70,9 @@ func (w *world) until(t testing.TB, n int, most time.Duration) time.Duration {
 // TestFigureSingle: from the block on one host to the decision of each other one. The pace is the daemon's, which packs what
 // is said within 25 ms; so is a delay of 1 to 3 ms a packet, as between the halls of a data centre.
 func TestFigureSingle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for hosts, most := range map[int]time.Duration{50: 100 * time.Millisecond, scale(200, 100): 250 * time.Millisecond} {
 		w := newWorld(1, hosts)
 		w.net = network{loss: 0.001, delay: 2 * time.Millisecond}
@@ -114,6 +117,9 @@ func spent() time.Duration {
 }
 
 func TestFigureStorm(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	seconds, rate, hosts := scale(60, 3), scale(5000, 2000), scale(20, 8)
 	w := newWorld(1, hosts)
 	w.net = network{loss: 0.05, delay: 5 * time.Millisecond}
@@ -140,6 +146,9 @@ func TestFigureStorm(t *testing.T) {
 }
 
 func TestFigureBurst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for hosts, most := range map[int]time.Duration{5: 2 * time.Second, 20: 5 * time.Second} {
 		n := scale(100_000, 10_000)
 		w := newWorld(1, hosts)
@@ -157,6 +166,9 @@ func TestFigureBurst(t *testing.T) {
 }
 
 func TestFigurePartition(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	n := scale(100_000, 5000)
 	w := newWorld(1, 6)
 	w.net = network{loss: 0.01, delay: 5 * time.Millisecond}
@@ -181,6 +193,9 @@ func TestFigurePartition(t *testing.T) {
 }
 
 func TestFigureJoinAndIdle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	n := scale(1_000_000, 50_000)
 	w := newWorld(1, 6)
 	w.net = network{loss: 0.01, delay: 2 * time.Millisecond}
@@ -221,6 +236,9 @@ func TestFigureJoinAndIdle(t *testing.T) {
 
 // TestFigureMemory: what a replicated entry costs, beside the table without numbers.
 func TestFigureMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: measures memory")
+	}
 	n := scale(1_000_000, 100_000)
 	heap := func() uint64 {
 		runtime.GC()

@@ -551,6 +551,9 @@ func simSeed(t *testing.T) uint64 {
 func TestHistories(t *testing.T) {
 	t.Parallel()
 	count := 200
+	if testing.Short() {
+		count = 10
+	}
 	if s := os.Getenv("MXSHIELD_SIM"); s != "" {
 		var err error
 		if count, err = strconv.Atoi(s); err != nil {
@@ -570,6 +573,9 @@ func TestHistories(t *testing.T) {
 // TestSimulatorFinds: a simulator that never fails proves nothing. So the model is given a broken rule, which the tables
 // do not have, and the simulator must see that the two disagree. A disk that changes entries must be noticed too.
 func TestSimulatorFinds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	seed := simSeed(t)
 	for name, f := range map[string]fault{

@@ -24,6 +24,9 @@ func (x *server) tries(try func()) (n int) {
 // TestWhatAnAccountBuys: who has an account or a mailbox of his own here, and uses it after each guess, gets fewer than ten more
 // guesses for it.
 func TestWhatAnAccountBuys(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	recipient := func(x *server) { x.do(maillog.UnknownRecipient, 1, 0) }
 	ownMailbox := func(x *server) { x.mail(src, 1) }
@@ -73,6 +76,9 @@ func TestWhatAnAccountBuys(t *testing.T) {
 // TestNoSwitch: whatever thousands of other hosts did a short while ago, friends among them, a stranger who does the same gets no
 // more tries than on a quiet day.
 func TestNoSwitch(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	for _, kind := range []maillog.Kind{maillog.UnknownRecipient, maillog.RelayDenied, maillog.AuthFailure, maillog.SpamReject, maillog.Pregreet,
 		maillog.ProtocolError, maillog.TooManyErrors, maillog.RateLimit, maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS, maillog.Trap} {

@@ -109,6 +109,9 @@ func TestPrefixes(t *testing.T) {
 
 // TestResetMany: one walk does what a walk for each does.
 func TestResetMany(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	rnd := rand.New(rand.NewPCG(seeds.Of(t), 0))
 	address := func() netip.Addr {
 		if rnd.IntN(3) == 0 {
@@ -148,6 +151,9 @@ func TestResetMany(t *testing.T) {
 
 // TestMinds: without the events that a scorer does not mind it says the same.
 func TestMinds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	rnd, left := rand.New(rand.NewPCG(seeds.Of(t), 1)), 0
 	for range 30 {
 		cfg := DefaultConfig()
@@ -181,6 +187,9 @@ func TestMinds(t *testing.T) {
 
 // TestNoAllocation: an event without a verdict costs no memory.
 func TestNoAllocation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: counts allocations")
+	}
 	s, at := New(DefaultConfig()), t0
 	var v Verdict
 	for k := range maillog.NumKinds {

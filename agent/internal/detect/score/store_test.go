@@ -81,6 +81,9 @@ func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
 // TestSaveLoad: a scorer that is saved and loaded now and then gives the same verdicts as one that runs through, and so does one with
 // another seed.
 func TestSaveLoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	rnd, verdicts := rand.New(rand.NewPCG(seeds.Of(t), 2)), 0
 	for run := range 300 {

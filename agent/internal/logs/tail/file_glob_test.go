@@ -247,6 +247,9 @@ func TestGlobMany(t *testing.T) {
 
 // TestGlobThousands: a pattern may match thousands of files. All are followed, in little memory, and started anew in little time.
 func TestGlobThousands(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: measures memory")
+	}
 	const n = 1000
 	dir := t.TempDir()
 	for i := range n {

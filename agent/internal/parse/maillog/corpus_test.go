@@ -151,6 +151,9 @@ func TestCorpus(t *testing.T) {
 }
 
 func TestNoAllocations(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: counts allocations")
+	}
 	var lines [][]byte
 	for _, file := range corpora {
 		lines = append(lines, corpus(t, file)...)

@@ -46,6 +46,9 @@ func allFormats(t testing.TB) *format.Set {
 
 // TestFormatBlamesNobodyElse: whatever a client writes into a line, and wherever a logger tears it, only the client itself can be blamed.
 func TestFormatBlamesNobodyElse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.Of(t), 1))
 	const client = "192.0.2.1"

@@ -227,6 +227,9 @@ func TestCorpusSecondOpinion(t *testing.T) {
 // TestLinear: a line of a megabyte must not cost more per byte than a line of 64 KB, whatever it is made of. The margin is
 // wide; a quadratic parser misses it by far.
 func TestLinear(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for _, start := range []string{
 		"postfix/smtpd[1]: NOQUEUE: reject: RCPT from a[192.0.2.1]: 550 5.1.1 <",
 		"postfix/smtpd[1]: warning: bad ETRN ",

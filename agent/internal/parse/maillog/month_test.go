@@ -9,6 +9,9 @@ import (
 
 // TestMonthOfUsers: in a month of 200 users each message is told of under the login that sent it.
 func TestMonthOfUsers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	for _, o := range []month.Options{{Seed: 1}, {Seed: 1, Exim: true}} {
 		m := month.New(o)

@@ -403,6 +403,9 @@ var hostileTexts = []string{
 
 // TestHostileText puts each of them, bare and wrapped in what ends a field, into each place of every MTA.
 func TestHostileText(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	t.Parallel()
 	for mta := range places {
 		for _, text := range hostileTexts {
@@ -566,6 +569,9 @@ func TestLoginsOrder(t *testing.T) {
 
 // TestLoginsOneLogAhead: one log is read far ahead of the other. Each login counts once, whoever else failed in between.
 func TestLoginsOneLogAhead(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for seed := range uint64(20) {
 		p, sum := New(Options{Seed: seed, Several: true}), 0
 		var e Event
