@@ -98,6 +98,9 @@ func TestHeldUntil(t *testing.T) {
 // forgotten within a day: so nobody is held twice. The flood is written into the table; with MXSHIELD_TEST_LONG=1 it comes as
 // packets.
 func TestNobodyIsForgotten(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	l := newAdmitLab(t, Options{Hold: true, HoldBudget: maxRate}, nil).only("xdp")
 	prog := l.progs["xdp"]
 	pkt := syn("10.0.0.1")

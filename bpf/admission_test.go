@@ -305,6 +305,9 @@ func TestAllowed(t *testing.T) {
 
 // Random packets at random times against the reference: limits, hold and tables together.
 func TestAdmissionRandom(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	o := Options{SYNPerSource: 2, SYNTotal: 64, Hold: true, HoldBudget: 8, Exempt: labExempt}
 	l := newAdmitLab(t, o, labRules)
 	l.allow(t, "192.0.2.1/32", "2001:db8:1::/48")

@@ -51,6 +51,9 @@ func (h *simHost) lacks(of *simHost) (n int) {
 // TestKnown: all members hear who is known to one of them, with a datagram a second. What a bad network loses comes an hour later. A
 // node of version 1 gets nothing of this.
 func TestKnown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	w := newWorld(1, 4)
 	w.hosts[3].wire = 1
 	w.hosts[0].knows(5000)

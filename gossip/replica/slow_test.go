@@ -26,6 +26,9 @@ func full(t *testing.T, hosts, n int) (w *world, fresh *simHost) {
 // TestSlowInbox: a host that takes two seconds for each reply asks nobody twice for what waits in its own inbox, and has all
 // in the time that its work takes.
 func TestSlowInbox(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	const hosts, each = 2, 20_000
 	w, fresh := full(t, hosts, each)
 	fresh.cost = 8 * time.Millisecond // 2 s for a reply of 256 KiB
@@ -48,6 +51,9 @@ func TestSlowInbox(t *testing.T) {
 // TestSlowPeers: peers that take seconds to answer are asked once for each thing after their first answer. That one comes
 // late, and counts all the same.
 func TestSlowPeers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	for _, c := range []struct {
 		cost     time.Duration // a pull has some sixty bytes
 		timeouts uint64        // of each peer, while nothing is known of it: after 0.5, 1.5 and 3.5 s

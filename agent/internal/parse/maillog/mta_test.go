@@ -330,6 +330,9 @@ func checkTorn(t *testing.T, text string, trim bool) (events int) {
 
 // TestTorn: whatever stands where Courier's logger cuts a line, and wherever it is.
 func TestTorn(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
 	if n := checkTorn(t, "joe", false); n != 4 {
 		t.Errorf("%d events of two connections and logins", n)
 	}
@@ -419,7 +422,10 @@ func TestHostileText(t *testing.T) {
 // fuzzMTA feeds a whole line, a message behind each tag, and a client's text.
 func fuzzMTA(f *testing.F, mta MTA, file string, tags ...string) {
 	for _, file := range []string{file, "testdata/hostile.txt"} {
-		for _, l := range corpus(f, file) {
+		for i, l := range corpus(f, file) {
+			if testing.Short() && i%10 != 0 {
+				continue
+			}
 			_, msg, _ := strings.Cut(string(l), ": ")
 			if l[4] == '-' && len(l) > 20 {
 				msg = string(l[20:])
