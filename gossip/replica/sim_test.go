@@ -549,7 +549,11 @@ func simSeed(t *testing.T) uint64 {
 }
 
 func TestHistories(t *testing.T) {
+	t.Parallel()
 	count := 200
+	if testing.Short() {
+		count = 10
+	}
 	if s := os.Getenv("MXSHIELD_SIM"); s != "" {
 		var err error
 		if count, err = strconv.Atoi(s); err != nil {
@@ -569,6 +573,10 @@ func TestHistories(t *testing.T) {
 // TestSimulatorFinds: a simulator that never fails proves nothing. So the model is given a broken rule, which the tables
 // do not have, and the simulator must see that the two disagree. A disk that changes entries must be noticed too.
 func TestSimulatorFinds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	t.Parallel()
 	seed := simSeed(t)
 	for name, f := range map[string]fault{
 		"clears forgotten at stamp + 7 d": {model: forgetClears},
@@ -579,6 +587,7 @@ func TestSimulatorFinds(t *testing.T) {
 		"all hosts refuse by all lists":   {model: func(v *simView) { v.refuses = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			for i := range uint64(1000) {
 				if h := simulate(seed+i, f); len(h.faults) > 0 {
 					t.Logf("found in history %d (seed %d): %s", i+1, h.seed, h.faults[0])
