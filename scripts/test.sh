@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 go=${GO:-go}
 
 # go test starts packages in the order given. These take the longest and mostly wait, so they start first.
-slow=(./agent/internal/daemon ./bpf ./agent/internal/logs/tail ./gossip)
+slow=(./bpf ./agent/internal/daemon ./agent/internal/cluster ./agent/internal/logs/tail ./gossip)
 list=$("$go" list -e ./... | grep -v '/scripts/e2e$')
 mapfile -t rest <<<"$list"
 

@@ -24,7 +24,7 @@ func TestDevelopingNamesFiles(t *testing.T) {
 	for _, m := range regexp.MustCompile("`([a-z0-9_]+/[a-z0-9_/]*(?:\\.go)?)`").FindAllStringSubmatch(string(page), -1) {
 		n++
 		found := false
-		for _, above := range []string{"", "agent", "agent/internal", "agent/internal/shield", "agent/internal/desk", "ctl/internal"} { // the page's tree shows what is where
+		for _, above := range []string{"", "agent", "agent/internal", "ctl/internal"} { // the page's tree shows what is where
 			_, err := os.Stat(filepath.Join(top, above, m[1]))
 			found = found || err == nil
 		}
