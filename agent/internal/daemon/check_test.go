@@ -14,6 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/check"
 )
 
+// These tests are not parallel, because package cli modifies its global help flag in each call of run.
+
 // checkConfig returns a config that reads no logs and has its files in dir.
 func checkConfig(t *testing.T, dir string) string {
 	t.Helper()
@@ -22,7 +24,6 @@ func checkConfig(t *testing.T, dir string) string {
 }
 
 func TestCheckJSON(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	checkWith := func(config string) (report check.Report, code int) {
 		t.Helper()
@@ -53,7 +54,6 @@ func TestCheckJSON(t *testing.T) {
 
 // TestCheckRejectsOwnDomainAsTrap: `check` refuses one of our own mail domains as a trap.
 func TestCheckRejectsOwnDomainAsTrap(t *testing.T) {
-	t.Parallel()
 	conf := filepath.Join(t.TempDir(), "conf.yaml")
 	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+checkConfig(t, filepath.Dir(conf))), 0o600); err != nil {
 		t.Fatal(err)
