@@ -429,6 +429,28 @@ func TestGoodByeAgain(t *testing.T) {
 	}
 }
 
+func TestReplayedAliveDoesNotValidateOldGoodBye(t *testing.T) {
+	members := newTable("a", Wire{1, 1}, time.Now)
+	node := func(s session) *memberlist.Node {
+		return &memberlist.Node{Name: "b", Addr: []byte{127, 0, 0, 2}, Port: 7946, Meta: meta{session: s, wire: Wire{1, 1}}.append(nil)}
+	}
+	first, second := session{1}, session{2}
+	members.put(node(first), Alive)
+	members.goodBye("b", first)
+	members.put(node(first), Left)
+	members.put(node(second), Alive)
+	members.put(node(second), Failed)
+
+	members.put(node(first), Alive)
+	if members.goodBye("b", first); members.saidBye("b") {
+		t.Error("the good-bye of an ended session was accepted")
+	}
+	members.put(node(second), Alive)
+	if members.goodBye("b", second); !members.saidBye("b") {
+		t.Error("the good-bye of the current session was ignored")
+	}
+}
+
 // TestJoinFlood: a key holder who makes members up by the thousand fills a bounded table, throws out nobody who is there, and
 // keeps neither them from coming back nor new hosts from coming, also while he goes on.
 func TestJoinFlood(t *testing.T) {

@@ -74,6 +74,7 @@ type member struct {
 	clock    []sample  // oldest first
 	conflict string    // the address of another node with the same name
 	bye      bool      // it said good-bye
+	ended    session   // the last session that said good-bye and was followed by another
 
 	beyond  bool      // it came when the table was full
 	answers session   // the session in its last answer to a ping; zero: none
@@ -222,7 +223,11 @@ func (t *table) put(n *memberlist.Node, state State) (joined bool) {
 	m.node = *n
 	m.node.Addr = slices.Clone(n.Addr)
 	m.node.Meta = nil
+	previous := m.meta.session
 	m.meta, _ = parseMeta(n.Meta) // after an error it has no wire version, which makes the node incompatible
+	if m.bye && m.meta.session != previous {
+		m.ended = previous
+	}
 	t.countLocked(m.addr().Addr(), 1)
 	if len(m.meta.keys) > 0 && (m.keySince.IsZero() || used != m.meta.keys[0]) {
 		m.keySince = time.Now()
@@ -237,11 +242,12 @@ func (t *table) put(n *memberlist.Node, state State) (joined bool) {
 	return joined
 }
 
-// goodBye notes that a member is leaving. memberlist may have taken the member for failed already.
+// goodBye records that a member is leaving. memberlist may have declared it failed already. A replayed alive message can
+// restore an old session of a failed member, so the good-bye of a session that has ended is ignored.
 func (t *table) goodBye(name string, of session) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil && name != t.self && m.meta.session == of {
+	if m := t.members[name]; m != nil && name != t.self && m.meta.session == of && of != m.ended {
 		m.bye = true
 		if m.state == Failed {
 			m.state = Left
