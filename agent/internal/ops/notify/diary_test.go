@@ -187,9 +187,6 @@ func TestDrops(t *testing.T) {
 }
 
 func TestWeek(t *testing.T) {
-	was := time.Local
-	defer func() { time.Local = was }()
-	time.Local = time.FixedZone("CET", 3600)
 	d := newDesk(t)
 	d.Count(Count{LetIn: 2, Spared: 7})
 	d.block(12, 0)

@@ -95,9 +95,6 @@ func TestReplayWhileRotating(t *testing.T) {
 // TestReplayYearOfPipe: lines without a year that come through a pipe are of the last year, whatever the zone of their clock. --year
 // overrules that.
 func TestReplayYearOfPipe(t *testing.T) {
-	local := time.Local
-	time.Local = time.UTC
-	t.Cleanup(func() { time.Local = local })
 	newYear := time.Date(2027, 1, 1, 0, 30, 0, 0, time.UTC)
 	for _, c := range []struct {
 		began       time.Time

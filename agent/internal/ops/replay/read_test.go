@@ -49,9 +49,6 @@ func days(t *testing.T) (dir string, paths []string) {
 
 func replayFiles(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
-	local := time.Local
-	time.Local = time.UTC
-	t.Cleanup(func() { time.Local = local })
 	conf := filepath.Join(t.TempDir(), "conf.yaml")
 	if err := os.WriteFile(conf, nil, 0o600); err != nil {
 		t.Fatal(err)

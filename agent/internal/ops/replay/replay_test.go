@@ -92,9 +92,6 @@ func runReplay(t *testing.T, args ...string) (stdout, stderr string, code int) {
 }
 
 func TestReplay(t *testing.T) {
-	local := time.Local
-	time.Local = time.UTC
-	t.Cleanup(func() { time.Local = local })
 	first := ""
 	for _, form := range [][]string{{"-o", "json", "LOG"}, {"-o", "json", "LOG.gz"}} {
 		out, errs, code := runReplay(t, form...)

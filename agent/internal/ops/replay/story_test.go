@@ -29,9 +29,6 @@ type replayedHost struct {
 }
 
 func newReplayedHost(t *testing.T) *replayedHost {
-	local := time.Local
-	time.Local = time.UTC
-	t.Cleanup(func() { time.Local = local })
 	n, r, _ := resolvetest.Serve(t)
 	h := &replayedHost{t: t, dir: t.TempDir(), dns: n, at: time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)}
 	t.Setenv("PATH", h.dir)
