@@ -166,6 +166,7 @@ func writeRejects(t *testing.T, path string, a netip.Addr, n int) {
 
 // TestSameInode: a log that is removed and made anew, with the same inode, is read from its start.
 func TestSameInode(t *testing.T) {
+	runAlone(t) // another test could take the inode number that this one frees
 	r := bareRig(t, "")
 	path := filepath.Join(r.dir, "mail.log")
 	r.configure("logs: [{file: " + path + "}]\n")
