@@ -56,9 +56,13 @@ type Answer struct {
 	Passed  *LogFind      `json:"accepted,omitempty"` // the last mail that was accepted here
 	Refused *LogFind      `json:"refused,omitempty"`  // the last refusal by the mail server here
 	Logs    *LogsLookedAt `json:"logs,omitempty"`     // nil: no log was searched
-	Passes  string        `json:"passes,omitempty"`   // why packets of blocked senders pass at the moment, if they do
-	LetIn   time.Time     `json:"let_in,omitzero"`    // somebody let a sender in then, and no mail of it has come since
-	Notes   []string      `json:"notes,omitempty"`    // what could not be found out, and what else to know
+	// PeersSearched are the other nodes whose logs were searched for a domain, and PeersNotSearched those that could not
+	// answer. Logs.Bytes does not include them.
+	PeersSearched    []string  `json:"peers_searched,omitempty"`
+	PeersNotSearched []string  `json:"peers_not_searched,omitempty"`
+	Passes           string    `json:"passes,omitempty"` // why packets of blocked senders pass at the moment, if they do
+	LetIn            time.Time `json:"let_in,omitzero"`  // somebody let a sender in then, and no mail of it has come since
+	Notes            []string  `json:"notes,omitempty"`  // what could not be found out, and what else to know
 }
 
 // AskSender is an address or network that sends for what was asked about.
@@ -99,9 +103,6 @@ type LogsLookedAt struct {
 	Since time.Time `json:"since,omitzero"` // how far back; zero: not known
 	Bytes int64     `json:"bytes"`
 	Whole bool      `json:"whole"` // everything there is was searched; otherwise time or the allowed bytes ran out
-	// Peers are the other nodes whose logs were searched for a domain, and NotSearched those that could not answer. Bytes does not include them.
-	Peers       []string `json:"peers,omitempty"`
-	NotSearched []string `json:"not_searched,omitempty"`
 }
 
 // ask registers the route.

@@ -338,11 +338,11 @@ func TestWhyUsesLogsOfPeers(t *testing.T) {
 		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)
 		return answer
 	}
-	if here, there := ask(a), ask(b); here.Result != control.ResultBlocked || there.Words != here.Words || !slices.Equal(there.Logs.Peers, []string{"mx1"}) {
+	if here, there := ask(a), ask(b); here.Result != control.ResultBlocked || there.Words != here.Words || !slices.Equal(there.PeersSearched, []string{"mx1"}) {
 		t.Errorf("mx1 says %q\nmx2 says %q", here.Words, there.Words)
 	}
 	a.Stop()
-	if got := ask(b); !slices.Equal(got.Logs.NotSearched, []string{"mx1"}) || !strings.Contains(strings.Join(got.Notes, ""), "mx1 were not searched") {
+	if got := ask(b); !slices.Equal(got.PeersNotSearched, []string{"mx1"}) || !strings.Contains(strings.Join(got.Notes, ""), "mx1 were not searched") {
 		t.Errorf("with mx1 stopped: %+v", got)
 	}
 }

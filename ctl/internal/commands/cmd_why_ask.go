@@ -72,7 +72,7 @@ func logLines(a *control.Answer, long bool, p line) {
 	findLines("accepted", a.Passed, long, p)
 	findLines("refused", a.Refused, long, p)
 	if a.Logs != nil && (long || a.Passed == nil && a.Refused == nil) {
-		p("logs", "%s", searchedWords(a.Logs))
+		p("logs", "%s", searchedWords(a.Logs, a.PeersSearched))
 	}
 }
 
@@ -145,10 +145,10 @@ func findLines(name string, f *control.LogFind, long bool, p line) {
 	}
 }
 
-func searchedWords(l *control.LogsLookedAt) string {
+func searchedWords(l *control.LogsLookedAt, peers []string) string {
 	since := "searched"
-	if len(l.Peers) > 0 {
-		since += " here and on " + control.Few(l.Peers)
+	if len(peers) > 0 {
+		since += " here and on " + control.Few(peers)
 	}
 	if !l.Since.IsZero() {
 		since += " back to " + when(l.Since)

@@ -64,8 +64,8 @@ func (d *Service) Ask(ctx context.Context, text string) control.Answer {
 			c.out.Words = fmt.Sprintf("%s is neither an address nor a name. Is it spelled right?", quoted(word[:min(len(word), 100)]))
 		}
 	}
-	if l, r := c.out.Logs, c.out.Result; l != nil && len(l.NotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
-		c.out.Words += " The logs of " + control.Few(l.NotSearched) + " were not searched, so a blocked sender may be missing."
+	if r := c.out.Result; len(c.out.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
+		c.out.Words += " The logs of " + control.Few(c.out.PeersNotSearched) + " were not searched, so a blocked sender may be missing."
 	}
 	c.out.Now = c.now.UTC()
 	if c.out.Senders == nil {

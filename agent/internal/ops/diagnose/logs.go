@@ -55,10 +55,10 @@ func (c *inquiry) mergePeers(found *logsearch.Found, peers []logsearch.PeerResul
 			if failed[reason] = append(failed[reason], p.Node); len(failed[reason]) == 1 {
 				reasons = append(reasons, reason)
 			}
-			logs.NotSearched = append(logs.NotSearched, p.Node)
+			c.out.PeersNotSearched = append(c.out.PeersNotSearched, p.Node)
 			continue
 		}
-		logs.Peers = append(logs.Peers, p.Node)
+		c.out.PeersSearched = append(c.out.PeersSearched, p.Node)
 		if !p.Whole {
 			if logs.Whole = false; p.Since.After(logs.Since) {
 				logs.Since = p.Since
