@@ -108,6 +108,9 @@ func TestSnippets(t *testing.T) {
 			if c.around != nil {
 				text = c.around(text)
 			}
+			if os.Geteuid() != 0 { // a user can read a cached root, but cannot enter it
+				t.Skip("skipped: needs root")
+			}
 			root, err := lab.Root(t.Context(), lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
 			if errors.Is(err, lab.ErrNotRoot) {
 				t.Skip("skipped: ", err)
