@@ -51,7 +51,7 @@ demo: build ## show it in half a minute: 100 attackers and a cluster of three ma
 	$(call give_back,bin)
 	bin/demo
 
-check: go ## what needs no root and no lab, in less than two minutes: formatting, vet, imports, and the tests that a user can run
+check: go ## what needs no root and no lab: formatting, vet, imports, and the tests that a user can run
 	scripts/lint.sh quick
 	"$(GO)" test -short -timeout 300s -exec '$(CURDIR)/scripts/as-user.sh' ./...
 
