@@ -334,6 +334,34 @@ func TestRestartedIsBounded(t *testing.T) {
 	}
 }
 
+// A restarted member that refutes a suspicion announces its new session before it answers a ping. It still knows only
+// its configured peers, so it must be called.
+func TestMemberWithNewSessionIsCalledOnce(t *testing.T) {
+	table := newTable("self", Wire{1, 1}, time.Now)
+	put := func(name string, s session, state State) {
+		table.put(&memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: 7946, Meta: meta{session: s, wire: Wire{1, 1}}.append(nil)}, state)
+	}
+	wantCalls := func(when string, want int) {
+		t.Helper()
+		if got := len(table.restarted(0)); got != want {
+			t.Errorf("%s: %d calls, want %d", when, got, want)
+		}
+	}
+	put("peer", session{1}, Alive)
+	put("peer", session{1}, Alive)
+	put("self", session{1}, Alive)
+	put("self", session{2}, Alive)
+	wantCalls("without a restart", 0)
+	put("peer", session{2}, Alive)
+	put("peer", session{2}, Alive)
+	table.answered("peer", session{2})
+	wantCalls("after a restart", 1)
+	wantCalls("after the call", 0)
+	put("peer", session{3}, Alive)
+	put("peer", session{3}, Failed)
+	wantCalls("after a failure", 0)
+}
+
 // TestNames: peers are names that are looked up again and again; we ourselves among them are not called.
 func TestNames(t *testing.T) {
 	t.Parallel()

@@ -192,6 +192,8 @@ func (s *seeker) callInTurn(ctx context.Context, peer string, at netip.AddrPort)
 }
 
 func (s *seeker) round(ctx context.Context) {
+	// All nodes learn of a new session by gossip at about the same time. Calling in the next round spreads their calls.
+	s.callRestarted(ctx)
 	s.resolve(ctx)
 	type target struct {
 		peer string

@@ -79,6 +79,10 @@ type member struct {
 	beyond  bool      // it came when the table was full
 	answers session   // the session in its last answer to a ping; zero: none
 	called  time.Time // when this node last called it because it had been restarted
+
+	// newSession is set if gossip reported a new session of a member that never counted as failed. It is cleared when
+	// this node calls the member.
+	newSession bool
 }
 
 type sample struct{ offset, rtt time.Duration }
@@ -228,6 +232,7 @@ func (t *table) put(n *memberlist.Node, state State) (joined bool) {
 	if m.bye && m.meta.session != previous {
 		m.ended = previous
 	}
+	m.newSession = m.state == Alive && state == Alive && n.Name != t.self && (m.newSession || m.meta.session != previous)
 	t.countLocked(m.addr().Addr(), 1)
 	if len(m.meta.keys) > 0 && (m.keySince.IsZero() || used != m.meta.keys[0]) {
 		m.keySince = time.Now()
@@ -279,8 +284,8 @@ func (t *table) restarted(every time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
-		if m.restarted() && (m.called.IsZero() || time.Since(m.called) >= every) {
-			m.called = time.Now()
+		if (m.restarted() || m.newSession) && (m.called.IsZero() || time.Since(m.called) >= every) {
+			m.called, m.newSession = time.Now(), false
 			list = append(list, m.node)
 		}
 	}

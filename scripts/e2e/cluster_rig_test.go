@@ -24,11 +24,6 @@ import (
 // longPatience bounds waits for what memberlist does at its own pace: to miss a node, and to find it again.
 const longPatience = 2 * time.Minute
 
-// joinTimeout bounds the wait for nodes to find each other, which usually takes seconds. If all configured peers restart
-// while the other nodes suspect them, they may learn of those nodes only by a push/pull. Each node starts one per minute
-// with a random member, so this can take several rounds.
-const joinTimeout = 6 * time.Minute
-
 // long says that the long variants of the stories are wanted: make soak.
 var long = os.Getenv("MXSHIELD_TEST_LONG") == "1"
 
@@ -134,14 +129,9 @@ func (c *cluster) run(name string, part func()) {
 // eventually waits longer than a rig does.
 func (c *cluster) eventually(what string, ok func() bool) {
 	c.t.Helper()
-	c.eventuallyWithin(longPatience, what, ok)
-}
-
-func (c *cluster) eventuallyWithin(timeout time.Duration, what string, ok func() bool) {
-	c.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(pollInterval(start)) {
-		if time.Since(start) > timeout {
-			c.t.Fatalf("waited %s in vain until %s", timeout, what)
+		if time.Since(start) > longPatience {
+			c.t.Fatalf("waited %s in vain until %s", longPatience, what)
 		}
 	}
 }
@@ -150,7 +140,7 @@ func (c *cluster) eventuallyWithin(timeout time.Duration, what string, ok func()
 func (c *cluster) meet(nodes ...*rig) {
 	c.t.Helper()
 	for _, r := range nodes {
-		c.eventuallyWithin(joinTimeout, fmt.Sprintf("%s has met %d others", r.host.Name(), len(nodes)-1), func() bool {
+		c.eventually(fmt.Sprintf("%s has met %d others", r.host.Name(), len(nodes)-1), func() bool {
 			k := r.peek().Cluster
 			return k != nil && k.Alive == len(nodes)-1
 		})
