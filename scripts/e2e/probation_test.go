@@ -13,7 +13,7 @@ import (
 // TestParole: a partner's real mail server, known from earlier days, is blocked by mistake. Its queue tries again, and its mail arrives by itself,
 // here after seconds in place of minutes. With tell_blocked it gets the chance, and hears nothing.
 func TestParole(t *testing.T) {
-	t.Parallel()
+	runFirst(t)
 	fast := hurried(t, 60)
 	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": answering} {
 		t.Run(name, func(t *testing.T) {

@@ -20,7 +20,7 @@ const inspected = 5 * time.Second
 // TestStockHost: the agent comes to a mail host with Debian's Postfix and Dovecot as it is, without a config. It reads both, has nothing to warn
 // of, and who guesses passwords at IMAP is shut out there.
 func TestStockHost(t *testing.T) {
-	t.Parallel()
+	runFirst(t)
 	long := os.Getenv("MXSHIELD_TEST_LONG") != ""
 	for _, c := range []struct {
 		release string

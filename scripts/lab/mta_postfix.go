@@ -427,9 +427,15 @@ func postfixScript(o Options) string {
 		log = startSyslog + " /etc/postfix/rsyslog.conf\n"
 	}
 	return log + `
-	# Postfix makes its queue folders at its first start, Dovecot wants this
-	# one before.
-	install -d -o postfix -m 700 /var/spool/postfix/private
+	# Create the queue directories as postfix-files describes them. The quick-start file then makes postfix-script
+	# skip "postfix check", which takes most of the processor time of a start.
+	cd /var/spool/postfix
+	install -d -o postfix -m 700 active bounce corrupt defer deferred flush hold incoming private saved trace
+	install -d -o postfix -g postdrop -m 730 maildrop
+	install -d -o postfix -g postdrop -m 710 public
+	mkdir -p pid
+	: >quick-start
+	cd /
 	install -d -o vmail -g vmail -m 700 /var/vmail
 	dovecot
 	# smtpd dies without its SASL socket, and master then waits a minute
