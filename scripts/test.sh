@@ -1,19 +1,28 @@
 #!/usr/bin/env bash
 # test.sh FLAGS... runs go test with FLAGS on all packages. `make test` calls it.
 #
-# The end-to-end tests run last and with no other package beside them: some of them need an idle machine, and the others
-# keep two processors busy.
+# The end-to-end tests run after the other packages, because many tests of both kinds have timeouts and suffer from each
+# other's load. They begin with serial tests that leave the processors mostly idle, so the packages that only compute
+# run beside them, on one processor and at a low priority.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
 # go test starts packages in the order given. These take the longest and mostly wait, so they start first.
-slow=(./bpf ./agent/internal/daemon ./agent/internal/cluster ./agent/internal/logs/tail ./gossip)
-list=$("$go" list -e ./... | grep -v '/scripts/e2e$')
+slow=(./bpf ./agent/internal/daemon ./agent/internal/cluster ./agent/internal/logs/tail ./gossip ./gossip/replica ./ctl/...)
+list=$("$go" list -e ./scripts/bench/... ./scripts/loggen/... ./agent/internal/parse/...)
+mapfile -t compute <<<"$list"
+list=$("$go" list -e ./... | grep -vxF "$list" | grep -v '/scripts/e2e$')
 mapfile -t rest <<<"$list"
+
+out=$(mktemp)
+trap 'rm -f "$out"' EXIT
 
 # make lint runs vet.
 status=0
 "$go" test -vet=off -p 4 "$@" "${slow[@]}" "${rest[@]}" || status=$?
+GOMAXPROCS=1 nice -n 5 "$go" test -vet=off "$@" "${compute[@]}" >"$out" &
 "$go" test -vet=off "$@" ./scripts/e2e || status=$?
+wait $! || status=$?
+cat "$out"
 exit "$status"
