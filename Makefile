@@ -1,6 +1,6 @@
 # mxshield: `make help` lists the targets. Nothing here changes running services of the host.
 
-# sudo's path often lacks Go: look where it is usually put, the calling user's home included.
+# sudo's PATH often lacks Go, so search the usual locations and the home directory of the calling user.
 GO := $(or $(shell command -v go 2>/dev/null),$(firstword $(wildcard /usr/local/go/bin/go /usr/lib/go/bin/go /snap/bin/go $(if $(SUDO_USER),$(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/go/bin/go $(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/sdk/go*/bin/go))))
 export GO
 export GOFLAGS := -buildvcs=false $(GOFLAGS)
@@ -13,7 +13,7 @@ FUZZTIME ?= 5m
 SIM ?= 10000
 BENCHTIME ?= 1s
 
-# go test says nothing of what it skips, unless it says everything; this one names what was skipped, and why.
+# gotestsum lists skipped tests and their reasons, which go test does only with -v.
 gotest = "$(GO)" tool -modfile=scripts/tools/go.mod gotestsum --format standard-quiet
 
 .DEFAULT_GOAL := help
@@ -25,30 +25,30 @@ help: ## list the targets
 go:
 	@scripts/check-go.sh
 
-# Files that root makes in the checkout go back to the user who called sudo.
-give_back = @if [ -n "$$SUDO_UID" ]; then chown -R "$$SUDO_UID:$$SUDO_GID" $(1); fi
+# restore_owner gives files that root created in the checkout to the user who ran sudo.
+restore_owner = @if [ -n "$$SUDO_UID" ]; then chown -R "$$SUDO_UID:$$SUDO_GID" $(1); fi
 
-# That of the packages, and what status and peers show; without git it is (devel).
+# The version of the packages, also shown by status and peers. Without git it is (devel).
 VERSION ?= $(shell scripts/package/version.sh)
 ldflags = -ldflags '-s -w -buildid= -X github.com/mxshield/mxshield/agent/control.built=$(VERSION)'
 
-# Where the programs go.
+# The output directory of the programs.
 BIN ?= bin
 
 build: go ## build bin/mxshield-agent and bin/mxshieldctl
 	CGO_ENABLED=0 "$(GO)" build -trimpath $(ldflags) -o $(BIN)/ ./agent/mxshield-agent ./ctl/mxshieldctl
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
 # The date of man pages and packages is that of the commit.
 pages packages release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null)
 
 pages: build
 	scripts/package/pages.sh bin
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
 demo: build ## show it in half a minute: 100 attackers and a cluster of three mail hosts (root, to see packets dropped)
 	"$(GO)" build -trimpath -o bin/demo ./scripts/demo
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 	bin/demo
 
 check: go ## what needs no root and no lab: formatting, vet, imports, and the tests that a user can run
@@ -59,7 +59,7 @@ test: build ## run every test (root; as a user those that need it say so and are
 	@test "$$(id -u)" = 0 || echo 'note: not root: tests that need the kernel are skipped; run sudo make test'
 	$(gotest) --raw-command -- scripts/test.sh -json $(TESTFLAGS)
 
-# Packages whose tests have long variants, which MXSHIELD_TEST_LONG=1 switches on.
+# The packages that have long test variants, which MXSHIELD_TEST_LONG=1 enables.
 SOAK ?= ./agent/... ./bpf ./gossip/... ./scripts/e2e
 
 soak: build ## the long variants of tests: a hundred kills under load, a 10 GB replay, ... (root)
@@ -80,29 +80,29 @@ vulnerable: go ## ask Go's database for known vulnerabilities in what the progra
 
 generate: go ## make the BPF objects and their Go anew (needs clang-19 and llvm-19)
 	cd bpf && "$(GO)" generate .
-	$(call give_back,bpf)
+	$(call restore_owner,bpf)
 
 check-generated: go ## fail if generate would change what is committed
 	bpf/check-generated.sh
 
-# Which kernels; all if empty: 5.10,6.1,6.12,7
+# The kernels to test, for example 5.10,6.1,6.12,7. The default is all.
 KERNELS ?=
 
 kernels: go ## the kernel tests on emulated machines with kernels 5.10 to 7 (root, qemu; 15 minutes; logs in bin/kernels)
 	@mkdir -p bin
 	"$(GO)" run ./scripts/kernels -kernels "$(KERNELS)"
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
 bench: go ## benchmarks, and their ratios as Markdown tables (root; also in bin/bench.md)
 	@mkdir -p bin
 	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1200s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
 	@cat bin/bench.md
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 	"$(GO)" run ./scripts/bench/fail2ban
 
-# Which floods: all, or parts of their names, as in silent,tls-254. Three if empty.
+# The floods to run: all, or parts of their names, as in silent,tls-254. The default is three of them.
 FIRE ?=
-# Which shields: all, or parts of their names, as in 0.2.0,auto.
+# The defences to compare: all, or parts of their names, as in 0.2.0,auto.
 SHIELDS ?=
 
 bench-flood: build ## floods on a real Postfix behind no shield, fail2ban and mxshield: how long honest mail takes (root; up to 17 minutes)
@@ -116,7 +116,7 @@ JUDGE ?=
 
 bench-score: go ## compare this tree's false positives and misses with those of release 0.3.0, on ten new synthetic logs
 	"$(GO)" run ./scripts/bench/score $(JUDGE)
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
 # Former names.
 fire: bench-flood
@@ -128,7 +128,7 @@ sim: go ## run SIM (10000) random histories of a cluster through the replication
 fuzz: go ## run every fuzzer for FUZZTIME (5m) each
 	scripts/fuzz.sh $(FUZZTIME)
 
-# Programs, pages and unit, of make install and of the packages alike.
+# files installs the programs, man pages and units, for make install and for the packages.
 files: build
 	install -D -m 0755 $(BIN)/mxshield-agent '$(DESTDIR)$(PREFIX)/sbin/mxshield-agent'
 	install -D -m 0755 $(BIN)/mxshieldctl '$(DESTDIR)$(PREFIX)/bin/mxshieldctl'
@@ -141,7 +141,7 @@ files: build
 	sed -i 's|@PREFIX@|$(PREFIX)|g' '$(DESTDIR)$(PREFIX)/lib/systemd/system'/mxshield-*.service
 
 install: pages files ## install into PREFIX (/usr/local); starts nothing
-	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && make_action '$(DESTDIR)' scripts/package/fail2ban/mxshield.conf
+	@set -e; . scripts/package/common.sh && make_config '$(DESTDIR)' ctl/manual/mxshield.yaml && install_action '$(DESTDIR)' scripts/package/fail2ban/mxshield.conf
 	@set -e; . scripts/package/common.sh && { [ -n '$(DESTDIR)' ] || update_hooks scripts/package/hooks; }
 	@echo 'installed; next: systemctl daemon-reload && systemctl enable --now mxshield-agent && mxshieldctl status'
 
@@ -149,22 +149,22 @@ uninstall: ## undo install: the filter leaves the kernel, the programs go; confi
 	@set -e; . scripts/package/common.sh && uninstall '$(DESTDIR)' '$(PREFIX)'
 
 PACKAGES ?= bin/packages
-# Those of this machine; `make release` makes all.
+# The defaults match the build host. `make release` builds all architectures and formats.
 ARCHES ?= $(shell "$(GO)" env GOHOSTARCH)
 KINDS ?= $(if $(shell command -v apt-get),deb,$(if $(shell command -v rpm),rpm,tar))
 
 packages: pages ## make the package for this machine in bin/packages; ARCHES='amd64 arm64' KINDS='deb rpm tar' makes others
 	VERSION='$(VERSION)' scripts/package/build.sh '$(PACKAGES)' '$(ARCHES)' '$(KINDS)'
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
-# A private key of SSH, to sign the checksums with.
+# The private SSH key that signs the checksums.
 SIGN_KEY ?=
 
 release: ARCHES = amd64 arm64
 release: KINDS = deb rpm tar
 release: packages ## make all packages, the list of what is in them, and checksums; the same commit gives the same bytes
 	VERSION='$(VERSION)' SIGN_KEY='$(SIGN_KEY)' scripts/package/release.sh '$(PACKAGES)'
-	$(call give_back,bin)
+	$(call restore_owner,bin)
 
 clean: ## remove what build made
 	rm -rf bin

@@ -1,7 +1,7 @@
 #!/bin/sh
-# as-user.sh PROGRAM ARGUMENTS...: runs a test binary as nobody, if root calls it: `go test -exec scripts/as-user.sh` runs
-# what a user's `go test` would run, and no test that touches the kernel. Go keeps its test binaries where only the caller
-# can look, and some tests start themselves again, so it is a copy that runs.
+# as-user.sh PROGRAM ARGUMENTS... runs a test binary as the user nobody if the caller is root. With `go test -exec
+# scripts/as-user.sh`, tests that need kernel privileges are therefore skipped. It runs a copy, because only the caller
+# can read Go's build directory and some tests re-execute their binary.
 set -eu
 [ "$(id -u)" = 0 ] || exec "$@"
 dir=$(mktemp -d)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Says what to do if $GO is missing, or too old to build this.
+# Fails with a hint if $GO is missing or too old to build this module.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -15,5 +15,5 @@ want=$(sed -n 's/^go //p' go.mod)
 case $have in
 go1.[0-9] | go1.[0-9].* | go1.1[0-9]* | go1.20*) fail "$GO is ${have#go}, and this needs $want" "$install" ;;
 esac
-# From 1.21 on, Go fetches the version that go.mod asks for, if it may.
+# Go 1.21 and later download the version that go.mod requires, unless downloads are disabled.
 out=$("$GO" list -m 2>&1) || fail "$GO is ${have#go}, and this needs $want: $out" "$install"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Formatting, vet, staticcheck, shellcheck, and the directions of imports. Fails on the first kind of fault, after
-# naming all of that kind. `lint.sh quick` leaves out staticcheck, which takes most of the time.
+# Checks formatting, import directions and systemd units, and runs vet, staticcheck and shellcheck. It stops after the
+# first step that fails. `lint.sh quick` skips staticcheck, which takes most of the time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}

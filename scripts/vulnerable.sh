@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Fails if the programs call something with a known vulnerability. Where the database (https://vuln.go.dev, or $GOVULNDB) cannot be
-# reached it says so: then nothing is known, good or bad.
+# Fails if the programs call code with a known vulnerability. If the database (https://vuln.go.dev or $GOVULNDB) is
+# unreachable, it prints a note and succeeds without a check.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 out=$(timeout 120 "${GO:-go}" tool -modfile=scripts/tools/go.mod govulncheck ./agent ./ctl 2>&1)
 status=$?
-# https://pkg.go.dev/golang.org/x/vuln/cmd/govulncheck, "Exit codes": 3 is said of vulnerabilities, 1 of all else.
+# Exit status 3 means that vulnerabilities were found, and 1 is any other error. See "Exit codes" at
+# https://pkg.go.dev/golang.org/x/vuln/cmd/govulncheck.
 case $status in
 0) echo 'no known vulnerabilities' ;;
 3) printf '%s\n' "$out"; exit 1 ;;

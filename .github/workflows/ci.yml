@@ -18,7 +18,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-      # As root: it installs packages, and most tests need the kernel.
+      # .ci/run needs root to install packages and for the kernel tests.
       - run: sudo -E env "PATH=$PATH" .ci/run
 
   release:
@@ -30,7 +30,7 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
       TAG: ${{ github.ref_name }}
-      # A private key of SSH without a passphrase, as a secret of the repository. Without it the checksums are not signed.
+      # This repository secret is a private SSH key without a passphrase. Without it, the checksums are not signed.
       RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
     steps:
       - uses: actions/checkout@v6
@@ -49,6 +49,6 @@ jobs:
       - name: publish
         run: |
           files=$(find bin/packages -type f)
-          # shellcheck disable=SC2086 # no name has a blank
+          # no file name contains a space
           gh release create "$TAG" $files --verify-tag --title "mxshield ${TAG#v}" \
             --notes "What is new: https://github.com/$GITHUB_REPOSITORY/blob/$TAG/CHANGELOG.md"

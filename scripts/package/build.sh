@@ -1,6 +1,6 @@
 #!/bin/sh
-# build.sh DIR ARCHES KINDS makes the packages in DIR; `make packages` and `make release` call it, when the programs and their pages
-# are in bin. Two runs on one commit, with one version of Go, give the same bytes.
+# build.sh DIR ARCHES KINDS builds the packages in DIR. `make packages` and `make release` call it after they have put
+# the programs and man pages in bin. The output is reproducible for a given commit and Go version.
 set -eu
 cd "$(dirname "$0")/../.."
 mkdir -p "$1"
@@ -14,7 +14,7 @@ fi
 export SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-0}"
 umask 022
 
-# licences prints ours and those of the libraries in the programs, which ask for that.
+# licences prints the project's licence and those of the linked libraries, which require attribution.
 licences() {
 	cat LICENSE
 	printf '\n\n======== Go\n\n'
@@ -26,8 +26,9 @@ licences() {
 	done
 }
 
-# programs ARCH, and all that goes with them, below $root/usr. Those for this machine are in bin already.
-programs() {
+# stage_files ARCH installs the programs and their files under $root/usr. Programs for the build host's architecture are
+# taken from bin.
+stage_files() {
 	root=$work/$1
 	doc=$root/usr/share/doc/mxshield
 	if [ "$1" = "$("$GO" env GOHOSTARCH)" ]; then
@@ -44,8 +45,8 @@ programs() {
 	gzip -9n "$doc/changelog" "$doc/licences" "$root"/usr/share/man/man?/*
 }
 
-# debian ARCH changes what Debian wants otherwise, in a copy.
-debian() {
+# stage_debian ARCH copies the staged files and adapts the copy to Debian policy.
+stage_debian() {
 	root=$work/$1-deb
 	cp -al "$work/$1" "$root"
 	mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
@@ -56,7 +57,7 @@ debian() {
 	install -D -m 0644 scripts/package/lintian-overrides "$root/usr/share/lintian/overrides/mxshield"
 }
 
-# pack ARCH ROOT FILE
+# pack ARCH ROOT FILE builds the deb or RPM package FILE from the directory ROOT.
 pack() { "$GO" -C scripts/tools run -trimpath ./pack "$VERSION" "$1" "$work" "$2" "$out/$3"; }
 
 tarball() {
@@ -79,10 +80,10 @@ for script in postinstall preremove postremove; do
 	cat scripts/package/common.sh "scripts/package/$script.sh" >"$work/$script"
 done
 for arch in $2; do
-	programs "$arch"
+	stage_files "$arch"
 	for kind in $3; do
 		case $kind in
-		deb) debian "$arch" && pack "$arch" "$work/$arch-deb" "mxshield_$VERSION-1_$arch.deb" ;;
+		deb) stage_debian "$arch" && pack "$arch" "$work/$arch-deb" "mxshield_$VERSION-1_$arch.deb" ;;
 		rpm) pack "$arch" "$work/$arch" "mxshield-$VERSION-1.$(echo "$arch" | sed 's/amd64/x86_64/; s/arm64/aarch64/').rpm" ;;
 		tar) tarball "$arch" ;;
 		*)

@@ -1,18 +1,19 @@
 #!/bin/sh
-# Functions for the scripts of the packages, which build.sh puts behind this, and for the Makefile.
-# Those scripts have no `set -e` and end with 0: dpkg stops at a script that fails, and then other packages wait too.
+# Functions for the maintainer scripts, to which build.sh prepends this file, and for the Makefile. The maintainer
+# scripts do not use `set -e` and always exit with 0, because a failed script keeps dpkg from configuring other
+# packages.
 
 unit=mxshield-agent.service
-web=mxshield-web.service # this and the next are switched off until somebody enables them
+web=mxshield-web.service # the two web units are disabled by default
 sender=mxshield-sender.service
-hook=mxshield-hook.socket # the agent's unit starts it
-watch='mxshield-watch@*.service' # one for each program that watches
+hook=mxshield-hook.socket # started by the agent's unit
+watch='mxshield-watch@*.service' # one instance per watch hook
 
-# make_people makes the groups that may use the agent: mxshield for everything, mxshield-desk to ask and to let one address in,
-# mxshield-complain for scripts that pass on complaints. The helpdesk's web page has a user with the rights of the second one.
-# The page for blocked senders has a user of its own, and so have the programs that watch. The agent's is in all these groups, because he
-# opens a socket to each.
-make_people() {
+# create_users creates the system users and groups. Group mxshield has full access to the agent, mxshield-desk may query
+# it and unblock single addresses, and mxshield-complain may submit complaints. The helpdesk page runs in group
+# mxshield-desk. The page for blocked senders and the watch hooks have their own users. The agent's user is in all these
+# groups because it creates a socket for each.
+create_users() {
 	for group in mxshield mxshield-desk mxshield-complain; do
 		getent group "$group" >/dev/null || groupadd --system "$group" || true
 	done
@@ -27,8 +28,8 @@ make_people() {
 			--home-dir /nonexistent --no-create-home --shell /usr/sbin/nologin mxshield-agent || true
 }
 
-# remove_people undoes it.
-remove_people() {
+# remove_users removes what create_users created.
+remove_users() {
 	for user in mxshield-agent mxshield-web mxshield-sender mxshield-watch; do
 		! getent passwd "$user" >/dev/null || userdel "$user" || true
 	done
@@ -37,14 +38,15 @@ remove_people() {
 	done
 }
 
-# make_config ROOT SAMPLE makes the groups, and a config where there is none. The config names the traps: it is for root and the
-# group. Release 0.1.0 let everybody read it; who has set other rights since then keeps them.
+# make_config ROOT SAMPLE creates the users and groups, and a config file if none exists. The config lists the
+# spamtraps, so only root and group mxshield may read it. Release 0.1.0 made it world-readable; that mode is restricted
+# unless the administrator has changed it.
 make_config() {
 	dir=$1/etc/mxshield
 	file=$dir/mxshield.yaml
-	[ -n "$1" ] || make_people
-	if [ -d "$dir" ]; then narrow "$dir" 0755 0750; else install -d -m 0750 "$dir" && give "$dir"; fi
-	if [ -e "$file" ]; then narrow "$file" 0644 0640; else install -m 0640 "$2" "$file" && give "$file"; fi
+	[ -n "$1" ] || create_users
+	if [ -d "$dir" ]; then restrict_mode "$dir" 0755 0750; else install -d -m 0750 "$dir" && set_group "$dir"; fi
+	if [ -e "$file" ]; then restrict_mode "$file" 0644 0640; else install -m 0640 "$2" "$file" && set_group "$file"; fi
 }
 
 # update_hooks DIRECTORY replaces unedited copies of the hooks of release 0.3.0 in /etc/mxshield/hooks with those in DIRECTORY.
@@ -62,21 +64,21 @@ disable_watchers() {
 	[ ! -d /etc/systemd/system ] || find /etc/systemd/system -type l -name "$watch" -lname '*/mxshield-watch@.service' -delete
 }
 
-give() { chgrp mxshield "$1" 2>/dev/null || true; }
+set_group() { chgrp mxshield "$1" 2>/dev/null || true; }
 
-# narrow PATH OLD NEW changes the mode, if it is still the old one.
-narrow() {
+# restrict_mode PATH OLD NEW changes the mode of PATH to NEW if it is still OLD.
+restrict_mode() {
 	[ -n "$(find "$1" -maxdepth 0 -perm "$2" -uid "$(id -u)" -gid "$(id -g)")" ] || return 0
 	chmod "$3" "$1"
-	give "$1"
+	set_group "$1"
 	echo "$1: from now on only for root and the group mxshield"
 }
 
-# make_action ROOT FILE puts the action where fail2ban looks for it. What somebody has changed, or an action of his own with that name,
-# stays. The checksum in the last line shows whether anybody has changed it.
-make_action() {
+# install_action ROOT FILE installs the fail2ban action. It keeps an existing file that was edited or not installed by
+# mxshield, which it detects by the checksum in the last line.
+install_action() {
 	action=$1/etc/fail2ban/action.d/mxshield.conf
-	if [ -e "$action" ] && ! unchanged_action "$action"; then
+	if [ -e "$action" ] && ! is_unedited_action "$action"; then
 		cmp -s "$2" "$action" || echo "$action: stays as it is, since it is not as we made it; that of this release is in share/mxshield/fail2ban"
 		return 0
 	fi
@@ -84,8 +86,9 @@ make_action() {
 	echo "# As installed: $(cksum <"$2")" >>"$action"
 }
 
-# unchanged_action FILE: release 0.2.0 wrote no checksum into it; this is that of its file.
-unchanged_action() {
+# is_unedited_action FILE succeeds if FILE is as it was installed. The file of release 0.2.0 has no checksum line, so
+# its checksum is listed here.
+is_unedited_action() {
 	sum=$(sed -n '$s/^# As installed: //p' "$1")
 	case $sum in
 	'') [ "$(cksum <"$1")" = '1088016802 970' ] ;;
@@ -93,16 +96,17 @@ unchanged_action() {
 	esac
 }
 
-# remove_action ROOT undoes it. Changes outlive a removal, as Debian wants it; `remove_action ROOT purge` deletes them too.
+# remove_action ROOT removes the fail2ban action. An edited file is kept, as Debian policy requires, unless the second
+# argument is `purge`.
 remove_action() {
 	action=$1/etc/fail2ban/action.d/mxshield.conf
-	if [ -e "$action" ] && { unchanged_action "$action" || { [ "${2:-}" = purge ] && grep -q "^# fail2ban's action for mxshield:" "$action"; }; }; then
+	if [ -e "$action" ] && { is_unedited_action "$action" || { [ "${2:-}" = purge ] && grep -q "^# fail2ban's action for mxshield:" "$action"; }; }; then
 		rm -f "$action"
 	fi
-	rmdir "$1/etc/fail2ban/action.d" "$1/etc/fail2ban" 2>/dev/null || true # where there is no fail2ban
+	rmdir "$1/etc/fail2ban/action.d" "$1/etc/fail2ban" 2>/dev/null || true # empty if fail2ban is not installed
 }
 
-# remove_files PREFIX: what `make install` has put there, of any release.
+# remove_files PREFIX removes the files that `make install` of any release has installed.
 remove_files() {
 	rm -rf "$1/share/mxshield"
 	rm -f "$1/sbin/mxshield-agent" "$1/bin/mxshieldctl" "$1/lib/systemd/system/$unit" "$1/lib/systemd/system/$web" \
@@ -111,18 +115,20 @@ remove_files() {
 		"$1"/share/zsh/site-functions/_mxshield* "$1"/share/fish/vendor_completions.d/mxshield*
 }
 
-# old_logs_say prints whom mxshield would have blocked by the logs of this host, if it is known within ten seconds. At the first signal
-# replay leaves open what the DNS has not answered yet; while it still reads, it ends without a word.
-old_logs_say() {
+# print_replay_summary prints what mxshield would have blocked according to the existing logs, if replay finishes within
+# ten seconds. On the first signal, replay stops waiting for DNS replies and prints its result. If it is still reading
+# logs, it exits without output.
+print_replay_summary() {
 	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n 's/^It would have blocked/By your old logs, mxshield would have blocked/p' || true
 }
 
-# stop_shielding stops the agent and takes the filter out of the kernel. `off` leaves a marker that would keep a later installation off.
-# An agent that still runs needs the marker: without it, it would attach the filter again.
-stop_shielding() {
-	! ischroot 2>/dev/null || return 0 # an image that is made on a mail host
+# stop_and_detach stops the agent and detaches the BPF program. It then removes the marker file of `off`, which would
+# keep a later installation disabled. If `off` fails, the marker stays, so that a running agent does not reattach the
+# program.
+stop_and_detach() {
+	! ischroot 2>/dev/null || return 0 # do not affect a mail host that is building an image
 	stop_agent
-	nft delete table inet mxshield 2>/dev/null || true # of a hook that was killed, or an edited copy of an older nft.sh
+	nft delete table inet mxshield 2>/dev/null || true # left by a killed hook or an edited older nft.sh
 	pins=$(configured_pins)
 	if mxshieldctl off --purge ${pins:+--pins "$pins"} >/dev/null; then
 		rm -f /var/lib/mxshield/off /run/mxshield/watch.off
@@ -132,7 +138,7 @@ stop_shielding() {
 	fi
 }
 
-# stop_agent: without systemd somebody else has started it. start-stop-daemon is a part of dpkg.
+# stop_agent stops the agent and related units. Without systemd it uses start-stop-daemon, which is part of dpkg.
 stop_agent() {
 	if [ -d /run/systemd/system ]; then
 		[ ! -e /run/mxshield-web ] || systemctl stop "$web" || true
@@ -144,7 +150,7 @@ stop_agent() {
 	fi
 }
 
-# configured_pins prints the value of the key `pins`, with or without quotes; nothing if there is none.
+# configured_pins prints the value of the config key `pins` without quotes, or nothing if the key is not set.
 configured_pins() {
 	sed -n "/^pins:/{
 		s/^pins:[[:space:]]*//
@@ -161,7 +167,7 @@ uninstall() {
 	if [ -z "$1" ]; then
 		PATH=$2/sbin:$2/bin:$PATH
 		[ ! -d /run/systemd/system ] || systemctl --quiet disable "$unit" "$web" "$sender" || true
-		stop_shielding
+		stop_and_detach
 		disable_watchers
 	fi
 	remove_files "$1$2"

@@ -1,10 +1,10 @@
 #!/bin/sh
-# pages.sh BIN writes into BIN/share what the programs print of themselves: man pages, and completion for three shells.
+# pages.sh BIN runs the programs in BIN to generate man pages and shell completions in BIN/share.
 set -eu
 cd "$1"
 rm -rf share
 
-# page PATH COMMAND...
+# page PATH COMMAND... writes the output of COMMAND to share/PATH.
 page() {
 	path=share/$1
 	shift

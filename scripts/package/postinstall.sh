@@ -1,11 +1,11 @@
-# shellcheck shell=sh disable=SC2154 # build.sh puts common.sh in front
-# dpkg calls it with `configure`, or with `abort-...` to put right what failed; rpm with the number of versions that are installed.
+# shellcheck shell=sh disable=SC2154 # build.sh prepends common.sh
+# dpkg passes `configure`, or `abort-...` to roll back a failed operation. rpm passes the number of installed versions.
 
 make_config '' /usr/share/mxshield/mxshield.yaml
-make_action '' /usr/share/mxshield/fail2ban/mxshield.conf
+install_action '' /usr/share/mxshield/fail2ban/mxshield.conf
 update_hooks /usr/share/mxshield/hooks
 
-# Release 0.1.0 was installed below /usr/local, where systemd and the shell look first.
+# Release 0.1.0 was installed under /usr/local, which takes precedence for systemd and the shell. Remove it.
 old=/usr/local
 if [ -e "$old/sbin/mxshield-agent" ] || [ -e "$old/lib/systemd/system/$unit" ]; then
 	if [ -d /etc/systemd/system ]; then
@@ -22,28 +22,29 @@ case $1 in
 	deb-systemd-helper unmask "$unit" >/dev/null || true
 	if deb-systemd-helper --quiet was-enabled "$unit"; then action=enable; else action=update-state; fi
 	deb-systemd-helper "$action" "$unit" >/dev/null || true
-	deb-systemd-helper update-state "$web" "$sender" >/dev/null || true # a purge removes the links of who enables it
+	deb-systemd-helper update-state "$web" "$sender" >/dev/null || true # lets a purge remove their links
 	;;
 esac
 
-# What is blocked stays blocked while the agent restarts.
+# Blocks remain in force while the agent restarts.
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || true
 restart() {
 	case $1 in
 	1) systemctl restart "$unit" ;;
 	[0-9]*) systemctl try-restart "$unit" ;;
-	*) deb-systemd-invoke restart "$unit" ;; # it does not where the admin forbids it
+	*) deb-systemd-invoke restart "$unit" ;; # respects policy-rc.d
 	esac
 }
 if ! restart "$1"; then
 	echo "mxshield: the agent does not start; \`mxshield-agent check\` says why" >&2
 fi
-systemctl try-restart "$web" "$sender" "$watch" || true # where somebody has switched them on
+systemctl try-restart "$web" "$sender" "$watch" || true # only if they are running
 
-# The first installation ends with two lines. dpkg passes the version that was configured before. In a chroot systemctl always succeeds.
+# Print a summary after the first installation. dpkg passes the previously configured version as $2. The chroot test is
+# needed because systemctl always succeeds in a chroot.
 if { [ "$1" = 1 ] || [ "$1$2" = configure ]; } && ! ischroot 2>/dev/null && systemctl --quiet is-active "$unit"; then
-	old_logs_say
+	print_replay_summary
 	echo 'mxshield is running. To look on: mxshieldctl status, mxshieldctl list'
 fi
 exit 0

@@ -1,5 +1,5 @@
-# shellcheck shell=sh disable=SC2154 # build.sh puts common.sh in front
-# dpkg calls it with `remove`, `purge` or `upgrade`, rpm with the number of versions that stay.
+# shellcheck shell=sh disable=SC2154 # build.sh prepends common.sh
+# dpkg passes `remove`, `purge` or `upgrade`. rpm passes the number of versions that remain installed.
 
 case $1 in
 remove | 0)
@@ -8,12 +8,12 @@ remove | 0)
 	;;
 purge)
 	deb-systemd-helper purge "$unit" "$web" "$sender" >/dev/null || true
-	# Somebody has gone from the package to `make install`: then all this is still in use.
+	# If the package was replaced by `make install`, the config, state and users are still in use.
 	[ ! -e /usr/local/sbin/mxshield-agent ] || exit 0
 	remove_action '' purge
 	disable_watchers
 	rm -rf /etc/mxshield /var/lib/mxshield /var/lib/mxshield-hook /var/lib/mxshield-watch
-	remove_people
+	remove_users
 	;;
 esac
 exit 0

@@ -1,10 +1,10 @@
-# shellcheck shell=sh disable=SC2154 # build.sh puts common.sh in front
-# dpkg calls it with `remove` or `upgrade`, rpm with the number of versions that stay.
+# shellcheck shell=sh disable=SC2154 # build.sh prepends common.sh
+# dpkg passes `remove` or `upgrade`. rpm passes the number of versions that remain installed.
 
 case $1 in
-remove) stop_shielding ;;
+remove) stop_and_detach ;;
 0)
-	stop_shielding
+	stop_and_detach
 	systemctl --no-reload disable "$unit" "$web" "$sender" || true
 	disable_watchers
 	;;

@@ -1,6 +1,6 @@
 #!/bin/sh
-# release.sh DIR adds to the packages in DIR the list of the modules in the programs, and the checksums of all; `make release` calls it.
-# With SIGN_KEY, a private key of SSH or the public half of one that ssh-agent holds, it signs the checksums.
+# release.sh DIR adds an SBOM and checksums to the packages in DIR. `make release` calls it. It signs the checksums if
+# SIGN_KEY is the path of a private SSH key, or of a public key whose private key is in ssh-agent.
 set -eu
 out=$(cd "$1" && pwd)
 cd "$(dirname "$0")/../.."

@@ -1,9 +1,10 @@
 #!/bin/sh
-# Prints the version of this tree: that of its tag, or one with the time of the commit, which dpkg and rpm sort below the release
-# that comes next, and above it once that is tagged. Without git it prints nothing.
+# Prints the version of this tree. A tagged commit has the version of its tag. Any other commit gets a version with its
+# commit time, which dpkg and rpm sort before the changelog's latest release until that is tagged, and after it from
+# then on. Without git, the script prints nothing.
 
 cd "$(dirname "$0")/../.." || exit
-# The changelog begins with the release that comes next.
+# The first heading of the changelog is the next release.
 next=$(sed -n 's/^## \([0-9.]*\).*/\1/p' CHANGELOG.md | head -n 1)
 if tag=$(git describe --tags --match 'v[0-9]*' --exact-match 2>/dev/null); then
 	version=${tag#v}

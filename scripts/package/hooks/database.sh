@@ -1,13 +1,13 @@
 #!/bin/sh
-# Keeps the table `blocked` of a database up to date, for a panel or a report:
+# Mirrors the blocklist to the SQL table `blocked`, for a control panel or reports:
 #
 #     mxshieldctl watch -- ./database.sh mysql mail
 #     mxshieldctl watch -- ./database.sh sqlite3 -bail /var/lib/panel/mail.db
 #
-# The service calls it without a command, and then this one reads the SQL:
+# The arguments are the command that reads the SQL. The service passes none, so change the default here:
 [ $# -gt 0 ] || set -- psql -q -v ON_ERROR_STOP=1 mail
 
-# ends is in seconds since 1970, and 0 is no end.
+# The column `ends` is the expiry in Unix time, or 0 for a permanent block.
 batch=$(mktemp) || exit
 trap 'rm -f "$batch"' EXIT
 trap 'exit 1' HUP INT TERM
@@ -23,14 +23,14 @@ while read -r what prefix seconds scope cause host reason; do
 		time=$(date +%s)
 		echo 'begin;'
 	fi
-	# What a person wrote, or another host, could be SQL.
+	# Prevent SQL injection: operators and peers control these values.
 	case $host in *[!A-Za-z0-9.-]*) host= ;; esac
 	case $reason in *[!A-Za-z0-9.,\ -]*) reason= ;; esac
 	case $what in
 	all) echo 'delete from blocked;' ;;
 	now)
 		echo 'commit;'
-		"$@" <"$batch" >&3 || exit # then everything begins anew
+		"$@" <"$batch" >&3 || exit # the service restarts the hook
 		exec >"$batch"
 		;;
 	*) echo "delete from blocked where prefix = '$prefix';" ;;

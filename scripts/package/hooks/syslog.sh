@@ -1,5 +1,5 @@
 #!/bin/sh
-# Logs each change, for a SIEM. What was in force before it started is left out.
+# Logs each blocklist change to syslog, for a SIEM. The initial list of entries is not logged.
 #
 #     mxshieldctl watch -- ./syslog.sh
 #     mxshieldctl watch -- ./syslog.sh --server siem.example.org --tcp
