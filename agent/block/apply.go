@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// A HeldError refuses an automatic block because a person unblocked the prefix a short time ago.
+// A HeldError rejects an automatic block because the prefix was recently unblocked and is still in its grace period.
 type HeldError struct {
 	Prefix netip.Prefix
 	Clear  Entry
@@ -19,22 +19,23 @@ func (e *HeldError) Error() string {
 	return fmt.Sprintf("%s was unblocked and is held against automatic blocks until %s", e.Prefix, e.Clear.Until.Format(time.RFC3339))
 }
 
-// ErrManualBlock rejects a clear that no operator has made, because it would end a manual block.
+// ErrManualBlock rejects an unblock that was not made by an operator, because it would cancel a manual block.
 var ErrManualBlock = errors.New("only an operator can end a manual block")
 
-// Apply makes an entry of this node. It needs Prefix and Kind, a block also Cause, Scope, Until and Hits; Apply fills in
-// the rest. It changes nothing if it fails, with a *NeverError, a *HeldError, ErrManualBlock, ErrPrefix or ErrFull.
+// Apply creates an entry that originates on this node. The caller sets Prefix and Kind, and for a block also Cause,
+// Scope, Until and Hits; Apply fills in the rest. On failure it changes nothing and returns a *NeverError, a
+// *HeldError, ErrManualBlock, ErrPrefix or ErrFull.
 func (t *Table) Apply(e Entry, now time.Time) (Result, error) {
 	e.Local = false
 	return t.apply(e, now)
 }
 
-// ApplyLocal makes an automatic block that rests on something too weak to be shared or kept, such as the listing of an
-// address that nobody has proved to have. Unlike a block of Apply
-//   - it has no number, so no other node hears of it;
-//   - Drain does not return it, so it ends with the agent at the latest;
-//   - it ends at e.Until, whatever was said before;
-//   - it stands beside other blocks of its prefix, and neither changes the other.
+// ApplyLocal creates an automatic block whose evidence is too weak to be replicated or persisted, such as the DNSBL
+// listing of a source address that may be spoofed. Unlike a block created by Apply, it
+//   - has no sequence number, so it is not replicated to peers;
+//   - is not returned by Drain, so it does not outlive the agent;
+//   - expires at e.Until, regardless of any earlier expiry;
+//   - coexists with other blocks of its prefix, without affecting them or being affected.
 func (t *Table) ApplyLocal(e Entry, now time.Time) (Result, error) {
 	e.Local = true
 	return t.apply(e, now)
@@ -43,58 +44,58 @@ func (t *Table) ApplyLocal(e Entry, now time.Time) (Result, error) {
 func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
+	t.trust.initOnce(now)
 	if e.Kind == OriginClear {
-		return Result{}, fmt.Errorf("%w: origin clears are made by ClearOrigin", errEntry)
+		return Result{}, fmt.Errorf("%w: origin clears are made by ClearOrigin", errMalformedEntry)
 	}
-	t.ledger.complete(&e, now)
-	if err := e.check(); err != nil {
+	t.store.fillDefaults(&e, now)
+	if err := e.validate(); err != nil {
 		return Result{}, err
 	}
-	k, at := keyOf(e.Prefix), unix32(now)
-	if err := t.refusalLocked(&e, k, now); err != nil {
+	k, at := newPrefixKey(e.Prefix), ceilUnix32(now)
+	if err := t.checkAllowedLocked(&e, k, now); err != nil {
 		return Result{}, err
 	}
 	var res Result
 	if e.Kind == Block {
-		manual, byHand := t.decider.standing(k, role{kind: Block}, at)
-		if byHand && e.Automatic() { // a manual block needs no evidence
+		manual, hasManual := t.decider.findActiveBlock(k, recordRole{kind: Block}, at)
+		if hasManual && e.Automatic() { // an existing manual block makes the automatic one unnecessary
 			return Result{Entry: t.records.entry(manual), Already: true}, nil
 		}
-		auto, byEvidence := t.decider.standing(k, role{kind: Block, automatic: true, local: e.Local, list: e.List}, at)
-		if byEvidence && e.Automatic() {
-			e.goOnFrom(t.records.at(auto), t.records.accountOf(t.records.at(auto)).hits, now)
+		auto, hasAutomatic := t.decider.findActiveBlock(k, recordRole{kind: Block, automatic: true, local: e.Local, dnsblID: e.List}, at)
+		if hasAutomatic && e.Automatic() {
+			e.extendFrom(t.records.at(auto), t.records.evidenceOf(t.records.at(auto)).hits, now)
 		}
-		res.Already = byHand || byEvidence
-		res.Open = t.decider.never.inside(k, e.Cause == Manual)
+		res.Already = hasManual || hasAutomatic
+		res.Open = t.decider.never.rulesInside(k, e.Cause == Manual)
 	}
-	var touched []touchedBlock
+	var touched []overlappingBlock
 	if e.Kind == Clear || e.Kind == Allow {
-		touched = t.decider.touched(k, at)
+		touched = t.decider.overlappingBlocks(k, at)
 	}
 
-	e.Stamp = t.ledger.clock.next(now)
+	e.Stamp = t.store.clock.next(now)
 	log := t.origins.logFor(e.List)
-	if e.Cause != Feed && !e.Local { // feeds and local blocks are not sent to other nodes
-		e.Seq = t.origins.number(log)
+	if e.Cause != Feed && !e.Local { // feeds and local blocks are not replicated
+		e.Seq = t.origins.nextSeq(log)
 	}
-	n, as := nodeOf(&e), roleOf(&e, 0)
-	n.log, n.marks = log, n.marks|t.ledger.idleMark(e.List)
-	i := t.ledger.put(&n, as, &e)
+	n, as := newRecord(&e), entryRole(&e, 0)
+	n.log, n.flags = log, n.flags|t.store.unusedListFlag(e.List)
+	i := t.store.put(&n, as, &e)
 	if !e.Local {
-		t.ledger.save(i)
+		t.store.queueForPersist(i)
 	}
 	if err := t.enforcer.refresh(at, k); err != nil {
 		res.Unenforced = err.Error()
 	}
 	res.Entry = t.records.entry(i)
-	res.tell(&t.decider, k, touched, at)
+	res.describeEffects(&t.decider, k, touched, at)
 	return res, nil
 }
 
-// complete sets the fields that the caller of Apply leaves out, and limits the end of the entry. The entry gets its stamp and
-// its number later, when it is accepted.
-func (l *ledger) complete(e *Entry, now time.Time) {
+// fillDefaults sets the fields that the caller of Apply omits, and caps the expiry. The timestamp and sequence number
+// are assigned later, once the entry has been accepted.
+func (l *entryStore) fillDefaults(e *Entry, now time.Time) {
 	e.Origin, e.Epoch, e.Seq, e.Stamp = l.origins.self().name, l.origins.logs[l.origins.logFor(e.List)].epoch, 0, 1
 	if e.Since.IsZero() {
 		e.Since = now
@@ -103,66 +104,68 @@ func (l *ledger) complete(e *Entry, now time.Time) {
 	case e.Kind == Clear && e.Until.IsZero():
 		e.Until = now
 	case e.Kind == Clear:
-		e.Until = earlier(e.Until, now.Add(MaxHold))
-		if old, ok := l.records.find(keyOf(e.Prefix), roleOf(e, 0)); ok { // a new clear never shortens a hold
-			if u := time32(l.records.at(old).until); u.After(e.Until) {
+		e.Until = earlierTime(e.Until, now.Add(MaxHold))
+		// A repeated unblock never shortens the grace period.
+		if old, ok := l.records.find(newPrefixKey(e.Prefix), entryRole(e, 0)); ok {
+			if u := fromUnix32(l.records.at(old).until); u.After(e.Until) {
 				e.Until = u
 			}
 		}
 	case e.Automatic():
-		e.Until = earlier(e.Until, now.Add(MaxAutomatic))
+		e.Until = earlierTime(e.Until, now.Add(MaxAutomatic))
 	}
 }
 
-func earlier(a, b time.Time) time.Time {
+func earlierTime(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
 	}
 	return a
 }
 
-// refusalLocked returns why this node must not make e, or nil.
-func (t *Table) refusalLocked(e *Entry, k pkey, now time.Time) error {
-	if n := t.ledger.wanted; n >= MaxManual && (e.Kind == Allow || e.Kind == Block && e.Cause == Manual) {
-		if _, ok := t.records.find(k, roleOf(e, 0)); !ok {
+// checkAllowedLocked returns an error if this node is not permitted to create e.
+func (t *Table) checkAllowedLocked(e *Entry, k prefixKey, now time.Time) error {
+	if n := t.store.manualRuleCount; n >= MaxManual && (e.Kind == Allow || e.Kind == Block && e.Cause == Manual) {
+		if _, ok := t.records.find(k, entryRole(e, 0)); !ok {
 			return hint.New("remove old ones, or give lists of addresses to the agent as a feed: every host reads its own feeds",
 				"the cluster has %d manual blocks and allows, at most %d fit", n, MaxManual)
 		}
 	}
-	if e.OwnWish() && e.Cause != Manual && t.decider.overlapsManual(k, unix32(now)) {
+	if e.OwnWish() && e.Cause != Manual && t.decider.overlapsManual(k, ceilUnix32(now)) {
 		return ErrManualBlock
 	}
 	if e.Kind != Block {
 		return nil
 	}
-	if by := t.decider.never.around(k); by != nil {
+	if by := t.decider.never.absoluteRule(k); by != nil {
 		return &NeverError{e.Prefix, *by}
 	}
 	if !e.Automatic() {
 		return nil
 	}
-	if by := t.decider.never.sender(k); by != nil {
+	if by := t.decider.never.senderRule(k); by != nil {
 		return &NeverError{e.Prefix, *by}
 	}
-	if c, ok := t.decider.held(k, StampAt(now)); ok {
+	if c, ok := t.decider.findGracePeriod(k, StampAt(now)); ok {
 		return &HeldError{e.Prefix, t.records.entry(c)}
 	}
-	if n := t.records.live; n >= t.ledger.max {
+	if n := t.records.live; n >= t.store.maxEntries {
 		return fmt.Errorf("%w: %d entries", ErrFull, n)
 	}
 	return nil
 }
 
-// goOnFrom makes the automatic block e continue an older one of the same prefix, which has that many hits.
-func (e *Entry) goOnFrom(old *node, hits uint32, now time.Time) {
-	e.Since = time32(old.since)
-	if e.Local || e.List != 0 { // a list's answer has its own time
+// extendFrom makes the automatic block e a continuation of old, an earlier block of the same prefix with the given hit
+// count.
+func (e *Entry) extendFrom(old *record, hits uint32, now time.Time) {
+	e.Since = fromUnix32(old.since)
+	if e.Local || e.List != 0 { // a block based on a DNSBL response keeps its own expiry
 		return
 	}
 	e.Scope |= old.scope
-	// The clock may have been wrong when the old block was made, so its end is limited too.
-	if u := time32(min(old.until, unix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
+	// The clock may have been wrong when the old block was created, so its expiry is capped too.
+	if u := fromUnix32(min(old.until, ceilUnix32(now.Add(MaxAutomatic)))); u.After(e.Until) {
 		e.Until = u
 	}
-	e.Hits = max(e.Hits, hits) // both count from the first event
+	e.Hits = max(e.Hits, hits) // both counts start at the first event
 }

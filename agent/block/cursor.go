@@ -8,17 +8,17 @@ import (
 	"strings"
 )
 
-// A Place is a position in the order of [Table.List], directly after one entry. It remains valid when the table changes. The
-// zero Place is the beginning.
+// A Cursor is a position in the sort order of [Table.List], directly after one entry. It remains valid when the table
+// changes. The zero Cursor is the start of the list.
 type Place struct {
 	Stamp  Stamp
 	Prefix netip.Prefix
 	Kind   Kind
-	Feed   string // the feed of the entry; empty: the entry is from no feed
+	Feed   string // name of the entry's feed; empty if the entry is not from a feed
 	Origin string
 }
 
-// Place returns the position after e.
+// Cursor returns the list position directly after e.
 func (e *Entry) Place() Place {
 	p := Place{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
 	if e.Cause == Feed {
@@ -27,17 +27,17 @@ func (e *Entry) Place() Place {
 	return p
 }
 
-func (r *records) place(i uint32) Place {
+func (r *recordSet) cursor(i uint32) Place {
 	n := r.at(i)
-	return Place{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.of(n).name}
+	return Place{Stamp: n.stamp, Prefix: n.key().prefix(), Kind: n.kind, Origin: r.origins.originOf(n).name}
 }
 
-// comparePlaces sorts entries that are not from feeds: the newest first, and entries with the same stamp by their content.
-func comparePlaces(a, b Place) int {
+// compareCursors orders entries that are not from feeds: newest first, with ties broken by prefix, kind and origin.
+func compareCursors(a, b Place) int {
 	return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), a.Prefix.Compare(b.Prefix), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Origin, b.Origin))
 }
 
-// MarshalText returns the place as one word. The word for the zero Place is empty.
+// MarshalText encodes the cursor as a string without spaces. The zero Cursor encodes as the empty string.
 func (p Place) MarshalText() ([]byte, error) {
 	if p == (Place{}) {
 		return nil, nil
@@ -45,7 +45,7 @@ func (p Place) MarshalText() ([]byte, error) {
 	return fmt.Appendf(nil, "%x,%s,%s,%s,%s", uint64(p.Stamp), p.Prefix, p.Kind, p.Feed, p.Origin), nil
 }
 
-// UnmarshalText reads what MarshalText wrote.
+// UnmarshalText decodes the output of MarshalText.
 func (p *Place) UnmarshalText(b []byte) error {
 	*p = Place{}
 	if len(b) == 0 {

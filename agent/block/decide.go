@@ -6,50 +6,51 @@ import (
 	"time"
 )
 
-// Rule names the rule that made a decision.
+// Rule identifies the rule that produced a Decision.
 type Rule string
 
-// The rules, in the order in which they are checked.
+// These are the rules in order of precedence.
 const (
 	RuleNever       Rule = "never_block"
 	RuleConfig      Rule = "config_allow"
 	RuleManualBlock Rule = "manual_block"
 	RuleManualAllow Rule = "manual_allow"
-	RuleSender      Rule = "sender_allow" // an allow by name: spf:, domain:
+	RuleSender      Rule = "sender_allow" // a DNS-based allowlist entry (spf:, domain:)
 	RuleBlock       Rule = "block"        // an automatic block
-	RuleCleared     Rule = "cleared"      // a block stands, but a clear cancels it
-	RuleNone        Rule = "none"         // nothing is known against the address
+	RuleCleared     Rule = "cleared"      // a block exists, but an unblock cancels it
+	RuleNone        Rule = "none"         // no entry applies to the address
 )
 
-// A Decision tells what happens now to packets from an address to the protected ports.
+// A Decision describes what currently happens to packets from an address to the protected ports.
 type Decision struct {
 	Drop  bool      `json:"drop"`
-	Scope Scope     `json:"scope,omitzero"` // which ports are closed
-	Until time.Time `json:"until,omitzero"` // when the drop ends by itself; zero: never
+	Scope Scope     `json:"scope,omitzero"` // port groups that are blocked
+	Until time.Time `json:"until,omitzero"` // expiry of the block; zero means never
 	Rule  Rule      `json:"rule"`
-	By    *Entry    `json:"by,omitempty"`    // the entry that decides, if one does
-	Never *Never    `json:"never,omitempty"` // the never-block rule that decides, if one does
-	Clear *Entry    `json:"clear,omitempty"` // with RuleCleared: the clear that cancels By
-	// Unenforced is set if the kernel does something else, because it refused a change. It is the error.
+	By    *Entry    `json:"by,omitempty"`    // the deciding entry, if any
+	Never *Never    `json:"never,omitempty"` // the deciding never-block rule, if any
+	Clear *Entry    `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels By
+	// Unenforced is the error text if the kernel rejected an update and therefore does not enforce this decision.
 	Unenforced string `json:"unenforced,omitempty"`
 }
 
-// Decide returns what happens to packets from p. For a prefix, the decision is about those addresses in it for which there are
-// no narrower entries.
+// Decide returns the decision for packets from p. If p is a network, the decision applies to those of its addresses
+// that have no more specific entry.
 func (t *Table) Decide(p netip.Prefix, now time.Time) Decision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k, at := keyOf(p), unix32(now)
-	d := t.decider.explain(t.decider.decide(k, at))
-	d.Unenforced = t.enforcer.unenforced(k, at)
+	k, at := newPrefixKey(p), ceilUnix32(now)
+	d := t.decider.toDecision(t.decider.decide(k, at))
+	d.Unenforced = t.enforcer.enforcementError(k, at)
 	return d
 }
 
-// Blocks reports whether p is blocked at the ports of scope. It costs less than Decide, which also explains.
+// Blocks reports whether p is blocked on the ports in scope. It is cheaper than Decide, which also returns an
+// explanation.
 func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	o := t.decider.decide(keyOf(p), unix32(now))
+	o := t.decider.decide(newPrefixKey(p), ceilUnix32(now))
 	return o.drop && o.scope >= scope
 }
 
@@ -57,31 +58,31 @@ func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 func (t *Table) OverlapsManual(p netip.Prefix, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.decider.overlapsManual(keyOf(p), unix32(now))
+	return t.decider.overlapsManual(newPrefixKey(p), ceilUnix32(now))
 }
 
-// About returns every entry whose prefix covers p, the widest first, in force or not.
+// CoveringEntries returns every entry whose prefix covers p, widest first, whether or not it is in effect.
 func (t *Table) About(p netip.Prefix) []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var list []Entry
-	for _, i := range t.records.allCovering(keyOf(p)) {
+	for _, i := range t.records.allCovering(newPrefixKey(p)) {
 		list = append(list, t.records.entry(i))
 	}
 	for _, f := range t.decider.feeds {
-		if i := f.List.around(keyOf(p)); i >= 0 {
+		if i := f.List.coveringIndex(newPrefixKey(p)); i >= 0 {
 			list = append(list, f.entry(t.origins.self().name, f.List.at(i)))
 		}
 	}
 	return list
 }
 
-// ClearedAt returns the newest stamp of a clear that covers p and counts here, or 0. Evidence with an older stamp no longer
-// counts.
+// ClearedAt returns the timestamp of the newest unblock record that covers p and is not ignored on this node, or 0 if
+// there is none. Evidence older than that timestamp no longer counts.
 func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, i := range t.records.covering(keyOf(p)) {
+	for _, i := range t.records.covering(newPrefixKey(p)) {
 		if n := t.records.at(i); n.kind == Clear {
 			newest = max(newest, n.stamp)
 		}
@@ -89,30 +90,30 @@ func (t *Table) ClearedAt(p netip.Prefix) (newest Stamp) {
 	return newest
 }
 
-// decider decides what is in force. It reads the entries and the never-block rules, and changes nothing.
+// decider computes which entries are in effect. It reads the entries and the never-block rules without modifying them.
 type decider struct {
-	records *records
-	never   *neverSet
-	feeds   feeds // replaced, never changed
+	records *recordSet
+	never   *neverRuleSet
+	feeds   feedSet // copy-on-write; never modified in place
 }
 
-// outcome is a Decision in the form in which the table computes it. It has no copies of entries, because the table may decide a
-// million times in a row.
+// outcome is the internal form of a Decision. It refers to entries by ID instead of copying them, because the table may
+// compute a million decisions in a row.
 type outcome struct {
-	drop  bool
-	scope Scope
-	until uint32
-	rule  Rule
-	by    uint32 // node
-	clear uint32 // node
-	never *Never
-	feed  *feed // the feed that decides, if by is 0
-	part  pkey  // the prefix in that feed
+	drop       bool
+	scope      Scope
+	until      uint32
+	rule       Rule
+	recordID   uint32 // ID of the deciding record
+	unblockID  uint32 // ID of the unblock record that cancels the block
+	never      *Never
+	feed       *activeFeed // the deciding feed, if recordID is 0
+	feedPrefix prefixKey   // the matching prefix in the deciding feed
 }
 
-// decide returns the decision about those addresses in k for which there are no narrower entries.
-func (d *decider) decide(k pkey, at uint32) outcome {
-	if n := d.never.around(k); n != nil {
+// decide returns the decision for those addresses in k that have no more specific entry.
+func (d *decider) decide(k prefixKey, at uint32) outcome {
+	if n := d.never.absoluteRule(k); n != nil {
 		rule := RuleNever
 		if n.Config {
 			rule = RuleConfig
@@ -123,78 +124,81 @@ func (d *decider) decide(k pkey, at uint32) outcome {
 	var manual, auto, cleared, clear, foreign uint32
 	for _, i := range covering {
 		n := d.records.at(i)
-		if n.kind != Block && n.kind != Allow || n.ended(at) {
+		if n.kind != Block && n.kind != Allow || n.isExpired(at) {
 			continue
 		}
-		by := d.canceller(n, covering)
+		by := d.cancelledBy(n, covering)
 		switch {
 		case by != 0 && n.kind == Allow:
 		case by != 0:
 			cleared, clear = i, by
-		case !n.automatic():
-			if manual == 0 || n.overrules(d.records.at(manual)) {
+		case !n.isAutomatic():
+			if manual == 0 || n.overrides(d.records.at(manual)) {
 				manual = i
 			}
-		case d.records.origins.idOf(n) != 0 && d.never.home(n.key()):
+		case d.records.origins.originID(n) != 0 && d.never.containsOwnAddr(n.key()):
 			foreign = i
-		case auto == 0 || n.closesMore(d.records.at(auto)):
+		case auto == 0 || n.outranks(d.records.at(auto)):
 			auto = i
 		}
 	}
-	// The first of these that was found decides. The order is that of the package comment.
+	// The first candidate that exists decides, in the order of precedence given in the package comment.
 	if manual != 0 {
 		if n := d.records.at(manual); n.kind == Block {
-			return outcome{drop: true, scope: n.scope, until: n.until, rule: RuleManualBlock, by: manual}
+			return outcome{drop: true, scope: n.scope, until: n.until, rule: RuleManualBlock, recordID: manual}
 		}
-		return outcome{rule: RuleManualAllow, by: manual}
+		return outcome{rule: RuleManualAllow, recordID: manual}
 	}
-	feed, part := d.feeds.around(k, at)
-	if n := d.never.sender(k); n != nil {
-		return outcome{rule: RuleSender, never: n, by: auto, feed: feed, part: part} // by is the block that would drop the packets without the allow
+	feed, part := d.feeds.findBlocking(k, at)
+	if n := d.never.senderRule(k); n != nil {
+		// recordID is the block that would apply without the allowlist entry.
+		return outcome{rule: RuleSender, never: n, recordID: auto, feed: feed, feedPrefix: part}
 	}
 	if auto != 0 {
 		b := d.records.at(auto)
-		return d.automatic(k, outcome{drop: true, scope: b.scope, until: b.until, rule: RuleBlock, by: auto})
+		return d.applyPortExemptions(k, outcome{drop: true, scope: b.scope, until: b.until, rule: RuleBlock, recordID: auto})
 	}
 	if feed != nil {
-		return d.fed(k, feed, part, covering)
+		return d.decideFeed(k, feed, part, covering)
 	}
 	switch {
 	case cleared != 0:
-		return outcome{rule: RuleCleared, by: cleared, clear: clear}
+		return outcome{rule: RuleCleared, recordID: cleared, unblockID: clear}
 	case foreign != 0:
-		own := &Never{Prefix: d.records.at(foreign).key().prefix(), Rule: ruleNeighbours, Sender: true}
-		return outcome{rule: RuleSender, never: own, by: foreign}
+		own := &Never{Prefix: d.records.at(foreign).key().prefix(), Rule: ruleLocalNetwork, Sender: true}
+		return outcome{rule: RuleSender, never: own, recordID: foreign}
 	}
 	return outcome{rule: RuleNone}
 }
 
-// automatic removes from o the ports that an allow by name keeps open. o is the decision of an automatic block or a feed.
-func (d *decider) automatic(k pkey, o outcome) outcome {
-	if n := d.never.ports(k); n != nil {
+// applyPortExemptions removes from o the ports that a DNS-based allowlist entry keeps open. o must be the outcome of an
+// automatic block or a feed.
+func (d *decider) applyPortExemptions(k prefixKey, o outcome) outcome {
+	if n := d.never.portRule(k); n != nil {
 		o.never = n
 		if o.scope &^= n.Ports; o.scope == ScopeNone {
-			return outcome{rule: RuleSender, never: n, by: o.by, feed: o.feed, part: o.part}
+			return outcome{rule: RuleSender, never: n, recordID: o.recordID, feed: o.feed, feedPrefix: o.feedPrefix}
 		}
 	}
 	return o
 }
 
-// fed returns the decision about k if a feed has it.
-func (d *decider) fed(k pkey, f *feed, part pkey, covering []uint32) outcome {
-	if f.Known.around(k) >= 0 {
-		return outcome{rule: RuleSender, never: &Never{Prefix: k.prefix(), Rule: "mail from it was accepted before", Sender: true}, feed: f, part: part}
+// decideFeed returns the decision for k, which is listed in feed f.
+func (d *decider) decideFeed(k prefixKey, f *activeFeed, part prefixKey, covering []uint32) outcome {
+	if f.Known.coveringIndex(k) >= 0 {
+		return outcome{rule: RuleSender, never: &Never{Prefix: k.prefix(), Rule: "mail from it was accepted before", Sender: true}, feed: f, feedPrefix: part}
 	}
 	for _, i := range covering {
 		if c := d.records.at(i); c.kind == Clear && c.stamp >= f.stamp {
-			return outcome{rule: RuleCleared, clear: i, feed: f, part: part}
+			return outcome{rule: RuleCleared, unblockID: i, feed: f, feedPrefix: part}
 		}
 	}
-	return d.automatic(k, outcome{drop: true, scope: Feed.Scope(), until: f.until, rule: RuleBlock, feed: f, part: part})
+	return d.applyPortExemptions(k, outcome{drop: true, scope: Feed.Scope(), until: f.until, rule: RuleBlock, feed: f, feedPrefix: part})
 }
 
-// canceller returns which node in covering cancels n, or 0. A clear cancels a block, and a disallow cancels an allow.
-func (d *decider) canceller(n *node, covering []uint32) uint32 {
+// cancelledBy returns the ID of the record in covering that cancels n, or 0. A Clear entry cancels a block, and a
+// Disallow entry cancels an allow.
+func (d *decider) cancelledBy(n *record, covering []uint32) uint32 {
 	for _, i := range covering {
 		if c := d.records.at(i); c.kind != Block && c.cancels(n) {
 			return i
@@ -204,19 +208,20 @@ func (d *decider) canceller(n *node, covering []uint32) uint32 {
 }
 
 // cancels reports whether c cancels n for the addresses that both cover.
-func (c *node) cancels(n *node) bool {
+func (c *record) cancels(n *record) bool {
 	switch {
 	case c.kind == Clear && n.kind == Block:
-		return c.stamp >= n.stamp || n.automatic() && stamp32(c.until) > n.stamp
+		return c.stamp >= n.stamp || n.isAutomatic() && stampAtUnix32(c.until) > n.stamp
 	case c.kind == Disallow && n.kind == Allow:
 		return c.stamp >= n.stamp && c.key() == n.key()
 	}
 	return false
 }
 
-// overrules reports which of two manual entries decides: n if true, otherwise m. m must be as wide as n, or wider. Equal stamps
-// need an order too, because nodes with the same entries must decide alike.
-func (n *node) overrules(m *node) bool {
+// overrides reports whether the manual entry n takes precedence over the manual entry m, which must be at least as
+// wide. Ties between equal timestamps are broken deterministically, because nodes with the same entries must reach the
+// same decision.
+func (n *record) overrides(m *record) bool {
 	switch {
 	case m.bits != n.bits:
 		return true
@@ -225,30 +230,30 @@ func (n *node) overrules(m *node) bool {
 	case m.kind != n.kind:
 		return n.kind == Allow
 	}
-	return !later(m.until, n.until)
+	return !expiresLater(m.until, n.until)
 }
 
-// closesMore reports whether n decides, and not m, if both are automatic blocks. The one with the widest scope decides, and if
-// both have the same, the one that ends last. When it has ended, the table decides again.
-func (n *node) closesMore(m *node) bool {
-	return n.scope > m.scope || n.scope == m.scope && later(n.until, m.until)
+// outranks reports whether the automatic block n takes precedence over the automatic block m. The wider scope wins,
+// then the later expiry. When the winner expires, the table recomputes the decision.
+func (n *record) outranks(m *record) bool {
+	return n.scope > m.scope || n.scope == m.scope && expiresLater(n.until, m.until)
 }
 
-// later reports whether end a is after end b. 0 is no end.
-func later(a, b uint32) bool { return a == 0 || b != 0 && a > b }
+// expiresLater reports whether expiry a is after expiry b. An expiry of 0 means never.
+func expiresLater(a, b uint32) bool { return a == 0 || b != 0 && a > b }
 
-// explain converts an outcome to a Decision.
-func (d *decider) explain(o outcome) Decision {
-	out := Decision{Drop: o.drop, Scope: o.scope, Until: time32(o.until), Rule: o.rule}
-	if o.by != 0 {
-		e := d.records.entry(o.by)
+// toDecision converts an outcome to a Decision.
+func (d *decider) toDecision(o outcome) Decision {
+	out := Decision{Drop: o.drop, Scope: o.scope, Until: fromUnix32(o.until), Rule: o.rule}
+	if o.recordID != 0 {
+		e := d.records.entry(o.recordID)
 		out.By = &e
 	} else if o.feed != nil {
-		e := o.feed.entry(d.records.origins.self().name, o.part)
+		e := o.feed.entry(d.records.origins.self().name, o.feedPrefix)
 		out.By = &e
 	}
-	if o.clear != 0 {
-		e := d.records.entry(o.clear)
+	if o.unblockID != 0 {
+		e := d.records.entry(o.unblockID)
 		out.Clear = &e
 	}
 	if o.never != nil {
@@ -258,55 +263,57 @@ func (d *decider) explain(o outcome) Decision {
 	return out
 }
 
-// mentions reports whether there is an entry, a rule or a feed with exactly k.
-func (d *decider) mentions(k pkey) bool {
-	return d.records.head(k) != 0 || d.never.rules[k] != nil || d.feeds.mentions(k)
+// hasExact reports whether an entry, a never-block rule or a feed has exactly the prefix k.
+func (d *decider) hasExact(k prefixKey) bool {
+	return d.records.firstRecord(k) != 0 || d.never.rules[k] != nil || d.feeds.hasExact(k)
 }
 
-// knows reports whether there is an entry, a rule or a feed with k or a prefix around it. Entries that do not count here are
-// included.
-func (d *decider) knows(k pkey) bool {
-	return d.never.keeps(k) != nil || len(d.records.allCovering(k)) > 0 || d.feeds.covers(k)
+// hasCovering reports whether an entry, a never-block rule or a feed covers k. Entries that are ignored on this node
+// are included.
+func (d *decider) hasCovering(k prefixKey) bool {
+	return d.never.exemptingRule(k) != nil || len(d.records.allCovering(k)) > 0 || d.feeds.covers(k)
 }
 
-// held returns a clear around k whose hold includes stamp.
-func (d *decider) held(k pkey, stamp Stamp) (uint32, bool) {
+// findGracePeriod returns an unblock record that covers k and whose grace period includes stamp.
+func (d *decider) findGracePeriod(k prefixKey, stamp Stamp) (uint32, bool) {
 	for _, i := range d.records.covering(k) {
-		if c := d.records.at(i); c.kind == Clear && stamp32(c.until) > stamp {
+		if c := d.records.at(i); c.kind == Clear && stampAtUnix32(c.until) > stamp {
 			return i, true
 		}
 	}
 	return 0, false
 }
 
-// stands reports whether block i is in force: it has not ended, counts here, and no clear around its prefix cancels it.
-func (d *decider) stands(i, at uint32) bool {
+// isActiveBlock reports whether block i has not expired, is not ignored on this node, and is not cancelled by an
+// unblock record that covers its prefix.
+func (d *decider) isActiveBlock(i, at uint32) bool {
 	b := d.records.at(i)
-	return !b.ended(at) && !d.records.origins.hides(b) && d.canceller(b, d.records.covering(b.key())) == 0
+	return !b.isExpired(at) && !d.records.origins.isIgnored(b) && d.cancelledBy(b, d.records.covering(b.key())) == 0
 }
 
-// overlapsManual reports whether a clear of k would cancel a manual block that is not already cancelled there.
-func (d *decider) overlapsManual(k pkey, at uint32) bool {
-	return slices.ContainsFunc(d.touched(k, at), func(b touchedBlock) bool {
-		return b.block != 0 && !d.records.at(b.block).automatic() && d.canceller(d.records.at(b.block), d.records.covering(b.region)) == 0
+// overlapsManual reports whether unblocking k would cancel a manual block that is not already cancelled for those
+// addresses.
+func (d *decider) overlapsManual(k prefixKey, at uint32) bool {
+	return slices.ContainsFunc(d.overlappingBlocks(k, at), func(b overlappingBlock) bool {
+		return b.recordID != 0 && !d.records.at(b.recordID).isAutomatic() && d.cancelledBy(d.records.at(b.recordID), d.records.covering(b.overlap)) == 0
 	})
 }
 
-// standing returns the block of exactly k with that role, if it stands.
-func (d *decider) standing(k pkey, as role, at uint32) (uint32, bool) {
+// findActiveBlock returns the block with exactly the prefix k and the given role, and reports whether it is active.
+func (d *decider) findActiveBlock(k prefixKey, as recordRole, at uint32) (uint32, bool) {
 	i, ok := d.records.find(k, as)
-	return i, ok && d.stands(i, at)
+	return i, ok && d.isActiveBlock(i, at)
 }
 
-// inEffect reports whether node i is in effect for its own prefix. o is the decision about that prefix.
+// inEffect reports whether record i is in effect for its own prefix. o must be the decision for that prefix.
 func (d *decider) inEffect(i uint32, o *outcome, at uint32) bool {
 	switch n := d.records.at(i); {
-	case n.ended(at) || d.records.origins.hides(n):
+	case n.isExpired(at) || d.records.origins.isIgnored(n):
 		return false
 	case n.kind == Block:
-		return o.drop && (o.by == i || d.stands(i, at))
+		return o.drop && (o.recordID == i || d.isActiveBlock(i, at))
 	case n.kind == Allow:
-		return o.rule == RuleManualAllow && o.by == i
+		return o.rule == RuleManualAllow && o.recordID == i
 	}
 	return true
 }

@@ -5,115 +5,117 @@ import (
 	"slices"
 )
 
-// enforcer updates the Sink and the counts after each change. The decider decides what they get.
+// enforcer applies the decider's results to the Sink and to the entry counts after each change.
 type enforcer struct {
 	decider *decider
-	tally   *tally
-	allows  *allowList
-	watched *watched
-	out     writer
+	counter *entryCounts
+	allows  *allowlistSync
+	changes *changeLog
+	out     sinkWriter
 
-	expired   uint32 // the time of the last Expire
-	mailboxes uint32 // when the mailbox ports began to be shielded, see ShieldMailboxes
+	lastExpire     uint32 // time of the last Expire call, in Unix seconds
+	mailboxesSince uint32 // when protection of the mailbox ports started; see ShieldMailboxes
 
-	keys   []pkey // memory that refresh uses again
-	orders []order
+	keyScratch    []prefixKey // scratch buffer reused by refresh
+	updateScratch []sinkUpdate
 }
 
-// keepMost is the longest slice that refresh keeps for the next call.
-const keepMost = 1024
+// maxScratchLen is the capacity of the largest scratch slice that refresh keeps for its next call.
+const maxScratchLen = 1024
 
-// wanted returns what the Sink should have for k: a drop, a hole in a wider drop, or nothing.
-func (f *enforcer) wanted(k pkey, at uint32) order {
-	o := f.decider.decide(k, at)
-	return f.order(k, &o, at)
+// desiredState returns what the Sink should hold for k: a drop, an exception inside a wider drop, or nothing.
+func (enf *enforcer) desiredState(k prefixKey, at uint32) sinkUpdate {
+	o := enf.decider.decide(k, at)
+	return enf.updateForOutcome(k, &o, at)
 }
 
-// order does what wanted does, if the decision o about k is known.
-func (f *enforcer) order(k pkey, o *outcome, at uint32) order {
-	if !f.decider.mentions(k) {
-		return order{key: k, remove: true} // the Sink decides by the wider prefixes
+// updateForOutcome is like desiredState, but takes the already computed decision o for k.
+func (enf *enforcer) updateForOutcome(k prefixKey, o *outcome, at uint32) sinkUpdate {
+	if !enf.decider.hasExact(k) {
+		return sinkUpdate{key: k, remove: true} // the Sink falls back to the enclosing prefixes
 	}
 	if o.drop {
-		return order{key: k, scope: f.scope(o), until: o.until}
+		return sinkUpdate{key: k, scope: enf.sinkScope(o), until: o.until}
 	}
-	hole := false
-	f.decider.records.eachAround(k, func(w pkey) {
-		hole = hole || w != k && f.decider.decide(w, at).drop
+	isException := false
+	enf.decider.records.eachCovering(k, func(w prefixKey) {
+		isException = isException || w != k && enf.decider.decide(w, at).drop
 	})
-	f.decider.feeds.eachAround(k, func(w pkey) { hole = hole || w != k && f.decider.decide(w, at).drop })
-	return order{key: k, remove: !hole}
+	enf.decider.feeds.eachCovering(k, func(w prefixKey) { isException = isException || w != k && enf.decider.decide(w, at).drop })
+	return sinkUpdate{key: k, remove: !isException}
 }
 
-// refresh decides again about the keys, and about every prefix inside them that has an entry, a rule or a place in a feed.
-func (f *enforcer) refresh(at uint32, keys ...pkey) error {
-	at = max(at, f.expired) // a long feed, or an order from before, comes with an older time: what has ended since must not come back
-	affected, orders := f.affected(keys), f.orders[:0]
+// refresh recomputes the decision for keys and for every prefix inside them that has an entry, a never-block rule or a
+// feed listing, and updates the Sink.
+func (enf *enforcer) refresh(at uint32, keys ...prefixKey) error {
+	// A slow feed load or a delayed command passes an old time. Entries that have expired since must not come back.
+	at = max(at, enf.lastExpire)
+	affected, updates := enf.affectedPrefixes(keys), enf.updateScratch[:0]
 	for _, k := range affected {
-		o := f.decider.decide(k, at)
-		f.tally.settle(k, &o, at)
-		if f.out.sink != nil {
-			orders = append(orders, f.order(k, &o, at))
+		o := enf.decider.decide(k, at)
+		enf.counter.updatePrefix(k, &o, at)
+		if enf.out.sink != nil {
+			updates = append(updates, enf.updateForOutcome(k, &o, at))
 		}
 	}
-	f.watched.tell(affected, at)
-	if cap(affected) <= keepMost {
-		f.keys, f.orders = affected, orders
+	enf.changes.flushPending(affected, at)
+	if cap(affected) <= maxScratchLen {
+		enf.keyScratch, enf.updateScratch = affected, updates
 	}
-	_, err := f.out.write(orders)
-	return cmp.Or(err, f.allows.tell(at))
+	_, err := enf.out.write(updates)
+	return cmp.Or(err, enf.allows.pushIfChanged(at))
 }
 
-// affected returns the keys and the prefixes inside them, sorted and without duplicates. For many keys it walks over the table
-// once, so that it never takes longer than that.
-func (f *enforcer) affected(keys []pkey) []pkey {
-	list, records := f.keys[:0], f.decider.records
-	add := func(k pkey) bool { list = append(list, k); return true }
-	var wide prefixSet // keys whose inner prefixes the walk finds
+// affectedPrefixes returns keys and the known prefixes inside them, sorted and deduplicated. If there are many keys it
+// scans the table once instead, so its cost is bounded by that of one scan.
+func (enf *enforcer) affectedPrefixes(keys []prefixKey) []prefixKey {
+	list, records := enf.keyScratch[:0], enf.decider.records
+	add := func(k prefixKey) bool { list = append(list, k); return true }
+	var wide prefixSet // keys whose inner prefixes are left to the table scan
 	budget := records.live
 	for _, k := range keys {
 		add(k)
 		if k.bits == 128 {
 			continue
 		}
-		f.decider.never.eachInside(k, func(o pkey) { add(o) })
-		f.decider.feeds.eachInside(k, add)
+		enf.decider.never.eachInside(k, func(o prefixKey) { add(o) })
+		enf.decider.feeds.eachInside(k, add)
 		if budget -= records.insideCost(k); budget > 0 {
-			records.inside(k, add)
+			records.eachInside(k, add)
 		} else {
 			wide.add(k)
 		}
 	}
 	if len(wide.keys) > 0 {
-		for i := uint32(1); i <= records.used; i++ {
-			if n := records.at(i); n.kind != 0 && wide.covers(n.key()) && records.head(n.key()) == i {
+		for i := uint32(1); i <= records.maxID; i++ {
+			if n := records.at(i); n.kind != 0 && wide.covers(n.key()) && records.firstRecord(n.key()) == i {
 				add(n.key())
 			}
 		}
 	}
 	if len(list) > 1 {
-		slices.SortFunc(list, comparePkey)
+		slices.SortFunc(list, comparePrefixKeys)
 		list = slices.Compact(list)
 	}
 	return list
 }
 
-// prefixSet finds out whether one of its prefixes covers another prefix.
+// prefixSet is a set of prefixes that supports checking whether any member covers a given prefix.
 type prefixSet struct {
-	keys map[pkey]struct{}
-	have [2]lengths
+	keys    map[prefixKey]struct{}
+	lengths [2]lengthCounts
 }
 
-func (s *prefixSet) add(k pkey) {
+func (s *prefixSet) add(k prefixKey) {
 	if s.keys == nil {
-		s.keys = map[pkey]struct{}{}
+		s.keys = map[prefixKey]struct{}{}
 	}
 	s.keys[k] = struct{}{}
-	s.have[family(k)].add(k.bits, 1)
+	s.lengths[familyIndex(k)].add(k.bits, 1)
 }
 
-func (s *prefixSet) covers(k pkey) (yes bool) {
-	s.have[family(k)].around(k, func(w pkey) {
+func (s *prefixSet) covers(k prefixKey) (yes bool) {
+	s.lengths[familyIndex(k)].eachCovering(k, func(w prefixKey) {
 		if !yes {
 			_, yes = s.keys[w]
 		}
@@ -121,36 +123,37 @@ func (s *prefixSet) covers(k pkey) (yes bool) {
 	return yes
 }
 
-// retryMost is how many refused prefixes are offered again at a time. If a table of the kernel is full, it refuses all of them.
-const retryMost = 1000
+// maxRetriesPerPass limits how many failed Sink updates are retried at a time. If a BPF map is full, all of them fail
+// again.
+const maxRetriesPerPass = 1000
 
-// retry offers the Sink again what it has refused.
-func (f *enforcer) retry(at uint32) {
+// retryFailed repeats Sink updates that failed earlier.
+func (enf *enforcer) retryFailed(at uint32) {
 	tries := 0
-	for k := range f.out.refused {
-		if tries++; tries > retryMost {
+	for k := range enf.out.failed {
+		if tries++; tries > maxRetriesPerPass {
 			break
 		}
-		_, _ = f.out.write([]order{f.wanted(k, at)})
+		_, _ = enf.out.write([]sinkUpdate{enf.desiredState(k, at)})
 	}
 }
 
-// unenforced returns why the Sink does not do what was decided about k, or "". It looks for the narrowest prefix around k that
-// the Sink should have or could not remove.
-func (f *enforcer) unenforced(k pkey, at uint32) string {
-	if len(f.out.refused) == 0 {
+// enforcementError returns the reason why the Sink does not enforce the decision for k, or "" if it does. It checks the
+// most specific prefix covering k that the Sink should hold or failed to remove.
+func (enf *enforcer) enforcementError(k prefixKey, at uint32) string {
+	if len(enf.out.failed) == 0 {
 		return ""
 	}
-	least := uint8(0)
+	minBits := uint8(0)
 	if k.is4() {
-		least = v4Bits
+		minBits = v4MappedBits
 	}
-	for bits := int(k.bits); bits >= int(least); bits-- {
+	for bits := int(k.bits); bits >= int(minBits); bits-- {
 		w := k.masked(uint8(bits))
-		if err, ok := f.out.refused[w]; ok {
+		if err, ok := enf.out.failed[w]; ok {
 			return err.Error()
 		}
-		if !f.wanted(w, at).remove {
+		if !enf.desiredState(w, at).remove {
 			return ""
 		}
 	}

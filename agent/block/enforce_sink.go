@@ -7,100 +7,100 @@ import (
 	"time"
 )
 
-// A Sink drops packets as the table decides. It is the kernel, or a copy of it in a test. The longest prefix that contains an
-// address decides, until that prefix ends. The table is locked while it calls the Sink, because the order of calls matters. So
-// a Sink must not call the table.
+// A Sink enforces the table's decisions by dropping packets. It is the kernel, or a fake in tests. The longest prefix
+// that contains an address applies until that prefix expires. The table is locked while it calls the Sink, because the
+// order of calls matters, so a Sink must not call back into the table.
 type Sink interface {
-	// Set drops packets from p to the ports of scope (a Scope) until the given time; the zero time is no end. Scope 0 makes a
-	// hole: packets from p pass, although a wider prefix is dropped.
+	// Set drops packets from p to the ports in scope (a Scope value) until the given time; the zero time means forever.
+	// Scope 0 creates an exception: packets from p pass even if a wider prefix is dropped.
 	Set(p netip.Prefix, scope uint8, until time.Time) error
-	// Remove removes p. It is no error if p was not set.
+	// Remove deletes p from the Sink. It is not an error if p was not set.
 	Remove(p netip.Prefix) error
 }
 
-// A manySink is a Sink that has a faster way to set many prefixes.
-type manySink interface {
-	// SetMany does what Set does for all prefixes that entries yields, in this order. about is how many there are, or 0 if that
-	// is not known. It calls failed for each prefix that could not be set.
-	SetMany(about int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error))
+// A batchSink is a Sink that can set many prefixes more efficiently than one by one.
+type batchSink interface {
+	// SetMany is equivalent to calling Set, in order, for each prefix that entries yields. sizeHint is the approximate
+	// number of prefixes, or 0 if unknown. SetMany calls failed for each prefix that it could not set.
+	SetMany(sizeHint int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error))
 }
 
-// order is what the Sink should have for one prefix.
-type order struct {
-	key    pkey
-	remove bool  // the Sink should have nothing
-	scope  Scope // ScopeNone makes a hole
+// sinkUpdate is the desired state of one prefix in the Sink.
+type sinkUpdate struct {
+	key    prefixKey
+	remove bool  // remove the prefix from the Sink
+	scope  Scope // ScopeNone creates an exception inside a wider block
 	until  uint32
 }
 
-// rank sorts orders. Holes come before drops, so that no innocent source is dropped while a wide block is written. Removals
-// come last.
-func (o *order) rank() int {
+// writeOrder returns the sort key of an update. Exceptions are written before drops, so that no legitimate source is
+// dropped while a wide block is being installed. Removals come last.
+func (u *sinkUpdate) writeOrder() int {
 	switch {
-	case o.remove:
+	case u.remove:
 		return 2
-	case o.scope == ScopeNone:
+	case u.scope == ScopeNone:
 		return 0
 	default:
 		return 1
 	}
 }
 
-// writer passes orders to the Sink, and remembers what the Sink refused.
-type writer struct {
-	sink    Sink // nil: nothing is enforced
-	refused map[pkey]error
+// sinkWriter writes updates to the Sink and remembers which ones failed.
+type sinkWriter struct {
+	sink   Sink // nil if nothing is enforced
+	failed map[prefixKey]error
 }
 
-// write passes all orders to the Sink, sorted by rank. In each rank the wide prefixes come first, so that a hole is removed
-// after the block around it. It returns the number of orders and the first error.
-func (w *writer) write(orders []order) (n int, first error) {
+// write sends all updates to the Sink, sorted by writeOrder. Within each group, wider prefixes come first, so that an
+// exception is removed only after the block that encloses it. It returns the number of updates and the first error.
+func (w *sinkWriter) write(updates []sinkUpdate) (n int, first error) {
 	if w.sink == nil {
 		return 0, nil
 	}
-	slices.SortFunc(orders, func(a, b order) int {
-		if r := a.rank() - b.rank(); r != 0 {
+	slices.SortFunc(updates, func(a, b sinkUpdate) int {
+		if r := a.writeOrder() - b.writeOrder(); r != 0 {
 			return r
 		}
 		return int(a.key.bits) - int(b.key.bits)
 	})
-	sets := sort.Search(len(orders), func(i int) bool { return orders[i].remove })
-	_, first = w.setEach(sets, func(yield func(order) bool) {
-		for _, o := range orders[:sets] {
+	sets := sort.Search(len(updates), func(i int) bool { return updates[i].remove })
+	_, first = w.setEach(sets, func(yield func(sinkUpdate) bool) {
+		for _, o := range updates[:sets] {
 			yield(o)
 		}
 	})
-	for i := range orders[sets:] {
-		k := orders[sets+i].key
-		if err := w.note(k, w.sink.Remove(k.prefix())); first == nil {
+	for i := range updates[sets:] {
+		k := updates[sets+i].key
+		if err := w.recordResult(k, w.sink.Remove(k.prefix())); first == nil {
 			first = err
 		}
 	}
-	return len(orders), first
+	return len(updates), first
 }
 
-// setEach passes the orders that orders yields to the Sink. They must not be removals. about is how many there are. It returns
-// their number and the first error.
-func (w *writer) setEach(about int, orders func(yield func(order) bool)) (n int, first error) {
-	many, ok := w.sink.(manySink)
-	if !ok || about < 16 {
-		orders(func(o order) bool {
+// setEach sends the yielded updates, which must not be removals, to the Sink. sizeHint is their approximate number. It
+// returns their actual number and the first error.
+func (w *sinkWriter) setEach(sizeHint int, updates func(yield func(sinkUpdate) bool)) (n int, first error) {
+	many, ok := w.sink.(batchSink)
+	if !ok || sizeHint < 16 {
+		updates(func(o sinkUpdate) bool {
 			n++
-			if err := w.note(o.key, w.sink.Set(o.key.prefix(), uint8(o.scope), time32(o.until))); first == nil {
+			if err := w.recordResult(o.key, w.sink.Set(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))); first == nil {
 				first = err
 			}
 			return true
 		})
 		return n, first
 	}
-	many.SetMany(about, func(yield func(netip.Prefix, uint8, time.Time) bool) {
-		orders(func(o order) bool {
+	many.SetMany(sizeHint, func(yield func(netip.Prefix, uint8, time.Time) bool) {
+		updates(func(o sinkUpdate) bool {
 			n++
-			delete(w.refused, o.key)
-			return yield(o.key.prefix(), uint8(o.scope), time32(o.until))
+			delete(w.failed, o.key)
+			return yield(o.key.prefix(), uint8(o.scope), fromUnix32(o.until))
 		})
 	}, func(p netip.Prefix, err error) {
-		_ = w.note(keyOf(p), err)
+		_ = w.recordResult(newPrefixKey(p), err)
 		if first == nil {
 			first = err
 		}
@@ -108,12 +108,12 @@ func (w *writer) setEach(about int, orders func(yield func(order) bool)) (n int,
 	return n, first
 }
 
-// note remembers whether the Sink accepted k.
-func (w *writer) note(k pkey, err error) error {
+// recordResult records whether the Sink accepted the update for k, and returns err.
+func (w *sinkWriter) recordResult(k prefixKey, err error) error {
 	if err != nil {
-		w.refused[k] = err
+		w.failed[k] = err
 	} else {
-		delete(w.refused, k)
+		delete(w.failed, k)
 	}
 	return err
 }

@@ -7,43 +7,44 @@ import (
 	"strings"
 )
 
-// The state file has entries in this form, big-endian, with the length in bytes behind each name:
+// Entries are stored in the state file in this big-endian format, where each number is a field's size in bytes:
 //
 //	version 1 | kind 1 | cause 1 | scope 1 | bits 1 | family 1 | origin length 1 | reason length 2 |
 //	address 16 | stamp 8 | seq 8 | since 4 | until 4 | hits 4 | origin | reason
 //
-// Entries with an epoch or a target have version 2: it adds epoch 8 | target length 1 before the origin, and the target at
-// the end. Version 3 is for blocks that stand on a DNS list alone: it also adds list 2 before the origin. An entry without a prefix has
-// family 0, and zeros for bits and address.
+// Entries with an epoch or a target use version 2, which adds "epoch 8 | target length 1" before the origin, and the
+// target at the end. DNSBL-only blocks use version 3, which also adds "list 2" before the origin. An entry without a
+// prefix has family 0, and zeros for bits and address.
 //
-// The Grounds of a block are in the place of its reason, behind a byte that no reason of a person begins with. So older releases can read
-// the entry.
+// The evidence summary (Grounds) of a block is stored in the reason field, after a byte that no operator's reason
+// starts with, so that older releases can still read the entry.
 const (
 	version1, version2, version3 = 1, 2, 3
 
-	entryFixed = 7 + 2 + 16 + 8 + 8 + 4 + 4 + 4
-	entryMore  = 8 + 1
-	entryList  = 2
+	entryHeaderLen = 7 + 2 + 16 + 8 + 8 + 4 + 4 + 4
+	epochFieldsLen = 8 + 1
+	listFieldLen   = 2
 
-	groundsMark = "\x01"
+	evidencePrefix = "\x01"
 )
 
-// moreIn is how many bytes each version adds to entryFixed. Versions that do not exist add more than any entry has.
-var moreIn = [...]int{1 << 20, 0, entryMore, entryMore + entryList, 1 << 20}
+// extraHeaderLen maps a format version to the bytes that it adds to entryHeaderLen. Invalid versions map to a size
+// larger than any entry.
+var extraHeaderLen = [...]int{1 << 20, 0, epochFieldsLen, epochFieldsLen + listFieldLen, 1 << 20}
 
 // MarshalBinary encodes the entry for the state file.
 func (e *Entry) MarshalBinary() ([]byte, error) {
-	return e.AppendBinary(make([]byte, 0, entryFixed+24))
+	return e.AppendBinary(make([]byte, 0, entryHeaderLen+24))
 }
 
 // AppendBinary appends the encoding of MarshalBinary to b.
 func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
-	if len(e.Origin) > 255 || len(e.Reason) > maxReason || len(e.Target) > 255 || e.Prefix.IsValid() == (e.Kind == OriginClear) || e.Local {
-		return b, fmt.Errorf("%w: origin %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v", errEntry, len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
+	if len(e.Origin) > 255 || len(e.Reason) > maxReasonLen || len(e.Target) > 255 || e.Prefix.IsValid() == (e.Kind == OriginClear) || e.Local {
+		return b, fmt.Errorf("%w: origin %d bytes, reason %d bytes, target %d bytes, prefix %v, local %v", errMalformedEntry, len(e.Origin), len(e.Reason), len(e.Target), e.Prefix, e.Local)
 	}
 	reason := e.Reason
 	if e.Grounds != "" {
-		reason = groundsMark + string(e.Grounds)
+		reason = evidencePrefix + string(e.Grounds)
 	}
 	version, family, bits, a := byte(version1), byte(0), byte(0), [16]byte{}
 	if e.Epoch != 0 || e.Target != "" {
@@ -63,8 +64,8 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	b = append(b, a[:]...)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Stamp))
 	b = binary.BigEndian.AppendUint64(b, e.Seq)
-	b = binary.BigEndian.AppendUint32(b, floor32(e.Since))
-	b = binary.BigEndian.AppendUint32(b, unix32(e.Until))
+	b = binary.BigEndian.AppendUint32(b, floorUnix32(e.Since))
+	b = binary.BigEndian.AppendUint32(b, ceilUnix32(e.Until))
 	b = binary.BigEndian.AppendUint32(b, e.Hits)
 	if version >= version2 {
 		b = append(binary.BigEndian.AppendUint64(b, e.Epoch), byte(len(e.Target)))
@@ -77,27 +78,28 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	return append(b, e.Target...), nil
 }
 
-// UnmarshalBinary decodes what MarshalBinary wrote. Anything else is an error: the file may have been edited.
+// UnmarshalBinary decodes the output of MarshalBinary. It rejects any other input, because the file may have been
+// edited.
 func (e *Entry) UnmarshalBinary(b []byte) error {
-	if len(b) < entryFixed || len(b) < entryFixed+moreIn[min(b[0], version3+1)] {
-		return fmt.Errorf("%w: %d bytes", errEntry, len(b))
+	if len(b) < entryHeaderLen || len(b) < entryHeaderLen+extraHeaderLen[min(b[0], version3+1)] {
+		return fmt.Errorf("%w: %d bytes", errMalformedEntry, len(b))
 	}
 	kind, cause, scope, bits, family := Kind(b[1]), Cause(b[2]), Scope(b[3]), int(b[4]), b[5]
 	no, nr := int(b[6]), int(binary.BigEndian.Uint16(b[7:]))
-	text, nt, epoch, list := b[entryFixed:], 0, uint64(0), uint16(0)
+	text, nt, epoch, list := b[entryHeaderLen:], 0, uint64(0), uint16(0)
 	if b[0] >= version2 {
-		epoch, nt, text = binary.BigEndian.Uint64(text), int(text[8]), text[entryMore:]
+		epoch, nt, text = binary.BigEndian.Uint64(text), int(text[8]), text[epochFieldsLen:]
 		if epoch == 0 && nt == 0 {
-			return fmt.Errorf("%w: version", errEntry)
+			return fmt.Errorf("%w: version", errMalformedEntry)
 		}
 	}
 	if b[0] == version3 {
-		if list, text = binary.BigEndian.Uint16(text), text[entryList:]; list == 0 {
-			return fmt.Errorf("%w: version", errEntry)
+		if list, text = binary.BigEndian.Uint16(text), text[listFieldLen:]; list == 0 {
+			return fmt.Errorf("%w: version", errMalformedEntry)
 		}
 	}
-	if len(text) != no+nr+nt || nr > maxReason {
-		return fmt.Errorf("%w: lengths do not add up", errEntry)
+	if len(text) != no+nr+nt || nr > maxReasonLen {
+		return fmt.Errorf("%w: lengths do not add up", errMalformedEntry)
 	}
 	a := netip.AddrFrom16([16]byte(b[9:25]))
 	if family == 4 {
@@ -107,26 +109,26 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	switch {
 	case family == 0:
 		if bits != 0 || a != netip.IPv6Unspecified() {
-			return fmt.Errorf("%w: prefix", errEntry)
+			return fmt.Errorf("%w: prefix", errMalformedEntry)
 		}
 	case (family == 4) != a.Is4() || family != 4 && family != 6:
-		return fmt.Errorf("%w: family", errEntry)
+		return fmt.Errorf("%w: family", errMalformedEntry)
 	default:
 		var err error
 		if p, err = a.Prefix(bits); err != nil || p.Addr() != a {
-			return fmt.Errorf("%w: prefix", errEntry)
+			return fmt.Errorf("%w: prefix", errMalformedEntry)
 		}
 	}
 	n := Entry{
 		Origin: string(text[:no]), Prefix: p, Kind: kind, Cause: cause, Scope: scope, Epoch: epoch,
 		Stamp: Stamp(binary.BigEndian.Uint64(b[25:])), Seq: binary.BigEndian.Uint64(b[33:]),
-		Since: time32(binary.BigEndian.Uint32(b[41:])), Until: time32(binary.BigEndian.Uint32(b[45:])),
+		Since: fromUnix32(binary.BigEndian.Uint32(b[41:])), Until: fromUnix32(binary.BigEndian.Uint32(b[45:])),
 		Hits: binary.BigEndian.Uint32(b[49:]), List: list, Reason: string(text[no : no+nr]), Target: string(text[no+nr:]),
 	}
-	if g, ok := strings.CutPrefix(n.Reason, groundsMark); ok && g != "" && len(g) <= MaxGrounds && n.Automatic() {
+	if g, ok := strings.CutPrefix(n.Reason, evidencePrefix); ok && g != "" && len(g) <= MaxGrounds && n.Automatic() {
 		n.Reason, n.Grounds = "", Grounds(g)
 	}
-	if err := n.check(); err != nil {
+	if err := n.validate(); err != nil {
 		return err
 	}
 	*e = n

@@ -5,36 +5,39 @@ import (
 	"strings"
 )
 
-// Kind is what an entry does with its prefix.
+// Kind is the action that an entry applies to its prefix.
 type Kind uint8
 
 const (
-	// Block: drop packets from the prefix.
+	// Block drops packets from the prefix.
 	Block Kind = iota + 1
-	// Allow: never drop packets from the prefix. A more specific manual block wins.
+	// Allow exempts the prefix from blocking, unless a more specific manual block applies.
 	Allow
-	// Clear: cancels older blocks for the addresses it covers, and automatic blocks made during its hold.
+	// Clear is an unblock record. For the addresses it covers, it cancels older blocks and automatic blocks created
+	// during its grace period.
 	Clear
-	// Disallow: cancels the allows of exactly its prefix that have the same or an older stamp.
+	// Disallow cancels allows of exactly its prefix whose timestamp is not newer than its own.
 	Disallow
-	// OriginClear: makes the entries of the origin Target void, up to the stamp. It has no prefix.
+	// OriginClear voids all entries of the node Target up to its timestamp. It has no prefix.
 	OriginClear
 )
 
 var kindNames = [...]string{Block: "block", Allow: "allow", Clear: "clear", Disallow: "disallow", OriginClear: "origin_clear"}
 
-func (k Kind) String() string { return name(kindNames[:], uint8(k)) }
+func (k Kind) String() string { return enumName(kindNames[:], uint8(k)) }
 
 // MarshalText returns the name of the kind.
 func (k Kind) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // UnmarshalText accepts the names that String prints.
-func (k *Kind) UnmarshalText(b []byte) error { return parseName((*uint8)(k), kindNames[:], "kind", b) }
+func (k *Kind) UnmarshalText(b []byte) error {
+	return parseEnumName((*uint8)(k), kindNames[:], "kind", b)
+}
 
-// Cause is why a block was made: the offence that gave the most points.
+// Cause is the reason for a block: the category of offence that contributed the most points.
 type Cause uint8
 
-// The causes. Entries that are not blocks have NoCause.
+// These are the causes of blocks. Entries that are not blocks have NoCause.
 const (
 	NoCause Cause = iota
 	Dictionary
@@ -63,18 +66,18 @@ func Causes() []Cause {
 	return list
 }
 
-func (c Cause) String() string { return name(causeNames[:], uint8(c)) }
+func (c Cause) String() string { return enumName(causeNames[:], uint8(c)) }
 
-// MarshalText writes the cause's name.
+// MarshalText returns the name of the cause.
 func (c Cause) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 // UnmarshalText accepts the names that String prints.
 func (c *Cause) UnmarshalText(b []byte) error {
-	return parseName((*uint8)(c), causeNames[:], "cause", b)
+	return parseEnumName((*uint8)(c), causeNames[:], "cause", b)
 }
 
-// Scope returns the ports that a block for this cause closes. Offences on the mx ports leave the submission ports open,
-// because home users are on DNS lists too, and share addresses with infected hosts.
+// Scope returns the ports that a block with this cause closes. Offences on the MX ports leave the submission ports
+// open, because residential users are often on DNSBLs too, and share addresses with infected hosts.
 func (c Cause) Scope() Scope {
 	switch c {
 	case AuthBrute, Manual:
@@ -88,12 +91,12 @@ func (c Cause) Scope() Scope {
 type Scope uint8
 
 const (
-	// ScopeNone closes nothing; in the kernel it makes a hole in a wider block.
+	// ScopeNone closes no ports. In the kernel it creates an exception inside a wider block.
 	ScopeNone Scope = 0
 	// ScopeMX closes the ports of the mx group (25).
 	ScopeMX Scope = 1
-	// ScopeSubmission closes the submission group (465, 587). No block has this scope; an allow by name may keep just
-	// these ports open.
+	// ScopeSubmission closes the submission ports (465, 587). No block has this scope, but a DNS-based allowlist entry
+	// may keep only these ports open.
 	ScopeSubmission Scope = 2
 	// ScopeAll closes the mx and the submission groups.
 	ScopeAll Scope = 3
@@ -101,24 +104,24 @@ const (
 
 var scopeNames = [...]string{ScopeNone: "none", ScopeMX: "mx", ScopeSubmission: "submission", ScopeAll: "all"}
 
-func (s Scope) String() string { return name(scopeNames[:], uint8(s)) }
+func (s Scope) String() string { return enumName(scopeNames[:], uint8(s)) }
 
-// MarshalText writes the scope's name.
+// MarshalText returns the name of the scope.
 func (s Scope) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // UnmarshalText accepts the names that String prints.
 func (s *Scope) UnmarshalText(b []byte) error {
-	return parseName((*uint8)(s), scopeNames[:], "scope", b)
+	return parseEnumName((*uint8)(s), scopeNames[:], "scope", b)
 }
 
-func name(names []string, i uint8) string {
+func enumName(names []string, i uint8) string {
 	if int(i) < len(names) && names[i] != "" {
 		return names[i]
 	}
 	return fmt.Sprintf("unknown(%d)", i)
 }
 
-func parseName(to *uint8, names []string, what string, b []byte) error {
+func parseEnumName(to *uint8, names []string, what string, b []byte) error {
 	for i, n := range names {
 		if n != "" && n == string(b) {
 			*to = uint8(i)

@@ -2,201 +2,208 @@ package block
 
 import "time"
 
-// expireMost is how many entries one call of Expire removes, and lingerMost how many look-ups it spends on clears that may be
-// removed. The next call continues. So the table is locked for some ten milliseconds at most, however much ends at once.
+// maxExpirePerCall limits the entries that one Expire call removes, and maxRetentionLookups limits the lookups that it
+// spends on checking whether unblock records can be removed. The next call continues the work. This keeps the table
+// locked for a few tens of milliseconds at most, however many entries expire at once.
 const (
-	expireMost = 1 << 16
-	lingerMost = 1 << 18
+	maxExpirePerCall    = 1 << 16
+	maxRetentionLookups = 1 << 18
 )
 
-// What people said is kept for ever, also when it has ended, because
-//   - a clear must still cancel a manual block, which need not have an end, that arrives after a long partition;
-//   - a manual block that was made shorter must not live on where nobody heard of that;
-//   - all nodes must keep the same.
+// unblockRetention is the minimum time, in seconds, for which an unblock record is kept after its grace period. By then
+// every automatic block that it might have to cancel has expired, even one that arrives after a network partition.
 //
-// There is as much of it as people made. If that is more than Table.keep, what has ended goes. A clear goes clearLinger
-// after its hold: every automatic block that it may have to cancel has ended by then, from whatever partition it arrives.
-const clearLinger = uint32((MaxAutomatic + time.Minute) / time.Second)
+// Normally, manual entries are kept forever, even after they expire, because
+//   - an unblock record must still cancel a permanent manual block that arrives after a long partition;
+//   - a manual block that was shortened must not survive on a node that missed the change;
+//   - all nodes must keep the same entries.
+//
+// Expired manual entries are removed only when there are more manual entries than Table.maxRetainedManual.
+const unblockRetention = uint32((MaxAutomatic + time.Minute) / time.Second)
 
-// lookAgain is how long a clear that is still needed is kept before the next check, in seconds. A check is expensive, and
-// keeping it is cheap.
-const lookAgain = 24 * 60 * 60
+// retentionRecheckInterval is the time, in seconds, before an unblock record that is still needed is checked again. The
+// check is expensive, while keeping the record is cheap.
+const retentionRecheckInterval = 24 * 60 * 60
 
-// Expire removes what has ended, and updates the Sink. While there is reason to doubt the wall clock, it removes nothing, for
-// at most an hour. Doubt returns the reason. Blocks that have ended by that clock do not drop packets in this time. If the
-// clock is corrected, ResyncEach brings back the blocks that ended too early.
+// Expire removes expired entries and updates the Sink. While the wall clock is untrusted, for at most an hour, it
+// removes nothing; ClockProblem returns the reason. Blocks that have expired according to the untrusted clock do not
+// drop packets during that time. If the clock is corrected, ResyncEach restores the blocks that expired too early.
 func (t *Table) Expire(now time.Time) (removed int) {
-	removed, feeds := t.expire(now)
+	removed, feeds := t.expireEntries(now)
 	for _, f := range feeds {
-		_ = t.enforcer.tellFeed(&t.mu, f, nil, now) // the enforcer repeats what the Sink refuses
+		_ = t.enforcer.applyFeedDiff(&t.mu, f, nil, now) // the enforcer retries failed Sink updates
 	}
 	return removed
 }
 
-func (t *Table) expire(now time.Time) (removed int, feeds []*feed) {
+func (t *Table) expireEntries(now time.Time) (removed int, feeds []*activeFeed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
-	at := unix32(now)
-	t.enforcer.expired = at
+	t.trust.initOnce(now)
+	at := ceilUnix32(now)
+	t.enforcer.lastExpire = at
 	t.trust.applyBudgets(at)
-	t.enforcer.retry(at)
-	_ = t.allows.tell(at)
-	clockRight := t.wall.right(now)
-	if clockRight {
-		feeds = t.decider.endFeeds(at)
+	t.enforcer.retryFailed(at)
+	_ = t.allows.pushIfChanged(at)
+	clockTrusted := t.wallClock.isTrusted(now)
+	if clockTrusted {
+		feeds = t.decider.removeExpiredFeeds(at)
 		for _, f := range feeds {
-			t.watched.tellFeed(FeedInfo{Name: f.Name}, at)
+			t.changes.recordFeedChange(FeedInfo{Name: f.Name}, at)
 		}
 	}
-	if !t.ledger.wake.rings(at) {
+	if !t.store.nextSweep.isDue(at) {
 		return 0, feeds
 	}
-	t.ledger.wake = 0
-	s := sweep{ledger: &t.ledger, at: at, clockRight: clockRight, keep: t.keep, lookups: lingerMost, feeds: t.decider.feeds}
-	if t.expired <= at {
-		s.since = t.expired
+	t.store.nextSweep = 0
+	s := expirySweep{store: &t.store, now: at, clockTrusted: clockTrusted, maxRetainedManual: t.maxRetainedManual, lookupsLeft: maxRetentionLookups, feeds: t.decider.feeds}
+	if t.lastExpire <= at {
+		s.lastExpire = t.lastExpire
 	}
 	s.run()
-	for _, i := range s.gone {
+	for _, i := range s.toRemove {
 		s.changed = append(s.changed, t.records.at(i).key())
-		t.ledger.drop(i)
+		t.store.removeRecord(i)
 	}
-	for n, i := range s.ripe {
-		if n >= expireMost {
-			t.ledger.wake.by(at)
+	for n, i := range s.toActivate {
+		if n >= maxExpirePerCall {
+			t.store.nextSweep.schedule(at)
 			break
 		}
 		e := t.records.entry(i)
-		t.ledger.drop(i)
-		_, _ = t.ledger.merge(&e, latestAt(now))
-		s.changed = append(s.changed, keyOf(e.Prefix))
+		t.store.removeRecord(i)
+		_, _ = t.store.merge(&e, maxValidStamp(now))
+		s.changed = append(s.changed, newPrefixKey(e.Prefix))
 	}
-	t.trust.applyClears(now)
+	t.trust.applyOriginClears(now)
 	_ = t.enforcer.refresh(at, s.changed...)
-	if len(s.changed) < expireMost {
-		t.expired = at
+	if len(s.changed) < maxExpirePerCall {
+		t.lastExpire = at
 	}
-	return len(s.gone), feeds
+	return len(s.toRemove), feeds
 }
 
-// Doubt returns why Expire removes nothing, or "" if it does.
+// ClockProblem returns the reason why the wall clock is untrusted and Expire removes nothing, or "" if the clock is
+// trusted.
 func (t *Table) Doubt() string {
-	return t.wall.reason()
+	return t.wallClock.currentProblem()
 }
 
-// sweep is one walk over the table that collects what has ended. It also sets the time of the next walk.
-type sweep struct {
-	ledger     *ledger
-	at         uint32
-	since      uint32 // when the Sink was last told what had ended; Count may have noticed more ends, but does not tell the Sink
-	clockRight bool
-	keep       int
-	lookups    int // how many look-ups are left for clears
-	feeds      feeds
+// expirySweep is one scan of the table that collects expired entries and schedules the next scan.
+type expirySweep struct {
+	store *entryStore
+	now   uint32
+	// lastExpire is when expiries were last applied to the Sink. Count may have noticed later expiries, but it does not
+	// update the Sink.
+	lastExpire        uint32
+	clockTrusted      bool
+	maxRetainedManual int
+	lookupsLeft       int // remaining lookup budget for checking unblock records
+	feeds             feedSet
 
-	gone    []uint32 // nodes that must be removed
-	ripe    []uint32 // nodes whose stamp was ahead of the clock, and is not any more
-	changed []pkey   // prefixes of entries that have ended and are kept
+	toRemove   []uint32    // IDs of records to remove
+	toActivate []uint32    // IDs of future-dated records whose time has come
+	changed    []prefixKey // prefixes of expired entries that are retained
 }
 
-func (s *sweep) run() {
-	records := s.ledger.records
-	for i := uint32(1); i <= records.used; i++ {
+func (s *expirySweep) run() {
+	records := s.store.records
+	for i := uint32(1); i <= records.maxID; i++ {
 		switch n := records.at(i); {
 		case n.kind == 0:
-		case n.marks&early != 0:
-			s.waits(i, n)
+		case n.flags&flagFuture != 0:
+			s.checkFuture(i, n)
 		case n.until == 0:
-		case n.until > s.at:
-			s.ledger.wake.by(n.until)
+		case n.until > s.now:
+			s.store.nextSweep.schedule(n.until)
 		default:
-			s.ended(i, n)
+			s.checkExpired(i, n)
 		}
 	}
 }
 
-// waits checks an entry whose stamp was ahead of the clock.
-func (s *sweep) waits(i uint32, n *node) {
+// checkFuture checks whether a future-dated entry can be activated.
+func (s *expirySweep) checkFuture(i uint32, n *record) {
 	switch {
-	case due(n.stamp) > s.at:
-		s.ledger.wake.by(due(n.stamp))
-	case s.clockRight:
-		s.ripe = append(s.ripe, i)
+	case activationTime(n.stamp) > s.now:
+		s.store.nextSweep.schedule(activationTime(n.stamp))
+	case s.clockTrusted:
+		s.toActivate = append(s.toActivate, i)
 	default:
-		s.ledger.wake.by(s.at + 1)
+		s.store.nextSweep.schedule(s.now + 1)
 	}
 }
 
-// ended checks an entry that has ended.
-func (s *sweep) ended(i uint32, n *node) {
-	l, full := s.ledger, len(s.changed) >= expireMost
+// checkExpired decides whether an expired entry is removed or retained.
+func (s *expirySweep) checkExpired(i uint32, n *record) {
+	l, full := s.store, len(s.changed) >= maxExpirePerCall
 	switch {
-	case !s.clockRight:
-		l.wake.by(n.until) // look again at once, because the clock may be set back
+	case !s.clockTrusted:
+		l.nextSweep.schedule(n.until) // check again on the next call, because the clock may be set back
 		if !full || n.kind == Clear {
-			s.keepEnded(n)
+			s.retainExpired(n)
 		}
-	case full || len(s.gone) >= expireMost:
-		l.wake.by(s.at)
-	case !n.automatic() && l.manual <= s.keep:
-		s.keepEnded(n)
+	case full || len(s.toRemove) >= maxExpirePerCall:
+		l.nextSweep.schedule(s.now)
+	case !n.isAutomatic() && l.manualCount <= s.maxRetainedManual:
+		s.retainExpired(n)
 	case n.kind == Clear:
-		l.tally.count(n, false)
-		switch end := s.clearEnd(i); {
-		case end > s.at:
-			l.wake.by(end)
+		l.counter.setCounted(n, false)
+		switch end := s.unblockRemovalTime(i); {
+		case end > s.now:
+			l.nextSweep.schedule(end)
 		case end == 0:
-			l.wake.by(s.at)
+			l.nextSweep.schedule(s.now)
 		default:
-			s.gone = append(s.gone, i)
+			s.toRemove = append(s.toRemove, i)
 		}
 	default:
-		s.gone = append(s.gone, i)
+		s.toRemove = append(s.toRemove, i)
 	}
 }
 
-// keepEnded updates the Sink for an entry that has ended and is kept. Nothing changes there when a clear ends.
-func (s *sweep) keepEnded(n *node) {
+// retainExpired queues a Sink update for an expired entry that stays in the table. The expiry of an unblock record does
+// not affect the Sink.
+func (s *expirySweep) retainExpired(n *record) {
 	if n.kind == Clear {
-		s.ledger.tally.count(n, false)
-	} else if n.counted || n.until > s.since {
+		s.store.counter.setCounted(n, false)
+	} else if n.counted || n.until > s.lastExpire {
 		s.changed = append(s.changed, n.key())
 	}
 }
 
-// clearEnd returns when clear i may be removed. It must stay while a block exists that only this clear cancels. It returns 0 if
-// no look-ups are left.
-func (s *sweep) clearEnd(i uint32) uint32 {
-	l, records := s.ledger, s.ledger.records
+// unblockRemovalTime returns when the unblock record i may be removed. The record must stay as long as it cancels an
+// unexpired block. The result is 0 if the lookup budget is exhausted.
+func (s *expirySweep) unblockRemovalTime(i uint32) uint32 {
+	l, records := s.store, s.store.records
 	c := records.at(i)
-	if end := max(c.until+clearLinger, l.linger[i]); end > s.at {
+	if end := max(c.until+unblockRetention, l.retainUntil[i]); end > s.now {
 		return end
 	}
-	if s.lookups <= 0 { // check at least one per call, even if it takes more
+	if s.lookupsLeft <= 0 { // each sweep checks at least one record, even if that exceeds the budget
 		return 0
 	}
 	k := c.key()
-	s.lookups -= records.insideCost(k)
-	needed := s.feeds.touches(k, s.at)
-	look := func(j uint32) {
+	s.lookupsLeft -= records.insideCost(k)
+	needed := s.feeds.overlaps(k, s.now)
+	check := func(j uint32) {
 		b := records.at(j)
-		needed = needed || !b.ended(s.at) && c.cancels(b)
+		needed = needed || !b.isExpired(s.now) && c.cancels(b)
 	}
 	for _, j := range records.allCovering(k) {
-		look(j)
+		check(j)
 	}
 	if !needed {
-		records.inside(k, func(o pkey) bool {
-			for j := records.head(o); j != 0; j = records.at(j).next {
-				look(j)
+		records.eachInside(k, func(o prefixKey) bool {
+			for j := records.firstRecord(o); j != 0; j = records.at(j).next {
+				check(j)
 			}
 			return !needed
 		})
 	}
 	if !needed {
-		return s.at
+		return s.now
 	}
-	l.linger[i] = s.at + lookAgain
-	return s.at + lookAgain
+	l.retainUntil[i] = s.now + retentionRecheckInterval
+	return s.now + retentionRecheckInterval
 }

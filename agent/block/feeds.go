@@ -10,28 +10,28 @@ import (
 	"time"
 )
 
-// MaxFeeds is how many feeds a host may have.
+// MaxFeeds is the maximum number of feeds on a host.
 const MaxFeeds = 64
 
-// feedNames are names that are good file names, too.
-var feedNames = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,63}$`)
+// feedNamePattern matches valid feed names, which are also safe to use as file names.
+var feedNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,63}$`)
 
-// FeedNameHint says which names feeds may have.
+// FeedNameHint describes valid feed names, for use in error messages.
 const FeedNameHint = "small letters, digits, dots, hyphens and underscores, at most 64"
 
-// IsFeedName reports whether a feed may have this name.
-func IsFeedName(name string) bool { return feedNames.MatchString(name) }
+// IsFeedName reports whether name is a valid feed name.
+func IsFeedName(name string) bool { return feedNamePattern.MatchString(name) }
 
-// A FeedList is a feed: a long list of prefixes from somewhere else, such as Spamhaus DROP. It is replaced as a whole and stays on this host. It
-// blocks the MX ports, like any automatic block, and unlike one it
-//   - does not block the senders that Known names, unless they attack;
-//   - never blocks again what was unblocked since the feed is there, however often it is replaced.
+// A FeedList is a feed: a large external blocklist, such as Spamhaus DROP. It is replaced as a whole and is not
+// replicated. Like an automatic block it closes the MX ports, but it
+//   - does not block the senders in Known, unless they attack;
+//   - never blocks a prefix that was unblocked after the feed was first loaded, however often the feed is replaced.
 type FeedList struct {
 	Name   string
-	Since  time.Time // when this host got the first feed of this name
-	Until  time.Time // when it ends, if it is not replaced before; zero: never
+	Since  time.Time // when this host first loaded a feed with this name
+	Until  time.Time // expiry, unless the feed is replaced earlier; zero means never
 	Reason string
-	Source string // where the agent gets it from, in its own words; empty: somebody made it by hand
+	Source string // the agent's description of the feed's source; empty for a manual feed
 	List   Prefixes
 	Known  Prefixes
 }
@@ -43,76 +43,77 @@ type FeedInfo struct {
 	Until    time.Time `json:"until,omitzero"`
 	Reason   string    `json:"reason,omitempty"`
 	Prefixes int       `json:"prefixes"`
-	Known    int       `json:"known_senders"` // how many known senders are in the list, and are not blocked
+	Known    int       `json:"known_senders"` // number of known senders that are listed but exempt
 }
 
-// feed is a feed in force.
-type feed struct {
+// activeFeed is a feed that is loaded in the table.
+type activeFeed struct {
 	FeedList
 	since, until uint32
 	stamp        Stamp
 
-	// The result of the last search. Each change searches for the same prefix some five times.
-	last   pkey
-	at     int
-	listed bool
+	// These fields cache the last search, because each change searches for the same prefix about five times.
+	cachedKey   prefixKey
+	cachedIndex int
+	cachedFound bool
 }
 
-// find does what List.search does.
-func (f *feed) find(k pkey) (int, bool) {
-	if k != f.last {
-		f.last = k
-		f.at, f.listed = f.List.search(k)
+// find is a cached version of List.search.
+func (f *activeFeed) find(k prefixKey) (int, bool) {
+	if k != f.cachedKey {
+		f.cachedKey = k
+		f.cachedIndex, f.cachedFound = f.List.search(k)
 	}
-	return f.at, f.listed
+	return f.cachedIndex, f.cachedFound
 }
 
-// around does what List.around does.
-func (f *feed) around(k pkey) int {
+// coveringIndex is a cached version of List.coveringIndex.
+func (f *activeFeed) coveringIndex(k prefixKey) int {
 	i, listed := f.find(k)
 	if listed {
 		return i
 	}
-	return f.List.before(i, k)
+	return f.List.coveringBefore(i, k)
 }
 
-func (f *feed) ended(at uint32) bool { return f.until != 0 && f.until <= at }
+func (f *activeFeed) isExpired(at uint32) bool { return f.until != 0 && f.until <= at }
 
-// entry returns what a feed says about k, in the form of an entry of this node.
-func (f *feed) entry(origin string, k pkey) Entry {
-	return Entry{Origin: origin, Prefix: k.prefix(), Kind: Block, Cause: Feed, Scope: Feed.Scope(), Since: time32(f.since), Until: time32(f.until), Stamp: f.stamp, Reason: f.Name}
+// entry represents the feed's listing of k as a block entry from the given origin.
+func (f *activeFeed) entry(origin string, k prefixKey) Entry {
+	return Entry{Origin: origin, Prefix: k.prefix(), Kind: Block, Cause: Feed, Scope: Feed.Scope(), Since: fromUnix32(f.since), Until: fromUnix32(f.until), Stamp: f.stamp, Reason: f.Name}
 }
 
-// feeds are all feeds, sorted by name.
-type feeds []*feed
+// feedSet holds all active feeds, sorted by name.
+type feedSet []*activeFeed
 
-// around returns the feed that blocks k, and its prefix around k. If there are several, it returns the one that ends last.
-func (l feeds) around(k pkey, at uint32) (best *feed, part pkey) {
-	for _, f := range l {
-		if i := f.around(k); i >= 0 && !f.ended(at) && (best == nil || later(f.until, best.until)) {
+// findBlocking returns the feed that blocks k, and the listed prefix that covers k. If several feeds match, it returns
+// the one that expires last.
+func (fs feedSet) findBlocking(k prefixKey, at uint32) (best *activeFeed, part prefixKey) {
+	for _, f := range fs {
+		if i := f.coveringIndex(k); i >= 0 && !f.isExpired(at) && (best == nil || expiresLater(f.until, best.until)) {
 			best, part = f, f.List.at(i)
 		}
 	}
 	return best, part
 }
 
-// covers reports whether a feed has k or a prefix around it, even if it does not block k.
-func (l feeds) covers(k pkey) bool {
-	return slices.ContainsFunc(l, func(f *feed) bool { return f.around(k) >= 0 })
+// covers reports whether any feed lists a prefix that covers k, even if that feed does not block k.
+func (fs feedSet) covers(k prefixKey) bool {
+	return slices.ContainsFunc(fs, func(f *activeFeed) bool { return f.coveringIndex(k) >= 0 })
 }
 
-// eachAround calls visit for the prefixes of feeds that cover k.
-func (l feeds) eachAround(k pkey, visit func(pkey)) {
-	for _, f := range l {
-		if i := f.around(k); i >= 0 {
+// eachCovering calls visit for each feed prefix that covers k.
+func (fs feedSet) eachCovering(k prefixKey, visit func(prefixKey)) {
+	for _, f := range fs {
+		if i := f.coveringIndex(k); i >= 0 {
 			visit(f.List.at(i))
 		}
 	}
 }
 
-// mentions reports whether a feed has exactly k, in its list or among its known senders.
-func (l feeds) mentions(k pkey) bool {
-	for _, f := range l {
+// hasExact reports whether any feed has exactly k in its list or among its known senders.
+func (fs feedSet) hasExact(k prefixKey) bool {
+	for _, f := range fs {
 		if _, listed := f.find(k); listed {
 			return true
 		}
@@ -123,71 +124,72 @@ func (l feeds) mentions(k pkey) bool {
 	return false
 }
 
-// eachInside calls visit for the prefixes of feeds that are in k, and for k itself, until visit returns false.
-func (l feeds) eachInside(k pkey, visit func(pkey) bool) {
-	for _, f := range l {
+// eachInside calls visit for each feed prefix that is inside or equal to k, until visit returns false.
+func (fs feedSet) eachInside(k prefixKey, visit func(prefixKey) bool) {
+	for _, f := range fs {
 		f.List.eachInside(k, visit)
 		f.Known.eachInside(k, visit)
 	}
 }
 
-// each calls visit for all prefixes of feeds. visit must return true.
-func (l feeds) each(visit func(pkey) bool) {
-	for _, f := range l {
+// each calls visit for every prefix of every feed. visit must return true.
+func (fs feedSet) each(visit func(prefixKey) bool) {
+	for _, f := range fs {
 		f.List.each(visit)
 		f.Known.each(visit)
 	}
 }
 
-// feedStep is how many prefixes the Sink gets while the table is locked. That takes some milliseconds.
-const feedStep = 1 << 13
+// feedBatchSize is the number of prefixes written to the Sink per acquisition of the table lock. A batch takes a few
+// milliseconds.
+const feedBatchSize = 1 << 13
 
-// SetFeed puts a feed into force, in place of the one with the same name. When it returns, the Sink has all of it. The table
-// can be used in the meantime. The caller must not use the sets of list any more.
+// SetFeed activates a feed, replacing any feed with the same name. It returns once the whole feed has been written to
+// the Sink; the table remains usable in the meantime. The table takes ownership of list.List and list.Known.
 func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	if list.Name == "" || len(list.Name) > 64 {
 		return FeedInfo{}, errors.New("a feed needs a name of at most 64 bytes")
 	}
 	f := newFeed(list)
 	t.mu.Lock()
-	old, err := t.decider.swapFeed(f, list.Name, now)
+	old, err := t.decider.replaceFeed(f, list.Name, now)
 	if err == nil {
-		t.watched.tellFeed(f.Info(), unix32(now))
+		t.changes.recordFeedChange(f.Info(), ceilUnix32(now))
 	}
 	t.mu.Unlock()
 	if err != nil {
 		return FeedInfo{}, err
 	}
-	return f.Info(), t.enforcer.tellFeed(&t.mu, old, f, now)
+	return f.Info(), t.enforcer.applyFeedDiff(&t.mu, old, f, now)
 }
 
-// LoadFeed adds a feed that was stored. The Sink gets it at the next ResyncEach.
+// LoadFeed restores a persisted feed. The next ResyncEach writes it to the Sink.
 func (t *Table) LoadFeed(list FeedList) error {
 	f := newFeed(list)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, err := t.decider.swapFeed(f, list.Name, list.Since)
+	_, err := t.decider.replaceFeed(f, list.Name, list.Since)
 	return err
 }
 
-func newFeed(list FeedList) *feed {
+func newFeed(list FeedList) *activeFeed {
 	list.List.sort()
 	list.Known.sort()
-	return &feed{FeedList: list, until: unix32(list.Until)}
+	return &activeFeed{FeedList: list, until: ceilUnix32(list.Until)}
 }
 
-// RemoveFeed ends a feed. It reports whether the feed existed.
+// RemoveFeed removes the named feed and reports whether it existed.
 func (t *Table) RemoveFeed(name string, now time.Time) (bool, error) {
 	t.mu.Lock()
-	old, err := t.decider.swapFeed(nil, name, now)
+	old, err := t.decider.replaceFeed(nil, name, now)
 	if old != nil {
-		t.watched.tellFeed(FeedInfo{Name: name}, unix32(now))
+		t.changes.recordFeedChange(FeedInfo{Name: name}, ceilUnix32(now))
 	}
 	t.mu.Unlock()
 	if old == nil || err != nil {
 		return false, err
 	}
-	return true, t.enforcer.tellFeed(&t.mu, old, nil, now)
+	return true, t.enforcer.applyFeedDiff(&t.mu, old, nil, now)
 }
 
 // Feeds returns the feeds, sorted by name.
@@ -201,7 +203,7 @@ func (t *Table) Feeds() []FeedInfo {
 	return list
 }
 
-// FeedLists returns the feeds with their prefixes, which must not be changed.
+// FeedLists returns the feeds including their prefixes, which the caller must not modify.
 func (t *Table) FeedLists() (all []FeedList) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -211,15 +213,15 @@ func (t *Table) FeedLists() (all []FeedList) {
 	return all
 }
 
-// Info describes the feed.
+// Info returns a summary of the feed.
 func (f *FeedList) Info() FeedInfo {
 	return FeedInfo{f.Name, f.Since.UTC(), f.Until.UTC(), f.Reason, f.List.Len(), f.Known.Len()}
 }
 
-// swapFeed replaces the feed with that name by f, and returns it.
-func (d *decider) swapFeed(f *feed, name string, now time.Time) (old *feed, err error) {
+// replaceFeed replaces the named feed with f, or removes it if f is nil. It returns the previous feed.
+func (d *decider) replaceFeed(f *activeFeed, name string, now time.Time) (old *activeFeed, err error) {
 	list := slices.Clone(d.feeds)
-	i, there := slices.BinarySearchFunc(list, name, func(f *feed, name string) int { return cmp.Compare(f.Name, name) })
+	i, there := slices.BinarySearchFunc(list, name, func(f *activeFeed, name string) int { return cmp.Compare(f.Name, name) })
 	if there {
 		old = list[i]
 	}
@@ -240,60 +242,62 @@ func (d *decider) swapFeed(f *feed, name string, now time.Time) (old *feed, err 
 		if f.FeedList.Since.IsZero() {
 			f.FeedList.Since = now
 		}
-		f.since, f.stamp = floor32(f.FeedList.Since), StampAt(f.FeedList.Since)
+		f.since, f.stamp = floorUnix32(f.FeedList.Since), StampAt(f.FeedList.Since)
 	}
 	d.feeds = list
 	return old, nil
 }
 
-// tellFeed passes the differences between two feeds to the Sink. It locks the table for a part of the prefixes at a time.
-func (f *enforcer) tellFeed(mu *sync.Mutex, old, next *feed, now time.Time) (first error) {
+// applyFeedDiff writes the differences between two versions of a feed to the Sink. It holds the table lock for one
+// batch of prefixes at a time.
+func (enf *enforcer) applyFeedDiff(mu *sync.Mutex, old, next *activeFeed, now time.Time) (first error) {
 	if old == nil {
-		old = &feed{}
+		old = &activeFeed{}
 	}
 	if next == nil {
-		next = &feed{}
+		next = &activeFeed{}
 	}
 	same := old.until == next.until
-	keys := make([]pkey, 0, feedStep)
-	tell := func() {
+	keys := make([]prefixKey, 0, feedBatchSize)
+	flush := func() {
 		mu.Lock()
 		defer mu.Unlock()
-		if err := f.refresh(unix32(now), keys...); first == nil {
+		if err := enf.refresh(ceilUnix32(now), keys...); first == nil {
 			first = err
 		}
 		keys = keys[:0]
 	}
-	note := func(k pkey) {
-		if keys = append(keys, k); len(keys) == feedStep {
-			tell()
+	enqueue := func(k prefixKey) {
+		if keys = append(keys, k); len(keys) == feedBatchSize {
+			flush()
 		}
 	}
-	for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} { // first the holes
-		changed(s[1], s[0], same, note)
-		changed(s[0], s[1], true, note)
+	// The known senders come first, because they are exceptions to the blocks.
+	for _, s := range [][2]*Prefixes{{&old.Known, &next.Known}, {&old.List, &next.List}} {
+		diffPrefixes(s[1], s[0], same, enqueue)
+		diffPrefixes(s[0], s[1], true, enqueue)
 	}
 	if len(keys) > 0 {
-		tell()
+		flush()
 	}
 	return first
 }
 
-// changed calls note for the prefixes that are in s and not in other. If only is false, it calls note for all prefixes in s.
-func changed(s, other *Prefixes, only bool, note func(pkey)) {
+// diffPrefixes calls visit for each prefix in s. If skipCommon is true, it skips prefixes that are also in other.
+func diffPrefixes(s, other *Prefixes, skipCommon bool, visit func(prefixKey)) {
 	for i := range s.Len() {
 		k := s.at(i)
-		if _, both := other.search(k); !both || !only {
-			note(k)
+		if _, both := other.search(k); !both || !skipCommon {
+			visit(k)
 		}
 	}
 }
 
-// endFeeds removes the feeds that have ended, and returns them.
-func (d *decider) endFeeds(at uint32) (ended []*feed) {
-	var rest feeds
+// removeExpiredFeeds removes and returns the feeds that have expired.
+func (d *decider) removeExpiredFeeds(at uint32) (ended []*activeFeed) {
+	var rest feedSet
 	for _, f := range d.feeds {
-		if f.ended(at) {
+		if f.isExpired(at) {
 			ended = append(ended, f)
 		} else {
 			rest = append(rest, f)
@@ -305,28 +309,28 @@ func (d *decider) endFeeds(at uint32) (ended []*feed) {
 	return ended
 }
 
-// count returns how many prefixes the feeds block.
-func (l feeds) count() (n Families) {
-	for _, f := range l {
+// count returns the number of prefixes that the feeds list, by address family.
+func (fs feedSet) count() (n Families) {
+	for _, f := range fs {
 		n.IPv4 += len(f.List.v4)
 		n.IPv6 += len(f.List.v6)
 	}
 	return n
 }
 
-// feedMarks has a bit for each prefix of the feeds.
-type feedMarks [][]uint64
+// feedBitmaps holds one bit for each prefix of each feed.
+type feedBitmaps [][]uint64
 
-func (l feeds) marks() (m feedMarks) {
-	for _, f := range l {
+func (fs feedSet) newBitmaps() (m feedBitmaps) {
+	for _, f := range fs {
 		m = append(m, make([]uint64, f.List.Len()/64+1), make([]uint64, f.Known.Len()/64+1))
 	}
 	return m
 }
 
-// add reports whether a feed has k, and whether its bit was not set yet.
-func (l feeds) add(m feedMarks, k pkey) (found, fresh bool) {
-	for i, f := range l {
+// markVisited sets the bit for k in m. It reports whether any feed has k, and whether the bit was previously unset.
+func (fs feedSet) markVisited(m feedBitmaps, k prefixKey) (found, isNew bool) {
+	for i, f := range fs {
 		n, ok := f.find(k)
 		of := m[2*i]
 		if !ok {
@@ -335,21 +339,21 @@ func (l feeds) add(m feedMarks, k pkey) (found, fresh bool) {
 		}
 		if ok {
 			bit := uint64(1) << (n % 64)
-			fresh = of[n/64]&bit == 0
+			isNew = of[n/64]&bit == 0
 			of[n/64] |= bit
-			return true, fresh
+			return true, isNew
 		}
 	}
 	return false, false
 }
 
-// touches reports whether a feed blocks k or a prefix in it.
-func (l feeds) touches(k pkey, at uint32) bool {
-	f, _ := l.around(k, at)
+// overlaps reports whether a feed blocks k or a prefix inside it.
+func (fs feedSet) overlaps(k prefixKey, at uint32) bool {
+	f, _ := fs.findBlocking(k, at)
 	if f != nil {
 		return true
 	}
 	inside := false
-	l.eachInside(k, func(pkey) bool { inside = true; return false })
+	fs.eachInside(k, func(prefixKey) bool { inside = true; return false })
 	return inside
 }

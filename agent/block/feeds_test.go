@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// fastSink accepts everything.
-type fastSink struct{ n int }
+// discardBatchSink is a batchSink that only counts the prefixes it is given.
+type discardBatchSink struct{ n int }
 
-func (s *fastSink) Set(netip.Prefix, uint8, time.Time) error { s.n++; return nil }
-func (s *fastSink) Remove(netip.Prefix) error                { return nil }
+func (s *discardBatchSink) Set(netip.Prefix, uint8, time.Time) error { s.n++; return nil }
+func (s *discardBatchSink) Remove(netip.Prefix) error                { return nil }
 
-func (s *fastSink) SetMany(_ int, entries func(yield func(netip.Prefix, uint8, time.Time) bool), _ func(netip.Prefix, error)) {
+func (s *discardBatchSink) SetMany(_ int, entries func(yield func(netip.Prefix, uint8, time.Time) bool), _ func(netip.Prefix, error)) {
 	entries(func(netip.Prefix, uint8, time.Time) bool { s.n++; return true })
 }
 
-// BenchmarkFeed passes a feed of a million addresses to a kernel that has it already, as at a restart, and to an empty one. One
-// operation is one prefix.
+// BenchmarkFeed resyncs a feed of a million addresses, both with a kernel that already has it, as after a restart, and
+// with an empty one. It reports the time per prefix.
 func BenchmarkFeed(b *testing.B) {
 	const n = 1_000_000
 	r := rand.New(rand.NewPCG(1, 2))
@@ -39,7 +39,7 @@ func BenchmarkFeed(b *testing.B) {
 						b.Fatal(err)
 					}
 				}
-				sink := new(fastSink)
+				sink := new(discardBatchSink)
 				t := New(Options{Origin: "mx1", Sink: sink})
 				if err := t.LoadFeed(FeedList{Name: "drop", Since: t0, Until: t0.Add(time.Hour), List: s}); err != nil {
 					b.Fatal(err)
@@ -59,13 +59,14 @@ func BenchmarkFeed(b *testing.B) {
 	}
 }
 
-// TestFeedTakesTime: entries end while the Sink gets a long feed. It must not get them back from the moment at which the feed came.
-func TestFeedTakesTime(t *testing.T) {
-	s := newLPM()
+// TestSlowFeedLoadDoesNotRestoreExpiredEntries covers entries that expire while a large feed is being written. The
+// older start time of the load must not put them back into the Sink.
+func TestSlowFeedLoadDoesNotRestoreExpiredEntries(t *testing.T) {
+	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s})
 	for _, e := range []Entry{
-		{Prefix: pfx("198.51.100.1"), Kind: Block, Cause: Manual, Scope: ScopeAll},
-		{Prefix: pfx("198.51.100.2"), Kind: Allow, Cause: Manual},
+		{Prefix: mustPrefix("198.51.100.1"), Kind: Block, Cause: Manual, Scope: ScopeAll},
+		{Prefix: mustPrefix("198.51.100.2"), Kind: Allow, Cause: Manual},
 	} {
 		e.Until = t0.Add(time.Minute)
 		if _, err := tab.Apply(e, t0); err != nil {
@@ -83,18 +84,19 @@ func TestFeedTakesTime(t *testing.T) {
 	}
 	tab.Expire(later)
 	for _, a := range []string{"198.51.100.1", "198.51.100.2", "198.51.100.3"} {
-		want := tab.Decide(pfx(a), later).Scope
+		want := tab.Decide(mustPrefix(a), later).Scope
 		if got := s.scope(netip.MustParseAddr(a), later); got != want || want != ScopeMX {
-			t.Errorf("%s: the table closes %q, the kernel %q", a, want, got)
+			t.Errorf("%s: the table blocks %q, the kernel %q", a, want, got)
 		}
 	}
 }
 
-// TestOldOrder: an order that was given while the agent hung does not bring back what has ended since.
-func TestOldOrder(t *testing.T) {
-	s := newLPM()
+// TestDelayedApplyDoesNotRestoreExpiredEntries covers a command that was issued while the agent hung and is applied
+// with an old time.
+func TestDelayedApplyDoesNotRestoreExpiredEntries(t *testing.T) {
+	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s})
-	if _, err := tab.Apply(Entry{Prefix: pfx("198.51.100.2"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Minute)}, t0); err != nil {
+	if _, err := tab.Apply(Entry{Prefix: mustPrefix("198.51.100.2"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Minute)}, t0); err != nil {
 		t.Fatal(err)
 	}
 	later := t0.Add(2 * time.Minute)
@@ -103,7 +105,7 @@ func TestOldOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	tab.Expire(later)
-	if want, got := tab.Decide(pfx("198.51.100.2"), later).Scope, s.scope(netip.MustParseAddr("198.51.100.2"), later); got != want || want != ScopeAll {
-		t.Errorf("the table closes %q, the kernel %q", want, got)
+	if want, got := tab.Decide(mustPrefix("198.51.100.2"), later).Scope, s.scope(netip.MustParseAddr("198.51.100.2"), later); got != want || want != ScopeAll {
+		t.Errorf("the table blocks %q, the kernel %q", want, got)
 	}
 }

@@ -2,39 +2,39 @@ package block
 
 import "fmt"
 
-// origins are the nodes whose entries the table has, including this node, and their logs.
-type origins struct {
-	list []*origin // index 0 is this node
-	ids  map[string]uint16
-	last uint16 // the origin that find found last
+// originRegistry tracks the nodes whose entries are in the table, including this node, and their replication logs.
+type originRegistry struct {
+	list         []*originState // indexed by origin ID; ID 0 is this node
+	ids          map[string]uint16
+	cachedOrigin uint16 // cached result of the last find call
 
-	logs    []*log
-	logIDs  map[logKey]uint16
-	lastLog uint16 // the result of the last addLog
-	own     uint16 // number of the log in which this node writes now
-	lists   uint16 // the same for its blocks that stand on a DNS list alone
+	logs       []*originLog
+	logIDs     map[logKey]uint16
+	cachedLog  uint16 // cached result of the last addLog call
+	ownLog     uint16 // ID of the log that this node currently writes to
+	ownListLog uint16 // ID of the log for this node's DNSBL-only blocks
 
-	budget Budget // the budget of each other origin
-	at     uint32 // when the budgets were last applied, in seconds since 1970; 0: the state file is being read
+	budget     Budget // limit that applies to each peer
+	budgetTime uint32 // when budgets were last applied, in Unix seconds; 0 while the state file is loading
 }
 
-// origin is one node.
-type origin struct {
-	name      string
-	suspended bool
-	void      Stamp    // an origin clear has made entries with stamps up to this one void
-	opened    int      // how many standing blocks its clears and allows have ended since the start
-	entries   Families // how many entries of it the table has
-	quota     quota
+// originState holds the per-node state of one origin.
+type originState struct {
+	name           string
+	suspended      bool
+	voidUpTo       Stamp    // entries up to this timestamp were voided by an OriginClear entry
+	unblockedCount int      // number of active blocks that this origin has lifted since startup
+	entries        Families // number of entries from this origin in the table
+	budget         budgetState
 }
 
-// log has what one origin said in one epoch.
-type log struct {
-	origin  uint16
-	epoch   uint64
-	entries int    // number of entries; an empty log can be replaced by another one
-	given   uint64 // the last number that this node gave, in the logs in which it writes now
-	numbers numbers
+// originLog is the replication log that holds the entries of one origin in one epoch.
+type originLog struct {
+	origin     uint16
+	epoch      uint64
+	entryCount int    // number of entries; the ID of an empty log can be reused
+	lastSeq    uint64 // last sequence number assigned, if this node currently writes to the log
+	seqs       seqIndex
 }
 
 type logKey struct {
@@ -42,100 +42,103 @@ type logKey struct {
 	epoch  uint64
 }
 
-// maxEpochs is how many logs of one origin the table can have.
+// maxEpochs is the maximum number of logs per origin.
 const maxEpochs = 256
 
-func newOrigins(self string, epoch uint64, budget Budget) origins {
-	return origins{
+func newOriginRegistry(self string, epoch uint64, budget Budget) originRegistry {
+	return originRegistry{
 		budget: budget,
-		list:   []*origin{{name: self}}, ids: map[string]uint16{self: 0},
-		logs: []*log{{epoch: epoch}, {epoch: ListEpoch(epoch)}}, logIDs: map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1}, lists: 1,
+		list:   []*originState{{name: self}}, ids: map[string]uint16{self: 0},
+		logs: []*originLog{{epoch: epoch}, {epoch: ListEpoch(epoch)}}, logIDs: map[logKey]uint16{{0, epoch}: 0, {0, ListEpoch(epoch)}: 1}, ownListLog: 1,
 	}
 }
 
-// self returns this node.
-func (o *origins) self() *origin { return o.list[0] }
+// self returns the state of the local node.
+func (o *originRegistry) self() *originState { return o.list[0] }
 
-// current returns the log in which this node writes now.
-func (o *origins) current() *log { return o.logs[o.own] }
+// currentLog returns the log that this node currently writes to.
+func (o *originRegistry) currentLog() *originLog { return o.logs[o.ownLog] }
 
-// writes reports whether this node writes in a log now.
-func (o *origins) writes(log uint16) bool { return log == o.own || log == o.lists }
+// isWritableLog reports whether this node currently writes to the given log.
+func (o *originRegistry) isWritableLog(log uint16) bool {
+	return log == o.ownLog || log == o.ownListLog
+}
 
-// logFor returns the log in which this node writes an entry with that List.
-func (o *origins) logFor(list uint16) uint16 {
+// logFor returns the ID of the log in which this node writes an entry with the given Entry.List value.
+func (o *originRegistry) logFor(list uint16) uint16 {
 	if list != 0 {
-		return o.lists
+		return o.ownListLog
 	}
-	return o.own
+	return o.ownLog
 }
 
-// number returns the next number of a log in which this node writes.
-func (o *origins) number(log uint16) uint64 {
-	o.logs[log].given++
-	return o.logs[log].given
+// nextSeq assigns and returns the next sequence number in one of this node's logs.
+func (o *originRegistry) nextSeq(log uint16) uint64 {
+	o.logs[log].lastSeq++
+	return o.logs[log].lastSeq
 }
 
-// heard notes that a number is in use in a log. Numbers of this node come back from the state file and from other nodes.
-func (o *origins) heard(log uint16, seq uint64) {
-	if o.writes(log) {
-		o.logs[log].given = max(o.logs[log].given, seq)
+// observeSeq records that seq is in use in a log. This node's own entries can come back from the state file and from
+// peers, and their numbers must not be reused.
+func (o *originRegistry) observeSeq(log uint16, seq uint64) {
+	if o.isWritableLog(log) {
+		o.logs[log].lastSeq = max(o.logs[log].lastSeq, seq)
 	}
 }
 
-// idOf returns the origin of n. 0 is this node.
-func (o *origins) idOf(n *node) uint16 { return o.logs[n.log].origin }
+// originID returns the ID of the origin of n. ID 0 is this node.
+func (o *originRegistry) originID(n *record) uint16 { return o.logs[n.log].origin }
 
-func (o *origins) of(n *node) *origin { return o.list[o.idOf(n)] }
+func (o *originRegistry) originOf(n *record) *originState { return o.list[o.originID(n)] }
 
-// hides reports whether n does not count here.
-func (o *origins) hides(n *node) bool {
-	if n.marks&hidden != 0 {
+// isIgnored reports whether n is stored but has no effect on this node.
+func (o *originRegistry) isIgnored(n *record) bool {
+	if n.flags&flagsIgnored != 0 {
 		return true
 	}
-	by := o.of(n)
-	return by.suspended || n.stamp <= by.void
+	by := o.originOf(n)
+	return by.suspended || n.stamp <= by.voidUpTo
 }
 
-// find returns the number of an origin.
-func (o *origins) find(name string) (id uint16, ok bool) {
-	if o.list[o.last].name == name {
-		return o.last, true
+// find returns the ID of the named origin.
+func (o *originRegistry) find(name string) (id uint16, ok bool) {
+	if o.list[o.cachedOrigin].name == name {
+		return o.cachedOrigin, true
 	}
 	if id, ok = o.ids[name]; ok {
-		o.last = id
+		o.cachedOrigin = id
 	}
 	return id, ok
 }
 
-// add returns the number of an origin. It adds the origin if it is new.
-func (o *origins) add(name string) (uint16, error) {
+// add returns the ID of the named origin, registering it if necessary.
+func (o *originRegistry) add(name string) (uint16, error) {
 	if id, ok := o.find(name); ok {
 		return id, nil
 	}
 	if len(o.list) >= 1<<16-1 {
-		return 0, fmt.Errorf("%w: too many origins", errEntry)
+		return 0, fmt.Errorf("%w: too many origins", errMalformedEntry)
 	}
 	id := uint16(len(o.list))
-	o.list = append(o.list, &origin{name: name, quota: quota{limit: o.budget}})
+	o.list = append(o.list, &originState{name: name, budget: budgetState{limit: o.budget}})
 	o.ids[name] = id
 	return id, nil
 }
 
-// addLog returns the number of a log. It adds the log if it is new.
-func (o *origins) addLog(origin uint16, epoch uint64) (uint16, error) {
-	if l := o.logs[o.lastLog]; l.origin == origin && l.epoch == epoch {
-		return o.lastLog, nil
+// addLog returns the ID of the log for an origin and epoch, creating the log if necessary.
+func (o *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
+	if l := o.logs[o.cachedLog]; l.origin == origin && l.epoch == epoch {
+		return o.cachedLog, nil
 	}
 	k := logKey{origin, epoch}
 	if id, ok := o.logIDs[k]; ok {
-		o.lastLog = id
+		o.cachedLog = id
 		return id, nil
 	}
 	n, empty := 0, -1
 	for id, l := range o.logs {
 		if l.origin == origin {
-			if n++; l.entries == 0 && !o.writes(uint16(id)) {
+			if n++; l.entryCount == 0 && !o.isWritableLog(uint16(id)) {
 				empty = id
 			}
 		}
@@ -143,20 +146,20 @@ func (o *origins) addLog(origin uint16, epoch uint64) (uint16, error) {
 	if empty >= 0 {
 		l := o.logs[empty]
 		delete(o.logIDs, logKey{origin, l.epoch})
-		l.epoch, l.given, o.logIDs[k] = epoch, 0, uint16(empty)
+		l.epoch, l.lastSeq, o.logIDs[k] = epoch, 0, uint16(empty)
 		return uint16(empty), nil
 	}
 	if n >= maxEpochs || len(o.logs) >= 1<<16-1 {
-		return 0, fmt.Errorf("%w: origin %.40q has too many epochs", errEntry, o.list[origin].name)
+		return 0, fmt.Errorf("%w: origin %.40q has too many epochs", errMalformedEntry, o.list[origin].name)
 	}
 	id := uint16(len(o.logs))
-	o.logs = append(o.logs, &log{origin: origin, epoch: epoch})
+	o.logs = append(o.logs, &originLog{origin: origin, epoch: epoch})
 	o.logIDs[k] = id
 	return id, nil
 }
 
-// log returns the log of an origin and epoch, or nil.
-func (o *origins) log(name string, epoch uint64) *log {
+// findLog returns the log for an origin and epoch, or nil.
+func (o *originRegistry) findLog(name string, epoch uint64) *originLog {
 	if id, ok := o.find(name); ok {
 		if l, ok := o.logIDs[logKey{id, epoch}]; ok {
 			return o.logs[l]
@@ -165,11 +168,11 @@ func (o *origins) log(name string, epoch uint64) *log {
 	return nil
 }
 
-func (o *origins) info(id int) LogInfo {
+func (o *originRegistry) logInfo(id int) LogInfo {
 	l := o.logs[id]
-	info := LogInfo{Origin: o.list[l.origin].name, Epoch: l.epoch, Live: l.numbers.live, Top: l.numbers.top()}
-	if o.writes(uint16(id)) {
-		info.Top = l.given
+	info := LogInfo{Origin: o.list[l.origin].name, Epoch: l.epoch, Live: l.seqs.live, Top: l.seqs.maxSeq()}
+	if o.isWritableLog(uint16(id)) {
+		info.Top = l.lastSeq
 	}
 	return info
 }

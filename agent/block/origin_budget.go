@@ -5,117 +5,119 @@ import (
 	"slices"
 )
 
-// Budget is how many automatic blocks of another node are enforced. The oldest ones have priority, and the others wait.
+// Budget limits how many of a peer's automatic blocks are enforced. The oldest blocks have priority, and the rest are
+// deferred.
 type Budget struct {
-	Minute int // how many at once, and how many more in each minute after that
-	Live   int // how many in total
+	Minute int // burst size, and the number of further blocks per minute
+	Live   int // maximum number of blocks enforced at the same time
 }
 
-// DefaultBudget is far above what one honest host sees in an attack.
+// DefaultBudget is far above what a legitimate host produces during an attack.
 var DefaultBudget = Budget{Minute: 100_000, Live: 500_000}
 
-// OverBudget returns how many automatic blocks of an origin are not enforced yet, because there are too many.
+// OverBudget returns the number of the named origin's automatic blocks that are deferred because they exceed its
+// Budget.
 func (t *Table) OverBudget(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	id, ok := t.origins.ids[name]
-	if !ok || t.origins.list[id].quota.blocks == 0 || !t.origins.list[id].quota.waits {
+	if !ok || t.origins.list[id].budget.blockCount == 0 || !t.origins.list[id].budget.hasDeferred {
 		return 0
 	}
-	t.records.eachOf(id, func(_ uint32, b *node) { n += b2i(b.marks&over != 0) })
+	t.records.eachFromOrigin(id, func(_ uint32, b *record) { n += boolToInt(b.flags&flagOverBudget != 0) })
 	return n
 }
 
-// quota applies the Budget to the automatic blocks of another origin. Each block has a turn, which is the time from which on it
-// is enforced. This is its stamp, or later if too many blocks have earlier stamps. So all nodes of a cluster enforce the same
-// blocks, in whatever order these arrive.
+// budgetState applies the Budget to the automatic blocks of one peer. Each block has an admission time, from which it
+// is enforced. That is its timestamp, or a later time if too many blocks have earlier timestamps. All nodes therefore
+// enforce the same blocks, regardless of arrival order.
 //
-// A block that arrives gets a turn at once, as if all blocks that arrived before it had earlier stamps. If it must wait by this
-// turn, weigh finds out the exact turns of all blocks.
-type quota struct {
-	limit  Budget
-	blocks int
-	used   Stamp  // the rate is used up until this time
-	waits  bool   // some blocks are marked as over
-	turn   uint32 // the turn of the next of these blocks, in seconds since 1970; 0: no block waits for a time
-	stale  bool   // weigh must be called
-	next   uint32 // weigh must not be called before this second, because it sorts all blocks
+// An arriving block gets a provisional admission time, computed as if all blocks that arrived before it had earlier
+// timestamps. If that defers the block, recompute later determines the exact admission times of all blocks.
+type budgetState struct {
+	limit         Budget
+	blockCount    int
+	rateUsedUntil Stamp  // time until which the rate limit is used up
+	hasDeferred   bool   // whether any block has flagOverBudget set
+	nextAdmission uint32 // earliest admission time of a deferred block, in Unix seconds; 0 if none
+	stale         bool   // whether recompute must be called
+	nextRecompute uint32 // earliest time to call recompute, which is costly because it sorts all blocks
 }
 
-const minute = Stamp(60_000 << 16)
+const stampMinute = Stamp(60_000 << 16)
 
-// take counts a block with stamp s, and returns its turn.
-func (q *quota) take(s Stamp) (turn Stamp) {
-	each := minute / Stamp(max(1, q.limit.Minute))
-	if turn = s; q.used > s+minute-each {
-		turn = q.used - (minute - each)
+// reserve charges a block with timestamp s to the rate limit and returns its admission time.
+func (q *budgetState) reserve(s Stamp) (turn Stamp) {
+	each := stampMinute / Stamp(max(1, q.limit.Minute))
+	if turn = s; q.rateUsedUntil > s+stampMinute-each {
+		turn = q.rateUsedUntil - (stampMinute - each)
 	}
-	q.used = max(q.used, s) + each
+	q.rateUsedUntil = max(q.rateUsedUntil, s) + each
 	return turn
 }
 
-// quotaOf returns the quota in which n counts. It is nil for entries of this node, for entries that an origin clear made void,
-// and for everything but automatic blocks.
-func (o *origins) quotaOf(n *node) *quota {
-	by := o.of(n)
-	if n.automatic() && n.stamp > by.void && by != o.self() {
-		return &by.quota
+// budgetFor returns the budget that n counts against. It returns nil for this node's entries, for entries voided by an
+// OriginClear entry, and for anything but automatic blocks.
+func (o *originRegistry) budgetFor(n *record) *budgetState {
+	by := o.originOf(n)
+	if n.isAutomatic() && n.stamp > by.voidUpTo && by != o.self() {
+		return &by.budget
 	}
 	return nil
 }
 
-// add counts n, and marks it as over if it may have to wait. at is the time in seconds since 1970. While the state file is read,
-// at is 0, and trust.boot weighs the blocks later.
-func (q *quota) add(n *node, at uint32) {
-	q.blocks++
-	wait := n.marks&early == 0 && q.take(n.stamp) > max(n.stamp, stamp32(at)) || q.blocks > q.limit.Live
-	if q.blocks <= min(q.limit.Minute, q.limit.Live) || !wait {
+// add counts n, and sets flagOverBudget if n may have to be deferred. at is the current time in Unix seconds. It is 0
+// while the state file is loading, in which case originTrust.initOnce applies the budget later.
+func (q *budgetState) add(n *record, at uint32) {
+	q.blockCount++
+	wait := n.flags&flagFuture == 0 && q.reserve(n.stamp) > max(n.stamp, stampAtUnix32(at)) || q.blockCount > q.limit.Live
+	if q.blockCount <= min(q.limit.Minute, q.limit.Live) || !wait {
 		return
 	}
 	if q.stale = true; at != 0 {
-		n.marks |= over
-		q.waits = true
+		n.flags |= flagOverBudget
+		q.hasDeferred = true
 	}
 }
 
-func (q *quota) remove() {
-	q.blocks--
-	q.stale = q.stale || q.blocks >= q.limit.Live
+func (q *budgetState) remove() {
+	q.blockCount--
+	q.stale = q.stale || q.blockCount >= q.limit.Live
 }
 
-// weigh finds out which blocks must wait, and marks them as over. blocks must have all blocks that count, the oldest first. It
-// returns the prefixes whose mark has changed.
-func (q *quota) weigh(r *records, blocks []uint32, at uint32) (changed []pkey) {
-	q.blocks, q.used, q.waits, q.turn, q.stale = len(blocks), 0, false, 0, false
-	for place, i := range blocks {
+// recompute determines which blocks must be deferred and updates their flagOverBudget. blocks must contain all blocks
+// that count against the budget, oldest first. It returns the prefixes whose flag changed.
+func (q *budgetState) recompute(r *recordSet, blocks []uint32, at uint32) (changed []prefixKey) {
+	q.blockCount, q.rateUsedUntil, q.hasDeferred, q.nextAdmission, q.stale = len(blocks), 0, false, 0, false
+	for position, i := range blocks {
 		n := r.at(i)
-		wait := place >= q.limit.Live
-		if !wait && n.marks&early == 0 {
-			turn := q.take(n.stamp)
-			if wait = turn > max(n.stamp, stamp32(at)); wait && q.turn == 0 {
-				q.turn = unix32(turn.Time())
+		wait := position >= q.limit.Live
+		if !wait && n.flags&flagFuture == 0 {
+			turn := q.reserve(n.stamp)
+			if wait = turn > max(n.stamp, stampAtUnix32(at)); wait && q.nextAdmission == 0 {
+				q.nextAdmission = ceilUnix32(turn.Time())
 			}
 		}
-		if wait != (n.marks&over != 0) {
-			n.marks ^= over
+		if wait != (n.flags&flagOverBudget != 0) {
+			n.flags ^= flagOverBudget
 			changed = append(changed, n.key())
 		}
-		q.waits = q.waits || wait
+		q.hasDeferred = q.hasDeferred || wait
 	}
-	q.next = at + 1 + uint32(len(blocks)/50_000)
+	q.nextRecompute = at + 1 + uint32(len(blocks)/50_000)
 	return changed
 }
 
-// due reports whether weigh must be called now.
-func (q *quota) due(at uint32) bool {
-	soon := at < q.next && q.next-at < 60
-	return !soon && (q.stale || q.turn != 0 && at >= q.turn)
+// needsRecompute reports whether recompute must be called now.
+func (q *budgetState) needsRecompute(at uint32) bool {
+	throttled := at < q.nextRecompute && q.nextRecompute-at < 60
+	return !throttled && (q.stale || q.nextAdmission != 0 && at >= q.nextAdmission)
 }
 
-// budgeted returns the nodes that count in the quota of an origin, the oldest first.
-func (r *records) budgeted(origin uint16) (list []uint32) {
-	r.eachOf(origin, func(i uint32, n *node) {
-		if r.origins.quotaOf(n) != nil {
+// budgetedBlocks returns the IDs of the records that count against an origin's budget, oldest first.
+func (r *recordSet) budgetedBlocks(origin uint16) (list []uint32) {
+	r.eachFromOrigin(origin, func(i uint32, n *record) {
+		if r.origins.budgetFor(n) != nil {
 			list = append(list, i)
 		}
 	})
@@ -123,7 +125,7 @@ func (r *records) budgeted(origin uint16) (list []uint32) {
 		x, y := r.at(a), r.at(b)
 		return cmp.Or(
 			cmp.Compare(x.stamp, y.stamp), cmp.Compare(r.origins.logs[x.log].epoch, r.origins.logs[y.log].epoch),
-			cmp.Compare(x.seq, y.seq), comparePkey(x.key(), y.key()),
+			cmp.Compare(x.seq, y.seq), comparePrefixKeys(x.key(), y.key()),
 		)
 	})
 	return list

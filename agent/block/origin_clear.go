@@ -7,76 +7,78 @@ import (
 	"time"
 )
 
-// ClearOrigin undoes, on all nodes, every entry that an origin has made up to now: its blocks, clears and allows. Its later
-// entries count.
+// ClearOrigin voids, on all nodes, every block, unblock and allow that target has created so far. Entries that target
+// creates later are not affected.
 func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
-	e := Entry{Origin: t.origins.self().name, Kind: OriginClear, Target: target, Since: now, Stamp: t.ledger.clock.next(now)}
-	e.Epoch, e.Seq = t.origins.current().epoch, t.origins.number(t.origins.own)
-	if id, ok := t.origins.ids[target]; ok { // entries whose stamp is ahead of the clock must be undone too
-		t.records.eachOf(id, func(_ uint32, n *node) {
+	t.trust.initOnce(now)
+	e := Entry{Origin: t.origins.self().name, Kind: OriginClear, Target: target, Since: now, Stamp: t.store.clock.next(now)}
+	e.Epoch, e.Seq = t.origins.currentLog().epoch, t.origins.nextSeq(t.origins.ownLog)
+	// Future-dated entries must be voided too.
+	if id, ok := t.origins.ids[target]; ok {
+		t.records.eachFromOrigin(id, func(_ uint32, n *record) {
 			if at := n.stamp.Time().Add(time.Second); n.stamp > e.Stamp && at.After(e.Until) {
 				e.Until = at
 			}
 		})
 	}
-	if err := e.check(); err != nil {
+	if err := e.validate(); err != nil {
 		return Entry{}, err
 	}
-	e.Until = endOf(&e)
-	i, err := t.ledger.clears.merge(&e, 0, false)
+	e.Until = originClearExpiry(&e)
+	i, err := t.store.originClears.merge(&e, 0, false)
 	if err != nil {
 		return Entry{}, err
 	}
-	t.ledger.save(i)
-	t.trust.applyClears(now)
+	t.store.queueForPersist(i)
+	t.trust.applyOriginClears(now)
 	return e, nil
 }
 
-// endOf limits how far ahead of its stamp an origin clear has an effect.
-func endOf(e *Entry) time.Time {
+// originClearExpiry returns the Until of an OriginClear entry, capped at MaxHold after its timestamp.
+func originClearExpiry(e *Entry) time.Time {
 	if limit := e.Stamp.Time().Add(MaxHold); e.Until.After(limit) {
 		return limit
 	}
-	return time32(unix32(e.Until))
+	return fromUnix32(ceilUnix32(e.Until))
 }
 
-// OriginClears returns the origin clears, in force or not.
+// OriginClears returns all OriginClear entries, whether or not they are in effect.
 func (t *Table) OriginClears() []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.ledger.clears.entries()
+	return t.store.originClears.entries()
 }
 
-// originClear makes all entries of target void that have a stamp up to max(stamp, until).
+// originClear voids all entries of target with a timestamp up to max(stamp, until).
 type originClear struct {
 	stamp  Stamp
 	seq    uint64
 	since  uint32
 	until  uint32
-	log    uint16 // number of the log that has it
+	log    uint16 // ID of the log that contains this entry
 	target uint16
-	early  bool // its stamp is ahead of the clock
+	future bool // whether the timestamp is ahead of the local clock
 }
 
-func (c *originClear) upto() Stamp { return max(c.stamp, stamp32(c.until)) }
+func (c *originClear) voidUpTo() Stamp { return max(c.stamp, stampAtUnix32(c.until)) }
 
-// originClears are all origin clears. There is at most one for each pair of nodes.
-type originClears struct {
-	origins *origins
+// originClearSet stores all OriginClear entries. There is at most one per pair of author and target.
+type originClearSet struct {
+	origins *originRegistry
 	list    []originClear
 }
 
 const maxOriginClears = 4096
 
-// clearBit marks an origin clear in the numbers of a log. The other bits are an index of originClears.list, and not a node.
-const clearBit = 1 << 31
+// originClearBit marks an ID in a log as referring to an OriginClear entry. The remaining bits are then an index into
+// originClearSet.list rather than a record ID.
+const originClearBit = 1 << 31
 
-// merge adds e, which origin by made. It returns the number of e in its log, or 0 if e is not newer than
-// the stored one.
-func (c *originClears) merge(e *Entry, by uint16, early bool) (uint32, error) {
+// merge adds e, whose author is the origin with ID by. It returns the ID under which e appears in its log, or 0 if e is
+// not newer than the stored entry.
+func (c *originClearSet) merge(e *Entry, by uint16, early bool) (uint32, error) {
 	target, err := c.origins.add(e.Target)
 	if err != nil {
 		return 0, err
@@ -85,11 +87,11 @@ func (c *originClears) merge(e *Entry, by uint16, early bool) (uint32, error) {
 	if err != nil {
 		return 0, err
 	}
-	c.origins.heard(log, e.Seq)
+	c.origins.observeSeq(log, e.Seq)
 	next := originClear{
-		stamp: e.Stamp, seq: e.Seq, since: floor32(e.Since), until: unix32(endOf(e)), log: log, target: target, early: early,
+		stamp: e.Stamp, seq: e.Seq, since: floorUnix32(e.Since), until: ceilUnix32(originClearExpiry(e)), log: log, target: target, future: early,
 	}
-	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.by(&o) == by })
+	i := slices.IndexFunc(c.list, func(o originClear) bool { return o.target == target && c.authorOf(&o) == by })
 	if i < 0 {
 		if len(c.list) >= maxOriginClears {
 			return 0, fmt.Errorf("%w: %d origin clears", ErrFull, len(c.list))
@@ -104,56 +106,57 @@ func (c *originClears) merge(e *Entry, by uint16, early bool) (uint32, error) {
 		) <= 0 {
 			return 0, nil
 		}
-		c.leave(i)
+		c.removeFromLog(i)
 		c.list[i] = next
 	}
-	c.enter(i)
-	return clearBit | uint32(i), nil
+	c.addToLog(i)
+	return originClearBit | uint32(i), nil
 }
 
-// by returns the origin that made o.
-func (c *originClears) by(o *originClear) uint16 { return c.origins.logs[o.log].origin }
+// authorOf returns the ID of the origin that created o.
+func (c *originClearSet) authorOf(o *originClear) uint16 { return c.origins.logs[o.log].origin }
 
-// enter adds number i to its log.
-func (c *originClears) enter(i int) {
+// addToLog adds the entry at index i to its replication log.
+func (c *originClearSet) addToLog(i int) {
 	log := c.origins.logs[c.list[i].log]
-	log.entries++
-	log.numbers.put(c.list[i].seq, clearBit|uint32(i))
+	log.entryCount++
+	log.seqs.put(c.list[i].seq, originClearBit|uint32(i))
 }
 
-// leave removes it from there.
-func (c *originClears) leave(i int) {
+// removeFromLog removes the entry at index i from its replication log.
+func (c *originClearSet) removeFromLog(i int) {
 	log := c.origins.logs[c.list[i].log]
-	log.entries--
-	log.numbers.remove(c.list[i].seq, clearBit|uint32(i))
+	log.entryCount--
+	log.seqs.remove(c.list[i].seq, originClearBit|uint32(i))
 }
 
-// renumber moves number i to another log.
-func (c *originClears) renumber(i int, log uint16, seq uint64) {
-	c.leave(i)
+// renumber moves the entry at index i to another log and sequence number.
+func (c *originClearSet) renumber(i int, log uint16, seq uint64) {
+	c.removeFromLog(i)
 	c.list[i].log, c.list[i].seq = log, seq
-	c.enter(i)
+	c.addToLog(i)
 }
 
-func (c *originClears) entry(i int) Entry {
+func (c *originClearSet) entry(i int) Entry {
 	o := &c.list[i]
 	log := c.origins.logs[o.log]
 	return Entry{
 		Origin: c.origins.list[log.origin].name, Kind: OriginClear, Target: c.origins.list[o.target].name,
-		Since: time32(o.since), Until: time32(o.until), Stamp: o.stamp, Epoch: log.epoch, Seq: o.seq,
+		Since: fromUnix32(o.since), Until: fromUnix32(o.until), Stamp: o.stamp, Epoch: log.epoch, Seq: o.seq,
 	}
 }
 
-func (c *originClears) entries() (list []Entry) {
+func (c *originClearSet) entries() (list []Entry) {
 	for i := range c.list {
 		list = append(list, c.entry(i))
 	}
 	return list
 }
 
-// void returns the stamp up to which the entries of each origin are void. wake is set for origin clears whose stamp is ahead of
-// the clock. A later clear may make an earlier one void, so the latest is checked first.
-func (c *originClears) void(now time.Time, wake *alarm) map[uint16]Stamp {
+// voidStamps returns, for each origin, the timestamp up to which its entries are void. It schedules wake for
+// future-dated OriginClear entries. A later OriginClear entry may void an earlier one, so they are evaluated newest
+// first.
+func (c *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
 	order := make([]*originClear, len(c.list))
 	for i := range c.list {
 		order[i] = &c.list[i]
@@ -161,19 +164,19 @@ func (c *originClears) void(now time.Time, wake *alarm) map[uint16]Stamp {
 	name := func(id uint16) string { return c.origins.list[id].name }
 	slices.SortFunc(order, func(a, b *originClear) int {
 		return cmp.Or(
-			cmp.Compare(b.stamp, a.stamp), cmp.Compare(name(c.by(b)), name(c.by(a))), cmp.Compare(name(b.target), name(a.target)),
+			cmp.Compare(b.stamp, a.stamp), cmp.Compare(name(c.authorOf(b)), name(c.authorOf(a))), cmp.Compare(name(b.target), name(a.target)),
 		)
 	})
 	void := make(map[uint16]Stamp, len(order))
 	for _, o := range order {
-		by := c.by(o)
+		by := c.authorOf(o)
 		switch {
 		case c.origins.list[by].suspended || o.stamp <= void[by]:
-		case o.early && due(o.stamp) > unix32(now):
-			wake.by(due(o.stamp))
+		case o.future && activationTime(o.stamp) > ceilUnix32(now):
+			wake.schedule(activationTime(o.stamp))
 		default:
-			o.early = false
-			void[o.target] = max(void[o.target], o.upto())
+			o.future = false
+			void[o.target] = max(void[o.target], o.voidUpTo())
 		}
 	}
 	return void

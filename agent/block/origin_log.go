@@ -6,23 +6,23 @@ import (
 	"slices"
 )
 
-// LogInfo describes a log, which has the entries of one origin and epoch.
+// LogInfo describes a replication log, which holds the entries of one origin in one epoch.
 type LogInfo struct {
 	Origin string
 	Epoch  uint64
-	Live   int    // number of numbered entries
-	Top    uint64 // the highest of their numbers
+	Live   int    // number of entries that have a sequence number
+	Top    uint64 // highest sequence number in the log
 }
 
-// Logs returns the logs by origin and epoch. It always includes the present log of this node. In the logs in which this node writes,
-// Top is the last number given.
+// Logs returns the replication logs, sorted by origin and epoch. This node's current log is always included. For the
+// logs that this node writes to, Top is the last sequence number assigned.
 func (t *Table) Logs() []LogInfo {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	list := make([]LogInfo, 0, len(t.origins.logs))
 	for id, l := range t.origins.logs {
-		if l.entries > 0 || id == int(t.origins.own) || id == int(t.origins.lists) && l.given > 0 {
-			list = append(list, t.origins.info(id))
+		if l.entryCount > 0 || id == int(t.origins.ownLog) || id == int(t.origins.ownListLog) && l.lastSeq > 0 {
+			list = append(list, t.origins.logInfo(id))
 		}
 	}
 	slices.SortFunc(list, func(a, b LogInfo) int {
@@ -31,56 +31,56 @@ func (t *Table) Logs() []LogInfo {
 	return list
 }
 
-// Live returns how many numbered entries of one origin and epoch the table has.
+// LogLen returns the number of entries with a sequence number in the log of an origin and epoch.
 func (t *Table) Live(origin string, epoch uint64) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l := t.origins.log(origin, epoch); l != nil {
-		return l.numbers.live
+	if l := t.origins.findLog(origin, epoch); l != nil {
+		return l.seqs.live
 	}
 	return 0
 }
 
-// Log calls visit for the entries of an origin and epoch with the numbers from ... to, in this order, until visit returns
-// false. The table is locked meanwhile, so visit must not call it.
+// Log calls visit, in order, for the entries of an origin and epoch whose sequence numbers are between from and to
+// inclusive, until visit returns false. The table is locked during the call, so visit must not use it.
 func (t *Table) Log(origin string, epoch, from, to uint64, visit func(*Entry) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.origins.log(origin, epoch)
+	l := t.origins.findLog(origin, epoch)
 	if l == nil {
 		return
 	}
-	l.numbers.each(from, to, func(_ uint64, i uint32) bool {
-		e := t.ledger.logged(i)
+	l.seqs.each(from, to, func(_ uint64, i uint32) bool {
+		e := t.store.logEntry(i)
 		return visit(&e)
 	})
 }
 
-// Number returns this node's epoch and the last number that it gave.
+// LastSeq returns this node's current epoch and the last sequence number that it assigned.
 func (t *Table) Number() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.origins.current().epoch, t.origins.current().given
+	return t.origins.currentLog().epoch, t.origins.currentLog().lastSeq
 }
 
-// ListNumber does what Number does, for the blocks that stand on a DNS list alone.
+// LastListSeq is like LastSeq, but for the log of DNSBL-only blocks.
 func (t *Table) ListNumber() (epoch, seq uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.origins.logs[t.origins.lists]
-	return l.epoch, l.given
+	l := t.origins.logs[t.origins.ownListLog]
+	return l.epoch, l.lastSeq
 }
 
-// Renumber begins a new epoch. It moves entries of this node's earlier epochs into the new one: from each log those with
-// numbers above the result of move. They get new numbers and keep their stamps. Renumber returns them. If epoch is not newer
-// than the present one, it does nothing. Blocks that stand on a DNS list alone move into its ListEpoch.
+// Renumber starts a new epoch. From each of this node's earlier logs, it moves the entries with sequence numbers above
+// the result of move into the new epoch, and returns them. They get new sequence numbers and keep their timestamps.
+// DNSBL-only blocks move to ListEpoch(epoch). Renumber does nothing unless epoch is newer than the current one.
 //
-// A node calls it when it starts, because its state file may lack the last numbers that other nodes know. It also calls it when
-// other nodes know numbers that it never gave, because then another machine uses its name.
+// A node calls Renumber at startup, because its state file may lack the last entries that its peers received. It also
+// calls it when peers know sequence numbers that it never assigned, which means that another machine is using its name.
 func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if epoch <= t.origins.current().epoch {
+	if epoch <= t.origins.currentLog().epoch {
 		return nil
 	}
 	var list []uint32
@@ -88,32 +88,33 @@ func (t *Table) Renumber(epoch uint64, move func(LogInfo) uint64) []Entry {
 		if l.origin != 0 {
 			continue
 		}
-		if from := move(t.origins.info(id)); from < math.MaxUint64 {
-			l.numbers.each(from+1, math.MaxUint64, func(_ uint64, i uint32) bool { list = append(list, i); return true })
+		if from := move(t.origins.logInfo(id)); from < math.MaxUint64 {
+			l.seqs.each(from+1, math.MaxUint64, func(_ uint64, i uint32) bool { list = append(list, i); return true })
 		}
 	}
 	id, err := t.origins.addLog(0, epoch)
 	if err != nil {
 		return nil
 	}
-	t.origins.own = id // before the next log is added, which may take the place of an empty one
+	// ownLog must be set before the next addLog call, which may reuse an empty log.
+	t.origins.ownLog = id
 	if id, err = t.origins.addLog(0, ListEpoch(epoch)); err != nil {
 		return nil
 	}
-	t.origins.lists = id
+	t.origins.ownListLog = id
 	moved := make([]Entry, 0, len(list))
 	for _, i := range list {
-		if i >= clearBit {
-			t.ledger.clears.renumber(int(i-clearBit), t.origins.own, t.origins.number(t.origins.own))
+		if i >= originClearBit {
+			t.store.originClears.renumber(int(i-originClearBit), t.origins.ownLog, t.origins.nextSeq(t.origins.ownLog))
 		} else {
 			n := t.records.at(i)
-			t.ledger.leave(i, n)
-			n.log = t.origins.logFor(n.list())
-			n.seq = t.origins.number(n.log)
-			t.ledger.enter(i, n)
+			t.store.removeFromLog(i, n)
+			n.log = t.origins.logFor(n.dnsblID())
+			n.seq = t.origins.nextSeq(n.log)
+			t.store.addToLog(i, n)
 		}
-		t.ledger.save(i)
-		moved = append(moved, t.ledger.logged(i))
+		t.store.queueForPersist(i)
+		moved = append(moved, t.store.logEntry(i))
 	}
 	return moved
 }

@@ -2,33 +2,33 @@ package block
 
 import "time"
 
-// Merge adds an entry that another node made, and reports whether it was new. An older entry changes nothing. An entry that no
-// node may make is an error.
+// Merge adds an entry created by a peer and reports whether it was new. An entry older than the stored one changes
+// nothing. Merge returns an error for an invalid entry.
 func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
 	t.MergeAll([]Entry{e}, now, func(_ int, n bool, e error) { isNew, err = n, e })
 	return isNew, err
 }
 
-// mergeMost is how many entries are merged while the table is locked. It takes less than a millisecond, so that a person's order
-// does not wait for a burst of blocks.
-const mergeMost = 256
+// mergeBatchSize is the number of entries merged per acquisition of the table lock. A batch takes less than a
+// millisecond, so that an operator's command is not delayed by a burst of blocks.
+const mergeBatchSize = 256
 
-// MergeAll does what Merge does, for many entries in their order, and much faster. It calls done with the index and the result
-// of each. The table is locked then, so done must not call it.
+// MergeAll is a much faster equivalent of calling Merge for each entry in order. It calls done with the index and
+// result of each entry. The table is locked during that call, so done must not use it.
 func (t *Table) MergeAll(list []Entry, now time.Time, done func(i int, isNew bool, err error)) {
-	for from := 0; from < len(list); from += mergeMost {
-		t.mergeSome(list[from:min(from+mergeMost, len(list))], now, func(i int, isNew bool, err error) { done(from+i, isNew, err) })
+	for from := 0; from < len(list); from += mergeBatchSize {
+		t.mergeBatch(list[from:min(from+mergeBatchSize, len(list))], now, func(i int, isNew bool, err error) { done(from+i, isNew, err) })
 	}
 }
 
-func (t *Table) mergeSome(list []Entry, now time.Time, done func(i int, isNew bool, err error)) {
+func (t *Table) mergeBatch(list []Entry, now time.Time, done func(i int, isNew bool, err error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
-	latest, changed := latestAt(now), t.merged[:0]
+	t.trust.initOnce(now)
+	latest, changed := maxValidStamp(now), t.mergeScratch[:0]
 	refresh := func() {
 		if len(changed) > 0 {
-			_ = t.enforcer.refresh(unix32(now), changed...) // the enforcer repeats what the Sink refuses
+			_ = t.enforcer.refresh(ceilUnix32(now), changed...) // the enforcer retries failed Sink updates
 			changed = changed[:0]
 		}
 	}
@@ -36,46 +36,46 @@ func (t *Table) mergeSome(list []Entry, now time.Time, done func(i int, isNew bo
 		e := &list[i]
 		if e.Opens() {
 			refresh()
-			isNew, err := t.mergeOpening(e, now)
+			isNew, err := t.mergeUnblocking(e, now)
 			done(i, isNew, err)
 			continue
 		}
-		n, err := t.ledger.merge(e, latest)
+		n, err := t.store.merge(e, latest)
 		if n != 0 {
-			t.ledger.save(n)
+			t.store.queueForPersist(n)
 			changed = append(changed, t.records.at(n).key())
 		}
 		done(i, n != 0, err)
 	}
 	refresh()
-	t.merged = changed
+	t.mergeScratch = changed
 }
 
-// mergeOpening merges an entry that can end blocks, and counts how many it ended.
-func (t *Table) mergeOpening(e *Entry, now time.Time) (isNew bool, err error) {
-	t.tally.update(unix32(now))
-	before := t.tally.counts.Blocks
-	n, err := t.ledger.merge(e, latestAt(now))
+// mergeUnblocking merges an entry that can lift blocks, and adds the number of lifted blocks to its origin's counter.
+func (t *Table) mergeUnblocking(e *Entry, now time.Time) (isNew bool, err error) {
+	t.counter.recountIfStale(ceilUnix32(now))
+	before := t.counter.counts.Blocks
+	n, err := t.store.merge(e, maxValidStamp(now))
 	if n == 0 {
 		return false, err
 	}
-	t.ledger.save(n)
+	t.store.queueForPersist(n)
 	if e.Kind == OriginClear {
-		t.trust.applyClears(now)
+		t.trust.applyOriginClears(now)
 	} else {
-		_ = t.enforcer.refresh(unix32(now), t.records.at(n).key())
+		_ = t.enforcer.refresh(ceilUnix32(now), t.records.at(n).key())
 	}
-	t.origins.list[t.origins.ids[e.Origin]].opened += max(0, before-t.tally.counts.Blocks)
+	t.origins.list[t.origins.ids[e.Origin]].unblockedCount += max(0, before-t.counter.counts.Blocks)
 	return true, nil
 }
 
-// HoldsAll appends to held what Holds reports about each entry of list.
+// ContainsAll appends the result of Contains for each entry in list to held, and returns the extended slice.
 func (t *Table) HoldsAll(list []Entry, held []bool) []bool {
-	for from := 0; from < len(list); from += mergeMost {
-		part := list[from:min(from+mergeMost, len(list))]
+	for from := 0; from < len(list); from += mergeBatchSize {
+		part := list[from:min(from+mergeBatchSize, len(list))]
 		t.mu.Lock()
 		for i := range part {
-			held = append(held, t.ledger.holds(&part[i]))
+			held = append(held, t.store.contains(&part[i]))
 		}
 		t.mu.Unlock()
 	}

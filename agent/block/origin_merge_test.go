@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMergeAll: MergeAll has the same results as Merge for each entry, and the Sink, the counts and the state file get the same.
-func TestMergeAll(t *testing.T) {
+// TestMergeAllMatchesRepeatedMerge compares the results, the Sink, the counts and the persisted entries.
+func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 	r := rand.New(rand.NewPCG(17, 7))
 	prefixes := []string{"198.51.100.1", "198.51.100.2", "198.51.100.0/24", "203.0.113.9", "2001:db8:1::/64", "2001:db8:1:1::/64", "2001:db8::/32"}
 	draw := func(seq int) Entry {
@@ -23,7 +23,7 @@ func TestMergeAll(t *testing.T) {
 			e.Kind, e.Target = OriginClear, "mx3"
 			return e
 		}
-		e.Prefix, e.Kind = pfx(prefixes[r.IntN(len(prefixes))]), []Kind{Block, Block, Block, Allow, Clear, Disallow}[r.IntN(6)]
+		e.Prefix, e.Kind = mustPrefix(prefixes[r.IntN(len(prefixes))]), []Kind{Block, Block, Block, Allow, Clear, Disallow}[r.IntN(6)]
 		if e.Kind == Block {
 			e.Cause, e.Scope = []Cause{Dictionary, Manual}[r.IntN(2)], ScopeMX
 		}
@@ -34,7 +34,7 @@ func TestMergeAll(t *testing.T) {
 		err   string
 	}
 	for round := range 200 {
-		list := make([]Entry, 3*mergeMost/2)
+		list := make([]Entry, 3*mergeBatchSize/2)
 		for i := range list {
 			list[i] = draw(i + 1)
 		}
@@ -68,21 +68,21 @@ func TestMergeAll(t *testing.T) {
 		for _, name := range []string{"mx2", "mx3"} {
 			opened, _ := all.Opened(name)
 			if want, _ := one.Opened(name); opened != want {
-				t.Fatalf("round %d: %s opened %d blocks, want %d", round, name, opened, want)
+				t.Fatalf("round %d: %s lifted %d blocks, want %d", round, name, opened, want)
 			}
 		}
 	}
 }
 
-// threadTime is the processor time of this thread.
+// threadTime returns the CPU time used by the current thread.
 func threadTime() time.Duration {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t)
 	return time.Duration(t.Nano())
 }
 
-// BenchmarkLocked merges a burst of 100,000 blocks and measures how long the table is locked at a time, in processor time. So
-// long a person's order may have to wait.
+// BenchmarkLocked merges a burst of 100,000 blocks and measures, in CPU time, how long the table lock is held at a
+// stretch. That is how long an operator's command may have to wait.
 func BenchmarkLocked(b *testing.B) {
 	const burst = 100_000
 	for _, have := range []int{0, 750_000, 1_000_000} {
@@ -91,19 +91,19 @@ func BenchmarkLocked(b *testing.B) {
 			defer runtime.UnlockOSThread()
 			list := make([]Entry, burst)
 			for i := range list {
-				list[i] = auto("198.51.100.7", Dictionary, time.Hour, t0)
-				list[i].Origin, list[i].Epoch, list[i].Seq, list[i].Prefix = "mx2", 5, uint64(i+1), v4(have+i)
+				list[i] = autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
+				list[i].Origin, list[i].Epoch, list[i].Seq, list[i].Prefix = "mx2", 5, uint64(i+1), nthIPv4(have+i)
 				list[i].Stamp = StampAt(t0.Add(time.Duration(i) * time.Millisecond / 2))
 			}
 			var longest, all []time.Duration
 			merge := func(t *Table, list []Entry) { t.MergeAll(list, t0.Add(time.Minute), func(int, bool, error) {}) }
 			for b.Loop() {
 				b.StopTimer()
-				tab := fill(b, new(drain), have)
+				tab := newFilledTable(b, new(discardSink), have)
 				runtime.GC()
 				var each []time.Duration
 				b.StartTimer()
-				for part := range slices.Chunk(list, mergeMost) {
+				for part := range slices.Chunk(list, mergeBatchSize) {
 					began := threadTime()
 					merge(tab, part)
 					each = append(each, threadTime()-began)

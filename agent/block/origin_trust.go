@@ -2,12 +2,12 @@ package block
 
 import "time"
 
-// Suspend stops enforcing all entries of an origin, including clears and allows. If on is false, they are enforced again,
-// because nothing was deleted. It reports whether this changed anything.
+// Suspend stops enforcing all entries of an origin, including its unblocks and allows. Nothing is deleted, so calling
+// Suspend with on set to false enforces them again. It reports whether the state changed.
 func (t *Table) Suspend(name string, on bool, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
+	t.trust.initOnce(now)
 	return t.trust.suspend(name, on, now)
 }
 
@@ -23,108 +23,111 @@ func (t *Table) Suspended() (names []string) {
 	return names
 }
 
-// Opened returns how many standing blocks were ended by clears, allows and origin clears of another node since the start, and
-// how many blocks are standing. It does not count entries whose stamp was ahead of the clock.
-func (t *Table) Opened(name string) (opened, standing int) {
+// UnblockedBy returns the number of active blocks that the named peer's Clear, Allow and OriginClear entries have
+// lifted since startup, and the number of blocks that are active now. Future-dated entries are not counted.
+func (t *Table) Opened(name string) (lifted, active int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if id, ok := t.origins.ids[name]; ok {
-		opened = t.origins.list[id].opened
+		lifted = t.origins.list[id].unblockedCount
 	}
-	return opened, t.tally.counts.Blocks
+	return lifted, t.counter.counts.Blocks
 }
 
-// trust decides which entries of other nodes count here. All nodes store the same entries. An entry that does not count here is
-// marked, and not removed. So nodes with different clocks, budgets and suspensions still agree about what every node has said.
-type trust struct {
-	ledger   *ledger
-	enforcer *enforcer
-	booted   bool
+// originTrust decides which entries from peers are ignored on this node. All nodes store the same entries; an ignored
+// entry is flagged, not removed. Nodes with different clocks, budgets and suspensions therefore still agree on the
+// replicated state.
+type originTrust struct {
+	store       *entryStore
+	enforcer    *enforcer
+	initialized bool
 }
 
-// boot compares the stamps that Load brought with the clock, and applies the budgets. It does so only once.
-func (t *trust) boot(now time.Time) {
-	if t.booted {
+// initOnce checks the timestamps of loaded entries against the clock and applies the budgets. Calls after the first do
+// nothing.
+func (t *originTrust) initOnce(now time.Time) {
+	if t.initialized {
 		return
 	}
-	t.booted = true
-	l, limit := t.ledger, latestAt(now)
-	if l.ahead <= limit {
-		l.clock.observe(l.ahead)
+	t.initialized = true
+	l, limit := t.store, maxValidStamp(now)
+	if l.maxLoadedStamp <= limit {
+		l.clock.observe(l.maxLoadedStamp)
 	} else {
-		t.findEarly(limit)
+		t.flagFutureEntries(limit)
 	}
-	t.applyClears(now)
-	t.applyBudgets(unix32(now))
+	t.applyOriginClears(now)
+	t.applyBudgets(ceilUnix32(now))
 }
 
-// findEarly marks the entries with a stamp above limit. They do not count until that time comes.
-func (t *trust) findEarly(limit Stamp) {
-	l := t.ledger
-	for i := range l.clears.list {
-		c := &l.clears.list[i]
-		c.early = c.stamp > limit && l.clears.by(c) != 0
+// flagFutureEntries flags peer entries with a timestamp above limit. They are ignored until that time.
+func (t *originTrust) flagFutureEntries(limit Stamp) {
+	l := t.store
+	for i := range l.originClears.list {
+		c := &l.originClears.list[i]
+		c.future = c.stamp > limit && l.originClears.authorOf(c) != 0
 	}
-	for i := uint32(1); i <= l.records.used; i++ {
+	for i := uint32(1); i <= l.records.maxID; i++ {
 		switch n := l.records.at(i); {
-		case n.kind == 0 || l.origins.idOf(n) == 0:
+		case n.kind == 0 || l.origins.originID(n) == 0:
 		case n.stamp <= limit:
 			l.clock.observe(n.stamp)
 		default:
-			l.tally.count(n, false)
-			n.marks |= early
-			l.wake.by(due(n.stamp))
+			l.counter.setCounted(n, false)
+			n.flags |= flagFuture
+			l.nextSweep.schedule(activationTime(n.stamp))
 		}
 	}
-	l.tally.stale = true
+	l.counter.stale = true
 }
 
-func (t *trust) suspend(name string, on bool, now time.Time) bool {
-	id, err := t.ledger.origins.add(name)
-	if err != nil || t.ledger.origins.list[id].suspended == on {
+func (t *originTrust) suspend(name string, on bool, now time.Time) bool {
+	id, err := t.store.origins.add(name)
+	if err != nil || t.store.origins.list[id].suspended == on {
 		return false
 	}
-	t.ledger.origins.list[id].suspended = on
-	t.refresh(id, now)
-	t.applyClears(now) // the origin clears of this origin no longer count, or count again
+	t.store.origins.list[id].suspended = on
+	t.refreshOrigin(id, now)
+	t.applyOriginClears(now) // suspension also affects the OriginClear entries created by this origin
 	return true
 }
 
-// refresh decides again about all prefixes with entries of an origin.
-func (t *trust) refresh(origin uint16, now time.Time) {
+// refreshOrigin recomputes the decision for every prefix that has an entry from the given origin.
+func (t *originTrust) refreshOrigin(origin uint16, now time.Time) {
 	t.enforcer.allows.stale = true
-	var keys []pkey
-	t.ledger.records.eachOf(origin, func(_ uint32, n *node) { keys = append(keys, n.key()) })
-	_ = t.enforcer.refresh(unix32(now), keys...) // the enforcer repeats what the Sink refuses
+	var keys []prefixKey
+	t.store.records.eachFromOrigin(origin, func(_ uint32, n *record) { keys = append(keys, n.key()) })
+	_ = t.enforcer.refresh(ceilUnix32(now), keys...) // the enforcer retries failed Sink updates
 }
 
-// applyClears finds out which entries are void because of origin clears.
-func (t *trust) applyClears(now time.Time) {
-	if len(t.ledger.clears.list) == 0 {
+// applyOriginClears recomputes which entries are voided by OriginClear entries.
+func (t *originTrust) applyOriginClears(now time.Time) {
+	if len(t.store.originClears.list) == 0 {
 		return
 	}
-	void := t.ledger.clears.void(now, &t.ledger.wake)
-	for i, o := range t.ledger.origins.list {
+	void := t.store.originClears.voidStamps(now, &t.store.nextSweep)
+	for i, o := range t.store.origins.list {
 		id := uint16(i)
-		if void[id] == o.void {
+		if void[id] == o.voidUpTo {
 			continue
 		}
-		o.void = void[id]
-		// There may now be room for other blocks in the budget of this origin. Find out which, before any of them is enforced.
-		o.quota.stale, o.quota.next = id != 0, 0
-		t.applyBudgets(unix32(now))
-		t.refresh(id, now)
+		o.voidUpTo = void[id]
+		// The set of blocks that fit into this origin's budget may have changed. Recompute it before any of them is
+		// enforced.
+		o.budget.stale, o.budget.nextRecompute = id != 0, 0
+		t.applyBudgets(ceilUnix32(now))
+		t.refreshOrigin(id, now)
 	}
 }
 
-// applyBudgets decides which blocks of an origin are enforced, for the origins that are near their limit.
-func (t *trust) applyBudgets(at uint32) {
-	t.ledger.origins.at = at
-	for id, o := range t.ledger.origins.list {
-		if !o.quota.due(at) {
+// applyBudgets recomputes which blocks are enforced for each origin that is near its limit.
+func (t *originTrust) applyBudgets(at uint32) {
+	t.store.origins.budgetTime = at
+	for id, o := range t.store.origins.list {
+		if !o.budget.needsRecompute(at) {
 			continue
 		}
-		changed := o.quota.weigh(t.ledger.records, t.ledger.records.budgeted(uint16(id)), at)
-		_ = t.enforcer.refresh(at, changed...) // the enforcer tries again what the Sink refuses
+		changed := o.budget.recompute(t.store.records, t.store.records.budgetedBlocks(uint16(id)), at)
+		_ = t.enforcer.refresh(at, changed...) // the enforcer retries failed Sink updates
 	}
 }

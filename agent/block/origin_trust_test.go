@@ -13,24 +13,24 @@ import (
 	"pgregory.net/rapid"
 )
 
-func host(i int) string { return fmt.Sprintf("198.51.%d.%d", i/250, 1+i%250) }
+func hostAddr(i int) string { return fmt.Sprintf("198.51.%d.%d", i/250, 1+i%250) }
 
-// from turns an entry into one of another node.
-func from(e Entry, origin string, seq uint64, at time.Time) Entry {
+// fromPeer returns e as if the given peer had created it at the given time.
+func fromPeer(e Entry, origin string, seq uint64, at time.Time) Entry {
 	e.Origin, e.Seq, e.Stamp, e.Since = origin, seq, StampAt(at)+Stamp(seq), at
-	e.in(7)
+	e.setEpoch(7)
 	return e
 }
 
-func merge(t *testing.T, tab *Table, e Entry, now time.Time) {
+func mustMerge(t *testing.T, tab *Table, e Entry, now time.Time) {
 	t.Helper()
 	if _, err := tab.Merge(e, now); err != nil {
 		t.Fatalf("merge %s %s of %s: %v", e.Kind, e.Prefix, e.Origin, err)
 	}
 }
 
-// dump returns all entries as text, whether they are enforced or not.
-func dump(tab *Table) string {
+// dumpLogs returns all entries in the replication logs as text, whether or not they are enforced.
+func dumpLogs(tab *Table) string {
 	var list []string
 	for _, l := range tab.Logs() {
 		if l.Live > 0 {
@@ -44,9 +44,9 @@ func dump(tab *Table) string {
 	return strings.Join(list, "\n")
 }
 
-// TestStateLaws: merging is commutative, associative and idempotent. This is true of the whole state, including logs and
-// clocks.
-func TestStateLaws(t *testing.T) {
+// TestReplicatedStateConvergesInAnyMergeOrder checks that merging is commutative, associative and idempotent for the
+// whole state, including logs and clocks.
+func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 	origins := []string{"mx1", "mx2", "mx3"}
 	rapid.Check(t, func(t *rapid.T) {
 		now := t0.Add(10 * time.Minute)
@@ -60,7 +60,7 @@ func TestStateLaws(t *testing.T) {
 				e = Entry{Kind: OriginClear, Target: rapid.SampledFrom(origins).Draw(t, "target"), Since: t0}
 			}
 			e.Origin = rapid.SampledFrom(origins).Draw(t, "origin")
-			e.in(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
+			e.setEpoch(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
 			e.Stamp = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp")) * time.Minute))
 			if rapid.IntRange(0, 9).Draw(t, "ahead") == 0 {
 				e.Stamp = StampAt(now.Add(time.Duration(rapid.IntRange(2, 5).Draw(t, "by")) * time.Minute))
@@ -79,48 +79,48 @@ func TestStateLaws(t *testing.T) {
 			_, _ = b.Merge(e, now)
 		}
 		for _, at := range []time.Time{now, now.Add(6 * time.Minute)} {
-			for range 3 { // this finishes all recounts that wait
+			for range 3 { // repeat so that throttled budget recomputations finish
 				a.Expire(at)
 				b.Expire(at)
 				at = at.Add(time.Second)
 			}
-			if x, y := dump(a), dump(b); x != y {
-				t.Fatalf("one way\n%s\nthe other way\n%s", x, y)
+			if x, y := dumpLogs(a), dumpLogs(b); x != y {
+				t.Fatalf("first merge order:\n%s\nsecond merge order:\n%s", x, y)
 			}
-			for _, p := range probes {
-				x, y := a.Decide(pfx(p), at), b.Decide(pfx(p), at)
+			for _, p := range probeAddrs {
+				x, y := a.Decide(mustPrefix(p), at), b.Decide(mustPrefix(p), at)
 				if x.Drop != y.Drop || x.Scope != y.Scope || x.Rule != y.Rule || !x.Until.Equal(y.Until) {
-					t.Fatalf("%s: %+v against %+v", p, x, y)
+					t.Fatalf("%s: decisions differ: %+v and %+v", p, x, y)
 				}
 			}
 			for i := range a.origins.list {
 				o := a.origins.list[i]
 				n := 0
-				a.records.eachOf(uint16(i), func(_ uint32, b *node) { n += b2i(a.origins.quotaOf(b) != nil) })
-				if n != o.quota.blocks {
-					t.Fatalf("%s: %d blocks, counted as %d", o.name, n, o.quota.blocks)
+				a.records.eachFromOrigin(uint16(i), func(_ uint32, b *record) { n += boolToInt(a.origins.budgetFor(b) != nil) })
+				if n != o.budget.blockCount {
+					t.Fatalf("%s: %d blocks, counted as %d", o.name, n, o.budget.blockCount)
 				}
 			}
 		}
 	})
 }
 
-func TestBudgets(t *testing.T) {
-	s := newLPM()
+func TestBudgetLimitsEnforcedPeerBlocks(t *testing.T) {
+	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s, Budget: Budget{Minute: 10, Live: 25}})
 	now := t0.Add(time.Second)
 	enforced := func() (n int) {
 		for i := range 100 {
-			if s.scope(netip.MustParseAddr(host(i)), now) != ScopeNone {
+			if s.scope(netip.MustParseAddr(hostAddr(i)), now) != ScopeNone {
 				n++
 			}
 		}
 		return n
 	}
-	// 30 blocks with stamps of one moment arrive, the newest first. Ten are enforced at once. The others are enforced when there
-	// is room, the oldest first.
+	// Thirty blocks with nearly the same timestamp arrive, newest first. Ten are enforced at once, and the rest follow
+	// as the budget allows, oldest first.
 	for i := 29; i >= 0; i-- {
-		merge(t, tab, from(auto(host(i), Dictionary, time.Hour, now), "mx2", uint64(i+1), t0), now)
+		mustMerge(t, tab, fromPeer(autoBlock(hostAddr(i), Dictionary, time.Hour, now), "mx2", uint64(i+1), t0), now)
 		if n := enforced(); n > 10 {
 			t.Fatalf("%d enforced", n)
 		}
@@ -132,61 +132,61 @@ func TestBudgets(t *testing.T) {
 		now = t0.Add(c.after)
 		tab.Expire(now)
 		for i := range 30 {
-			if got := tab.Decide(pfx(host(i)), now).Drop; got != (i < c.want) {
-				t.Errorf("%s after %s: drop %v", host(i), c.after, got)
+			if got := tab.Decide(mustPrefix(hostAddr(i)), now).Drop; got != (i < c.want) {
+				t.Errorf("%s after %s: drop %v", hostAddr(i), c.after, got)
 			}
 		}
 		if n := tab.OverBudget("mx2"); n != 30-c.want || enforced() != c.want {
-			t.Errorf("%d wait and %d are enforced after %s, want %d enforced", n, enforced(), c.after, c.want)
+			t.Errorf("%d deferred and %d enforced after %s, want %d enforced", n, enforced(), c.after, c.want)
 		}
 	}
-	// Another origin has its own budget. Manual blocks and clears have no limit.
-	merge(t, tab, from(auto(host(50), Dictionary, time.Hour, now), "mx3", 1, t0), now)
-	merge(t, tab, from(manual(host(51), now.Add(time.Hour)), "mx2", 31, t0), now)
-	merge(t, tab, from(Entry{Prefix: pfx(host(0)), Kind: Clear, Until: now}, "mx2", 32, t0), now)
-	for h, want := range map[string]bool{host(50): true, host(51): true, host(0): false} {
-		if tab.Decide(pfx(h), now).Drop != want {
+	// Each origin has its own budget. Manual blocks and unblocks are not limited.
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(50), Dictionary, time.Hour, now), "mx3", 1, t0), now)
+	mustMerge(t, tab, fromPeer(manualBlock(hostAddr(51), now.Add(time.Hour)), "mx2", 31, t0), now)
+	mustMerge(t, tab, fromPeer(Entry{Prefix: mustPrefix(hostAddr(0)), Kind: Clear, Until: now}, "mx2", 32, t0), now)
+	for h, want := range map[string]bool{hostAddr(50): true, hostAddr(51): true, hostAddr(0): false} {
+		if tab.Decide(mustPrefix(h), now).Drop != want {
 			t.Errorf("%s: drop %v", h, !want)
 		}
 	}
 	// Ten blocks a minute are enforced, up to 25 in total.
 	for i := range 40 {
-		merge(t, tab, from(auto(host(100+i), Dictionary, time.Hour, now), "mx4", uint64(i+1), t0.Add(time.Duration(i)*7*time.Second)), now)
+		mustMerge(t, tab, fromPeer(autoBlock(hostAddr(100+i), Dictionary, time.Hour, now), "mx4", uint64(i+1), t0.Add(time.Duration(i)*7*time.Second)), now)
 	}
 	tab.Expire(now)
 	n := 0
 	for i := range 40 {
-		if tab.Decide(pfx(host(100+i)), now).Drop {
+		if tab.Decide(mustPrefix(hostAddr(100+i)), now).Drop {
 			n++
 		}
 	}
 	if n != 25 {
 		t.Errorf("%d of 40 enforced, want 25", n)
 	}
-	// When they end, there is room for others.
+	// Expired blocks free up the budget for new ones.
 	later := now.Add(61 * time.Minute)
 	tab.Expire(later)
-	merge(t, tab, from(auto(host(99), Dictionary, 2*time.Hour, later), "mx2", 99, later), later)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(99), Dictionary, 2*time.Hour, later), "mx2", 99, later), later)
 	tab.Expire(later.Add(2 * time.Second))
-	if !tab.Decide(pfx(host(99)), later).Drop {
-		t.Error("no room after the others ended")
+	if !tab.Decide(mustPrefix(hostAddr(99)), later).Drop {
+		t.Error("a new block is not enforced after the others expired")
 	}
 }
 
-// TestBudgetOfWhatWasVoid: blocks arrive while an origin clear makes them void. When the clear no longer counts, the budget is
-// applied before any of them is enforced.
-func TestBudgetOfWhatWasVoid(t *testing.T) {
-	s := newLPM()
+// TestBudgetAppliesWhenOriginClearIsLifted merges blocks while an OriginClear entry voids them. When that entry stops
+// applying, the budget must be applied before any of the blocks is enforced.
+func TestBudgetAppliesWhenOriginClearIsLifted(t *testing.T) {
+	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s, Budget: Budget{Minute: 10, Live: 10}})
 	now := t0.Add(5 * time.Minute)
-	merge(t, tab, from(Entry{Kind: OriginClear, Target: "mx2"}, "mx3", 1, now), now)
+	mustMerge(t, tab, fromPeer(Entry{Kind: OriginClear, Target: "mx2"}, "mx3", 1, now), now)
 	for i := range 30 {
-		merge(t, tab, from(auto(host(i), Dictionary, time.Hour, now), "mx2", uint64(i+1), t0), now)
+		mustMerge(t, tab, fromPeer(autoBlock(hostAddr(i), Dictionary, time.Hour, now), "mx2", uint64(i+1), t0), now)
 	}
 	tab.Expire(now)
 	enforced := func() (n int) {
 		for i := range 30 {
-			if s.scope(netip.MustParseAddr(host(i)), now) != ScopeNone {
+			if s.scope(netip.MustParseAddr(hostAddr(i)), now) != ScopeNone {
 				n++
 			}
 		}
@@ -207,9 +207,9 @@ func TestBudgetOfWhatWasVoid(t *testing.T) {
 		now = now.Add(2 * time.Second)
 		tab.Expire(now)
 	}
-	// In the end there is room for the rest of them.
+	// Once 25 of the blocks have expired, the remaining five fit into the budget.
 	for i := range 25 {
-		merge(t, tab, from(auto(host(i), Dictionary, time.Second, now), "mx2", uint64(100+i), t0.Add(time.Second)), now)
+		mustMerge(t, tab, fromPeer(autoBlock(hostAddr(i), Dictionary, time.Second, now), "mx2", uint64(100+i), t0.Add(time.Second)), now)
 	}
 	now = now.Add(time.Minute)
 	tab.Expire(now)
@@ -219,69 +219,69 @@ func TestBudgetOfWhatWasVoid(t *testing.T) {
 	}
 }
 
-func TestSuspendAndOriginClear(t *testing.T) {
+func TestSuspendAndOriginClearDisablePeerEntries(t *testing.T) {
 	tab, s := newTable(t)
 	now := t0.Add(time.Minute)
 	drops := func(h string) bool {
 		t.Helper()
-		d := tab.Decide(pfx(h), now).Drop
+		d := tab.Decide(mustPrefix(h), now).Drop
 		if k := s.scope(netip.MustParseAddr(h), now) != ScopeNone; k != d {
 			t.Errorf("%s: decision %v, kernel %v", h, d, k)
 		}
 		return d
 	}
-	apply(t, tab, manual(host(1), time.Time{}), t0)
-	apply(t, tab, manual(host(2), time.Time{}), t0)
-	merge(t, tab, from(auto(host(3), Dictionary, time.Hour, now), "mx2", 1, t0), now)
-	merge(t, tab, from(Entry{Prefix: pfx(host(1)), Kind: Clear, Until: now.Add(time.Hour)}, "mx2", 2, now), now)
-	merge(t, tab, from(Entry{Prefix: pfx(host(2)), Kind: Allow, Cause: Manual}, "mx2", 3, now), now)
-	merge(t, tab, from(auto(host(4), Dictionary, time.Hour, now), "mx3", 1, t0), now)
+	mustApply(t, tab, manualBlock(hostAddr(1), time.Time{}), t0)
+	mustApply(t, tab, manualBlock(hostAddr(2), time.Time{}), t0)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(3), Dictionary, time.Hour, now), "mx2", 1, t0), now)
+	mustMerge(t, tab, fromPeer(Entry{Prefix: mustPrefix(hostAddr(1)), Kind: Clear, Until: now.Add(time.Hour)}, "mx2", 2, now), now)
+	mustMerge(t, tab, fromPeer(Entry{Prefix: mustPrefix(hostAddr(2)), Kind: Allow, Cause: Manual}, "mx2", 3, now), now)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(4), Dictionary, time.Hour, now), "mx3", 1, t0), now)
 	is := func(want ...bool) {
 		t.Helper()
 		for i, w := range want {
-			if got := drops(host(i + 1)); got != w {
-				t.Errorf("%s: drop %v, want %v", host(i+1), got, w)
+			if got := drops(hostAddr(i + 1)); got != w {
+				t.Errorf("%s: drop %v, want %v", hostAddr(i+1), got, w)
 			}
 		}
 	}
-	before := dump(tab)
+	before := dumpLogs(tab)
 	is(false, false, true, true)
 	tab.Suspend("mx2", true, now)
 	is(true, true, false, true)
-	if got := tab.Suspended(); !slices.Equal(got, []string{"mx2"}) || dump(tab) != before {
-		t.Errorf("suspended %q; the state changed: %v", got, dump(tab) != before)
+	if got := tab.Suspended(); !slices.Equal(got, []string{"mx2"}) || dumpLogs(tab) != before {
+		t.Errorf("suspended %q; the state changed: %v", got, dumpLogs(tab) != before)
 	}
 	tab.Suspend("mx2", false, now)
 	is(false, false, true, true)
-	// Later entries of mx2 count.
+	// ClearOrigin voids the existing entries of mx2, but not its later ones.
 	if _, err := tab.ClearOrigin("mx2", now); err != nil {
 		t.Fatal(err)
 	}
 	is(true, true, false, true)
 	later := now.Add(time.Second)
-	merge(t, tab, from(auto(host(3), Dictionary, time.Hour, now), "mx2", 4, later), later)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(3), Dictionary, time.Hour, now), "mx2", 4, later), later)
 	is(true, true, true, true)
-	// An origin clear by a suspended node has no effect.
-	c := from(Entry{Kind: OriginClear, Target: "mx3"}, "mx2", 5, later)
-	merge(t, tab, c, later)
+	// An OriginClear entry from a suspended node has no effect.
+	c := fromPeer(Entry{Kind: OriginClear, Target: "mx3"}, "mx2", 5, later)
+	mustMerge(t, tab, c, later)
 	is(true, true, true, false)
 	tab.Suspend("mx2", true, later)
 	is(true, true, false, true)
 }
 
-func TestStampsAheadWait(t *testing.T) {
+func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 	tab, _ := newTable(t)
-	merge(t, tab, from(auto(host(1), Dictionary, time.Hour, t0), "mx2", 1, t0), t0)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(1), Dictionary, time.Hour, t0), "mx2", 1, t0), t0)
 	ahead := t0.Add(10 * time.Minute)
-	merge(t, tab, from(Entry{Prefix: pfx(host(1)), Kind: Clear, Until: ahead}, "mx2", 2, ahead), t0)
-	merge(t, tab, from(auto(host(1), AuthBrute, 3*time.Hour, ahead), "mx2", 3, ahead), t0)
-	if d := tab.Decide(pfx(host(1)), t0); !d.Drop || d.Scope != ScopeMX {
-		t.Errorf("before its time: %+v", d)
+	mustMerge(t, tab, fromPeer(Entry{Prefix: mustPrefix(hostAddr(1)), Kind: Clear, Until: ahead}, "mx2", 2, ahead), t0)
+	mustMerge(t, tab, fromPeer(autoBlock(hostAddr(1), AuthBrute, 3*time.Hour, ahead), "mx2", 3, ahead), t0)
+	if d := tab.Decide(mustPrefix(hostAddr(1)), t0); !d.Drop || d.Scope != ScopeMX {
+		t.Errorf("decision before the entries' timestamp: %+v", d)
 	}
-	if r := apply(t, tab, auto(host(2), Dictionary, time.Hour, t0), t0); r.Entry.Stamp.Time().After(t0.Add(time.Second)) {
-		t.Errorf("the clock follows a stamp ahead: %s", r.Entry.Stamp.Time())
+	if r := mustApply(t, tab, autoBlock(hostAddr(2), Dictionary, time.Hour, t0), t0); r.Entry.Stamp.Time().After(t0.Add(time.Second)) {
+		t.Errorf("the clock advanced to a future timestamp: %s", r.Entry.Stamp.Time())
 	}
-	// After a restart it still waits.
+	// The entries remain deferred after a restart.
 	next := New(Options{Origin: "mx1"})
 	for _, e := range tab.Drain() {
 		if _, err := next.Load(e); err != nil {
@@ -290,22 +290,23 @@ func TestStampsAheadWait(t *testing.T) {
 	}
 	for _, tab := range []*Table{tab, next} {
 		tab.Expire(t0)
-		if tab.Decide(pfx(host(1)), t0).Scope == ScopeAll {
-			t.Error("counts before its time")
+		if tab.Decide(mustPrefix(hostAddr(1)), t0).Scope == ScopeAll {
+			t.Error("a future-dated block is enforced too early")
 		}
-		for d := time.Duration(0); d < 20*time.Minute; d += time.Second { // longer than any doubt about the clock
+		// Advance in small steps, so that the wall clock stays trusted.
+		for d := time.Duration(0); d < 20*time.Minute; d += time.Second {
 			tab.Expire(t0.Add(d))
 		}
-		if d := tab.Decide(pfx(host(1)), t0.Add(20*time.Minute)); !d.Drop || d.Scope != ScopeAll {
-			t.Errorf("in its time: %+v", d)
+		if d := tab.Decide(mustPrefix(hostAddr(1)), t0.Add(20*time.Minute)); !d.Drop || d.Scope != ScopeAll {
+			t.Errorf("decision after the entries' timestamp: %+v", d)
 		}
 	}
 }
 
-func TestRenumber(t *testing.T) {
+func TestRenumberMovesEntriesToNewEpoch(t *testing.T) {
 	tab := New(Options{Origin: "mx1", Epoch: 5})
 	for i := range 4 {
-		apply(t, tab, auto(host(i), Dictionary, time.Hour, t0), t0)
+		mustApply(t, tab, autoBlock(hostAddr(i), Dictionary, time.Hour, t0), t0)
 	}
 	if _, err := tab.ClearOrigin("mx9", t0); err != nil {
 		t.Fatal(err)
@@ -317,11 +318,11 @@ func TestRenumber(t *testing.T) {
 	if e, n := tab.Number(); e != 6 || n != 3 || tab.Live("mx1", 5) != 2 || tab.Live("mx1", 6) != 3 {
 		t.Errorf("epoch %d at %d, live %d and %d", e, n, tab.Live("mx1", 5), tab.Live("mx1", 6))
 	}
-	// A node that has the old entries replaces them by the new ones.
+	// A peer that has the old entries replaces them with the renumbered ones.
 	other := New(Options{Origin: "mx2"})
 	tab2 := New(Options{Origin: "mx1", Epoch: 5})
 	for i := range 4 {
-		merge(t, other, apply(t, tab2, auto(host(i), Dictionary, time.Hour, t0), t0).Entry, t0)
+		mustMerge(t, other, mustApply(t, tab2, autoBlock(hostAddr(i), Dictionary, time.Hour, t0), t0).Entry, t0)
 	}
 	for _, e := range moved {
 		if ok, err := other.Merge(e, t0); !ok || err != nil {
@@ -330,9 +331,9 @@ func TestRenumber(t *testing.T) {
 	}
 }
 
-func TestLogAgainstMap(t *testing.T) {
+func TestSeqIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var l numbers
+		var l seqIndex
 		want := map[uint64]uint32{}
 		for range rapid.IntRange(0, 400).Draw(t, "n") {
 			seq := rapid.Uint64Range(1, 5000).Draw(t, "seq")
@@ -351,7 +352,7 @@ func TestLogAgainstMap(t *testing.T) {
 		last, n := uint64(0), 0
 		l.each(from, to, func(seq uint64, i uint32) bool {
 			if seq <= last || seq < from || seq > to || want[seq] != i {
-				t.Fatalf("%d: node %d, want %d", seq, i, want[seq])
+				t.Fatalf("%d: record %d, want %d", seq, i, want[seq])
 			}
 			last = seq
 			n++
@@ -363,17 +364,17 @@ func TestLogAgainstMap(t *testing.T) {
 			}
 		}
 		if n != 0 || l.live != len(want) {
-			t.Fatalf("%d more than there are; live %d, want %d", n, l.live, len(want))
+			t.Fatalf("%d extra sequence numbers; live %d, want %d", n, l.live, len(want))
 		}
 	})
 }
 
-func TestTooManyManual(t *testing.T) {
+func TestManualLimitRejectsOnlyManualBlocks(t *testing.T) {
 	tab, _ := newTable(t)
-	tab.ledger.wanted = MaxManual
-	if _, err := tab.Apply(manual(host(1), time.Time{}), t0); err == nil || !strings.Contains(err.Error(), "manual") {
+	tab.store.manualRuleCount = MaxManual
+	if _, err := tab.Apply(manualBlock(hostAddr(1), time.Time{}), t0); err == nil || !strings.Contains(err.Error(), "manual") {
 		t.Errorf("%v", err)
 	}
-	apply(t, tab, Entry{Prefix: pfx(host(1)), Kind: Clear, Until: t0.Add(time.Hour)}, t0) // an unblock is always accepted
-	apply(t, tab, auto(host(2), Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix(hostAddr(1)), Kind: Clear, Until: t0.Add(time.Hour)}, t0) // an unblock is always accepted
+	mustApply(t, tab, autoBlock(hostAddr(2), Dictionary, time.Hour, t0), t0)
 }

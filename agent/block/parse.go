@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// The widest prefixes that are accepted, from anybody. One typing error must not block a continent, and one clear must not open
-// it.
+// These are the shortest prefix lengths accepted from any source, so that a single typo cannot block or unblock a
+// continent.
 const (
-	MinBits4, MinBits6         = 16, 32 // for all entries, including clears and allows
+	MinBits4, MinBits6         = 16, 32 // for all entries, including unblocks and allows
 	MinAutoBits4, MinAutoBits6 = 24, 48 // for automatic blocks
 )
 
-// ErrPrefix refuses a prefix because of its form or width.
+// ErrPrefix is returned for a prefix that is malformed or too wide.
 var ErrPrefix = errors.New("prefix refused")
 
-// ParsePrefix reads an address or a CIDR that a person typed. An IPv4 address becomes a /32, and an IPv6 address a /128.
-// IPv4-mapped IPv6 becomes IPv4. Host bits and zones are errors, because their meaning is not clear.
+// ParsePrefix parses an address or CIDR entered by a user. An IPv4 address becomes a /32, and an IPv6 address a /128.
+// IPv4-mapped IPv6 is converted to IPv4. Host bits and zones are rejected, because their meaning is ambiguous.
 func ParsePrefix(s string) (netip.Prefix, error) {
 	if len(s) > 64 {
 		return netip.Prefix{}, fmt.Errorf("%w: %q... is too long for an address or CIDR", ErrPrefix, s[:64])
@@ -35,10 +35,10 @@ func ParsePrefix(s string) (netip.Prefix, error) {
 		return netip.Prefix{}, fmt.Errorf("%w: %q is neither an address nor a CIDR", ErrPrefix, s)
 	}
 	if p.Addr().Is4In6() {
-		if p.Bits() < v4Bits {
+		if p.Bits() < v4MappedBits {
 			return netip.Prefix{}, fmt.Errorf("%w: %q is wider than the IPv4-mapped range", ErrPrefix, s)
 		}
-		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-v4Bits)
+		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-v4MappedBits)
 	}
 	if p != p.Masked() {
 		return netip.Prefix{}, fmt.Errorf("%w: %q has host bits set; the network is %s", ErrPrefix, s, p.Masked())
@@ -65,7 +65,7 @@ func checkWidth(p netip.Prefix, automatic bool) error {
 	return nil
 }
 
-// ParseDuration reads what time.ParseDuration reads (90s, 15m, 72h), and also days and weeks (3d, 1w).
+// ParseDuration accepts the syntax of time.ParseDuration (90s, 15m, 72h), and also days and weeks (3d, 1w).
 func ParseDuration(s string) (time.Duration, error) {
 	if n := len(s); n > 1 && n < 10 {
 		unit := map[byte]time.Duration{'d': 24 * time.Hour, 'w': 7 * 24 * time.Hour}[s[n-1]]

@@ -6,91 +6,91 @@ import (
 	"time"
 )
 
-// Counts is how many entries the table has.
+// Counts holds the number of entries in the table, by category.
 type Counts struct {
 	Entries    int `json:"entries"`
-	Blocks     int `json:"blocks"`     // standing blocks, whatever made them
-	Manual     int `json:"manual"`     // of these, made by a person
-	Allows     int `json:"allows"`     // standing allows that are not in the config file
-	Clears     int `json:"clears"`     // clears whose hold is not over
-	Unenforced int `json:"unenforced"` // prefixes that the kernel did not take
-	// WhyUnenforced is the reason of one of them.
+	Blocks     int `json:"blocks"`     // active blocks of any cause
+	Manual     int `json:"manual"`     // active manual blocks
+	Allows     int `json:"allows"`     // active allows, excluding those in the config file
+	Clears     int `json:"clears"`     // unblock records still in their grace period
+	Unenforced int `json:"unenforced"` // prefixes that the kernel rejected
+	// WhyUnenforced is the error for one of the prefixes that the kernel rejected.
 	WhyUnenforced string `json:"why_unenforced,omitempty"`
 
-	Causes  map[Cause]Families `json:"causes"`  // Blocks by cause, without causes that have none
-	Origins []OriginCount      `json:"origins"` // Entries by who made them
+	Causes  map[Cause]Families `json:"causes"`  // active blocks by cause; causes without blocks are omitted
+	Origins []OriginCount      `json:"origins"` // entries by originating node
 }
 
-// Count returns the counts. It is cheap, because the table updates them with every change. What has ended since the last Expire
-// may still be counted for some seconds.
+// Count returns the entry counts. It is cheap, because the table maintains them incrementally. Entries that have
+// expired since the last Expire call may still be counted for a few seconds.
 func (t *Table) Count(now time.Time) Counts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tally.update(unix32(now))
-	c := t.tally.counts
-	c.Causes, c.Origins = t.tally.byCause(), t.origins.byOrigin()
+	t.counter.recountIfStale(ceilUnix32(now))
+	c := t.counter.counts
+	c.Causes, c.Origins = t.counter.byCause(), t.origins.countByOrigin()
 	if fed := t.decider.feeds.count(); fed.Sum() > 0 {
 		c.Blocks += fed.Sum()
 		c.Causes[Feed] = Families{c.Causes[Feed].IPv4 + fed.IPv4, c.Causes[Feed].IPv6 + fed.IPv6}
 	}
-	c.Entries, c.Unenforced = t.records.live, len(t.enforcer.out.refused)
-	for _, err := range t.enforcer.out.refused {
+	c.Entries, c.Unenforced = t.records.live, len(t.enforcer.out.failed)
+	for _, err := range t.enforcer.out.failed {
 		c.WhyUnenforced = err.Error()
 		break
 	}
 	return c
 }
 
-// tally counts the entries that are in effect. Each part that changes a prefix calls it.
-type tally struct {
-	decider *decider
-	wake    *alarm
-	watched *watched
-	counts  Counts
-	causes  [len(causeNames)]Families
-	stale   bool    // Load does not update the counts
-	at      uint32  // when everything was counted last
-	recent  *newest // the newest blocks; nil: nobody has asked for them
+// entryCounts counts the entries that are in effect. Every component that changes a prefix updates it.
+type entryCounts struct {
+	decider     *decider
+	nextSweep   *wakeTime
+	changes     *changeLog
+	counts      Counts
+	causes      [len(causeNames)]Families
+	stale       bool             // set by Load, which does not update the counts
+	lastRecount uint32           // time of the last full recount, in Unix seconds
+	recent      *newestCollector // the newest blocks; nil until Latest needs them
 }
 
-// update counts everything again if the counts may be wrong. That is so after Load, and if an entry should have ended seconds
-// ago but Expire was not called or doubts the clock.
-func (c *tally) update(at uint32) {
-	late := *c.wake != 0 && at >= uint32(*c.wake)+2 && (at >= c.at+10 || at < c.at)
+// recountIfStale recounts the table if the counts may be wrong. That is the case after Load, and when an entry expired
+// seconds ago but Expire has not run or does not trust the clock.
+func (c *entryCounts) recountIfStale(at uint32) {
+	late := *c.nextSweep != 0 && at >= uint32(*c.nextSweep)+2 && (at >= c.lastRecount+10 || at < c.lastRecount)
 	if c.stale || late {
 		c.recount(at)
 	}
 }
 
-// recount counts the whole table.
-func (c *tally) recount(at uint32) {
-	c.decider.records.eachPrefix(func(k pkey) bool {
+// recount recomputes the counts by scanning the whole table.
+func (c *entryCounts) recount(at uint32) {
+	c.decider.records.eachPrefix(func(k prefixKey) bool {
 		o := c.decider.decide(k, at)
-		c.settle(k, &o, at)
+		c.updatePrefix(k, &o, at)
 		return true
 	})
-	c.stale, c.at = false, at
+	c.stale, c.lastRecount = false, at
 }
 
-// settle counts the entries of exactly k. o is the decision about k.
-func (c *tally) settle(k pkey, o *outcome, at uint32) {
-	for i := c.decider.records.head(k); i != 0; {
+// updatePrefix updates the counts for the entries with exactly the prefix k. o must be the decision for k.
+func (c *entryCounts) updatePrefix(k prefixKey, o *outcome, at uint32) {
+	for i := c.decider.records.firstRecord(k); i != 0; {
 		n := c.decider.records.at(i)
 		if before := n.counted; c.decider.inEffect(i, o, at) != before {
-			c.count(n, !before)
-			c.noteRecent(i, n)
+			c.setCounted(n, !before)
+			c.trackRecent(i, n)
 		}
 		i = n.next
 	}
 }
 
-// count adds n to the counts, or takes it out of them.
-func (c *tally) count(n *node, inEffect bool) {
+// setCounted adds n to the counts if inEffect is true, and removes it otherwise.
+func (c *entryCounts) setCounted(n *record, inEffect bool) {
 	if n.counted == inEffect {
 		return
 	}
 	n.counted = inEffect
-	c.watched.note(n, inEffect)
+	c.changes.trackRecord(n, inEffect)
 	d := -1
 	if inEffect {
 		d = 1
@@ -109,8 +109,8 @@ func (c *tally) count(n *node, inEffect bool) {
 	}
 }
 
-// byCause returns the number of standing blocks by cause.
-func (c *tally) byCause() map[Cause]Families {
+// byCause returns the number of active blocks for each cause.
+func (c *entryCounts) byCause() map[Cause]Families {
 	m := map[Cause]Families{}
 	for cause, n := range c.causes {
 		if n != (Families{}) {
@@ -120,13 +120,13 @@ func (c *tally) byCause() map[Cause]Families {
 	return m
 }
 
-// Families are counts by address family.
+// Families holds a count for each address family.
 type Families struct {
 	IPv4 int `json:"ipv4"`
 	IPv6 int `json:"ipv6"`
 }
 
-func (f *Families) add(k pkey, d int) {
+func (f *Families) add(k prefixKey, d int) {
 	if k.is4() {
 		f.IPv4 += d
 	} else {
@@ -134,20 +134,20 @@ func (f *Families) add(k pkey, d int) {
 	}
 }
 
-// Sum returns the total.
+// Sum returns the total of the IPv4 and IPv6 counts.
 func (f Families) Sum() int { return f.IPv4 + f.IPv6 }
 
-// OriginCount says how many entries of a node the table has, in force or not.
+// OriginCount is the number of entries from one node in the table, whether or not they are in effect.
 type OriginCount struct {
-	Origin string `json:"origin"` // empty: all nodes that are not listed
+	Origin string `json:"origin"` // empty for the sum of all nodes that are not listed
 	Families
 }
 
-// maxOriginCounts is how many origins are listed, because a node of the cluster could invent any number of them.
+// maxOriginCounts limits how many origins are listed individually, because a peer could invent any number of them.
 const maxOriginCounts = 64
 
-// byOrigin counts all entries. This node comes first, then the nodes with the most entries.
-func (o *origins) byOrigin() []OriginCount {
+// countByOrigin returns the number of entries per origin: this node first, then the others in descending order.
+func (o *originRegistry) countByOrigin() []OriginCount {
 	list := []OriginCount{{o.self().name, o.self().entries}}
 	for _, other := range o.list[1:] {
 		if other.entries != (Families{}) {

@@ -13,7 +13,7 @@ import (
 // checkCounts compares the counts by cause and origin with what List returns.
 func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 	causes, origins := map[Cause]Families{}, map[string]Families{}
-	add := func(f Families, p netip.Prefix) Families { f.add(keyOf(p), 1); return f }
+	add := func(f Families, p netip.Prefix) Families { f.add(newPrefixKey(p), 1); return f }
 	standing, _ := tab.List(Query{}, now)
 	for _, e := range standing {
 		causes[e.Cause] = add(causes[e.Cause], e.Prefix)
@@ -23,13 +23,13 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 		origins[e.Origin] = add(origins[e.Origin], e.Prefix)
 	}
 	got.Causes = maps.Clone(got.Causes)
-	delete(got.Causes, Feed) // List does not return them without Cause, because there may be a million
+	delete(got.Causes, Feed) // List omits feed prefixes unless the query selects them
 	if !maps.Equal(got.Causes, causes) {
 		t.Fatalf("by cause %v, listed %v", got.Causes, causes)
 	}
 	for _, o := range got.Origins {
 		if o.Families != origins[o.Origin] {
-			t.Fatalf("of %s %+v, listed %+v", o.Origin, o.Families, origins[o.Origin])
+			t.Fatalf("origin %s: counted %+v, listed %+v", o.Origin, o.Families, origins[o.Origin])
 		}
 		delete(origins, o.Origin)
 	}
@@ -38,13 +38,13 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 	}
 }
 
-// TestOriginCountsAreBounded: anybody with the key of the cluster can use many names.
+// TestOriginCountsAreBounded covers a holder of the cluster key that uses many different origin names.
 func TestOriginCountsAreBounded(t *testing.T) {
 	tab := New(Options{Origin: "me"})
 	const nodes = 3 * maxOriginCounts
 	for i := range nodes {
 		for j := range 1 + i%2 {
-			merge(t, tab, from(auto(host(2*i+j), Dictionary, time.Hour, t0), fmt.Sprintf("mx%d", i), uint64(j+1), t0), t0)
+			mustMerge(t, tab, fromPeer(autoBlock(hostAddr(2*i+j), Dictionary, time.Hour, t0), fmt.Sprintf("mx%d", i), uint64(j+1), t0), t0)
 		}
 	}
 	list := tab.Count(t0).Origins

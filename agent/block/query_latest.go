@@ -5,53 +5,53 @@ import (
 	"time"
 )
 
-// MaxLatest is the most blocks that Latest returns.
+// MaxLatest is the maximum number of blocks that Latest returns.
 const MaxLatest = 100
 
-// Latest returns the newest blocks in effect, without those of feeds. It is for a screen that asks each second: only the first call
-// walks over the table, and others do if most of the newest blocks have ended since the last one.
+// Latest returns the newest blocks in effect, excluding feeds. It is meant for a display that polls every second. Only
+// the first call scans the table; later calls rescan only if most of the cached blocks have ended.
 func (t *Table) Latest(limit int, now time.Time) []Listed {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	at := unix32(now)
-	t.tally.update(at)
+	at := ceilUnix32(now)
+	t.counter.recountIfStale(at)
 	limit = min(limit, MaxLatest)
-	if t.cleanRecent() < min(limit, t.tally.counts.Blocks) {
-		t.tally.recent = &newest{records: &t.records, limit: 2 * MaxLatest}
-		t.each(&Query{All: true}, at, t.tally.noteRecent)
-		t.cleanRecent()
+	if t.pruneRecent() < min(limit, t.counter.counts.Blocks) {
+		t.counter.recent = &newestCollector{records: &t.records, limit: 2 * MaxLatest}
+		t.eachMatch(&Query{All: true}, at, t.counter.trackRecent)
+		t.pruneRecent()
 	}
 	list := []Listed{}
-	if t.tally.recent == nil {
+	if t.counter.recent == nil {
 		return list
 	}
-	for _, s := range t.tally.recent.list {
+	for _, s := range t.counter.recent.list {
 		if len(list) == limit {
 			break
 		}
-		o := t.decider.decide(t.records.at(s.i).key(), at)
-		if t.decider.inEffect(s.i, &o, at) { // otherwise it has ended since the last Expire
-			list = append(list, Listed{t.records.entry(s.i), true, o.rule})
+		o := t.decider.decide(t.records.at(s.id).key(), at)
+		if t.decider.inEffect(s.id, &o, at) { // skip blocks that have expired since the last Expire call
+			list = append(list, Listed{t.records.entry(s.id), true, o.rule})
 		}
 	}
 	return list
 }
 
-// noteRecent adds a node, if it is a block that counts and somebody wants to know the newest ones.
-func (c *tally) noteRecent(i uint32, n *node) {
+// trackRecent adds record i to the cache of newest blocks if it is an active block and the cache is in use.
+func (c *entryCounts) trackRecent(i uint32, n *record) {
 	if c.recent != nil && n.kind == Block && n.counted {
 		c.recent.add(i)
 	}
 }
 
-// cleanRecent removes what does not count any more from the newest blocks, sorts them, and returns how many there are.
-func (t *Table) cleanRecent() int {
-	c := t.tally.recent
+// pruneRecent removes inactive blocks from the cache of newest blocks, sorts the cache and returns its length.
+func (t *Table) pruneRecent() int {
+	c := t.counter.recent
 	if c == nil {
 		return 0
 	}
-	c.list = slices.DeleteFunc(c.list, func(s stamped) bool {
-		n := t.records.at(s.i)
+	c.list = slices.DeleteFunc(c.list, func(s timedRecord) bool {
+		n := t.records.at(s.id)
 		return n.kind != Block || !n.counted || n.stamp != s.stamp
 	})
 	slices.SortFunc(c.list, c.compare)

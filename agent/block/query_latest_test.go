@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// TestLatest: while blocks are made, renewed, ended and hidden, Latest returns the first of what List returns.
-func TestLatest(t *testing.T) {
+// TestLatestMatchesStartOfList compares Latest with List while blocks are created, renewed, expired and suspended.
+func TestLatestMatchesStartOfList(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	tab, _ := newTable(t)
 	now := t0
 	for step := range 4000 {
 		now = now.Add(time.Duration(r.IntN(3)) * time.Second)
-		e := auto("198.18.0.1", Dictionary, time.Duration(1+r.IntN(3000))*time.Second, now)
-		e.Prefix = v4(r.IntN(600))
+		e := autoBlock("198.18.0.1", Dictionary, time.Duration(1+r.IntN(3000))*time.Second, now)
+		e.Prefix = nthIPv4(r.IntN(600))
 		switch r.IntN(12) {
 		case 0:
 			e = Entry{Prefix: e.Prefix, Kind: Clear, Until: now}
@@ -46,9 +46,9 @@ func TestLatest(t *testing.T) {
 	tab.Drain()
 }
 
-// BenchmarkLatest: what a screen costs that asks again and again, beside a million blocks.
+// BenchmarkLatest measures the cost of repeatedly polling Latest on a table with a million blocks.
 func BenchmarkLatest(b *testing.B) {
-	tab := fill(b, nil, 1<<20)
+	tab := newFilledTable(b, nil, 1<<20)
 	tab.Latest(40, t0)
 	for b.Loop() {
 		tab.Latest(40, t0)

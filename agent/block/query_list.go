@@ -9,42 +9,42 @@ import (
 
 // Query selects entries for List.
 type Query struct {
-	Kinds  []Kind       // none: only blocks
-	Within netip.Prefix // only entries inside it or around it; zero: all
-	Cause  Cause        // NoCause: any
-	Origin string       // empty: any
-	Since  time.Time    // only those that began then or later; zero: all
-	All    bool         // also entries that have ended or are cancelled
-	Limit  int          // 0: no limit
-	After  Place        // only entries after this place in the list; zero: all
+	Kinds  []Kind       // kinds to match; empty means blocks only
+	Within netip.Prefix // match only entries that overlap this prefix; zero matches all
+	Cause  Cause        // NoCause matches any cause
+	Origin string       // empty matches any origin
+	Since  time.Time    // match only entries that started at or after this time; zero matches all
+	All    bool         // include expired and cancelled entries
+	Limit  int          // maximum number of results; 0 means no limit
+	After  Place        // start after this cursor; zero starts at the beginning
 }
 
-// Listed is an entry together with its effect.
+// Listed is an entry returned by List, together with its current effect.
 type Listed struct {
 	Entry
-	// Effective says that the entry is in effect: it has not ended, and no other entry overrides it for its own prefix.
+	// Effective reports whether the entry has not expired and no other entry overrides it for its own prefix.
 	Effective bool `json:"effective"`
 	Rule      Rule `json:"rule"`
 }
 
-// List returns entries, the newest first, and how many there are in total. With a limit it takes one walk over the table, and
-// one decision for each returned entry. Feeds may have a million prefixes. So these come last, and only if the query has Cause
-// or Within.
+// List returns the matching entries, newest first, and the total number of matches. With a limit, it costs one scan of
+// the table plus one decision per returned entry. Feeds may have a million prefixes, so they are listed last, and only
+// if the query sets Cause or Within.
 //
-// To read a long list in parts, call List again with After set to the place of the last entry. Then the total only shows
-// whether there are more entries than were returned.
+// To page through a long list, call List again with After set to the cursor of the last entry. The total then only
+// indicates whether there are more entries than were returned.
 func (t *Table) List(q Query, now time.Time) ([]Listed, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	at := unix32(now)
-	t.tally.update(at)
+	at := ceilUnix32(now)
+	t.counter.recountIfStale(at)
 	list, total := []Listed{}, 0
 	if q.After.Feed == "" {
 		list, total = t.listEntries(&q, at)
 	}
-	more := q.After != Place{} && total > len(list) // the feeds come after the entries
+	more := q.After != Place{} && total > len(list) // feeds are listed only after all other entries
 	if !more && (q.Cause == Feed || q.Cause == NoCause && q.Within.IsValid()) {
-		if wanted := q.filter(); wanted.kinds[Block] && (q.Origin == "" || q.Origin == t.origins.self().name) {
+		if wanted := q.newFilter(); wanted.kinds[Block] && (q.Origin == "" || q.Origin == t.origins.self().name) {
 			list, total = t.decider.listFeeds(&q, wanted.within, list, total, at)
 		}
 	}
@@ -55,33 +55,34 @@ func (t *Table) List(q Query, now time.Time) ([]Listed, int) {
 func (t *Table) listEntries(q *Query, at uint32) ([]Listed, int) {
 	after := q.After
 	for {
-		found := newest{records: &t.records, limit: q.Limit, after: after}
-		t.each(q, at, func(i uint32, _ *node) { found.add(i) })
-		numbers := found.sort()
+		found := newestCollector{records: &t.records, limit: q.Limit, after: after}
+		t.eachMatch(q, at, func(i uint32, _ *record) { found.add(i) })
+		numbers := found.sortedIDs()
 		list := make([]Listed, 0, len(numbers))
 		for _, i := range numbers {
 			o := t.decider.decide(t.records.at(i).key(), at)
 			if effective := t.decider.inEffect(i, &o, at); effective || q.All {
 				list = append(list, Listed{t.records.entry(i), effective, o.rule})
 			} else {
-				found.total-- // it has ended since the last Expire
+				found.total-- // the entry has expired since the last Expire call
 			}
 		}
 		if len(list) > 0 || found.total == 0 {
 			return list, found.total
 		}
-		after = t.records.place(numbers[len(numbers)-1]) // all of these have ended, but others may not have
+		// All entries on this page have expired, but later ones may not have.
+		after = t.records.cursor(numbers[len(numbers)-1])
 	}
 }
 
-// listFeeds adds prefixes of feeds to a list, up to the limit.
-func (d *decider) listFeeds(q *Query, within *pkey, list []Listed, total int, at uint32) ([]Listed, int) {
+// listFeeds appends feed prefixes to list, up to the query's limit.
+func (d *decider) listFeeds(q *Query, within *prefixKey, list []Listed, total int, at uint32) ([]Listed, int) {
 	own, part := d.records.origins.self().name, q.After != Place{}
 	for _, f := range d.feeds {
 		if f.Name < q.After.Feed {
 			continue
 		}
-		add := func(k pkey) bool {
+		add := func(k prefixKey) bool {
 			o := d.decide(k, at)
 			effective := o.drop && o.feed == f
 			if !effective && !q.All {
@@ -95,29 +96,29 @@ func (d *decider) listFeeds(q *Query, within *pkey, list []Listed, total int, at
 		}
 		first := 0
 		if f.Name == q.After.Feed {
-			first = f.List.behind(keyOf(q.After.Prefix))
+			first = f.List.indexAfter(newPrefixKey(q.After.Prefix))
 		}
-		if !f.List.eachTouching(within, first, add) {
+		if !f.List.eachOverlapping(within, first, add) {
 			break
 		}
 	}
 	return list, total
 }
 
-// filter has the conditions of a Query that a node alone can fulfil.
-type filter struct {
+// queryFilter holds the conditions of a Query that can be checked on a record alone.
+type queryFilter struct {
 	kinds  [Disallow + 1]bool
 	causes [Manual + 1]bool
-	within *pkey
+	within *prefixKey
 	since  uint32
 }
 
-func (q *Query) filter() (f filter) {
+func (q *Query) newFilter() (f queryFilter) {
 	for c := range f.causes {
 		f.causes[c] = q.Cause == NoCause || q.Cause == Cause(c)
 	}
 	for _, k := range q.Kinds {
-		if k != 0 && k <= Disallow { // 0 is an unused node
+		if k != 0 && k <= Disallow { // kind 0 marks an unused record
 			f.kinds[k] = true
 		}
 	}
@@ -125,55 +126,57 @@ func (q *Query) filter() (f filter) {
 		f.kinds[Block] = true
 	}
 	if q.Within.IsValid() {
-		k := keyOf(q.Within)
+		k := newPrefixKey(q.Within)
 		f.within = &k
 	}
-	f.since = floor32(q.Since)
+	f.since = floorUnix32(q.Since)
 	return f
 }
 
-func (f *filter) has(n *node) bool {
-	return f.kinds[n.kind] && f.causes[n.cause] && n.since >= f.since && (f.within == nil || f.touches(n))
+func (f *queryFilter) matches(n *record) bool {
+	return f.kinds[n.kind] && f.causes[n.cause] && n.since >= f.since && (f.within == nil || f.overlaps(n))
 }
 
-func (f *filter) touches(n *node) bool { return f.within.covers(n.key()) || n.key().covers(*f.within) }
+func (f *queryFilter) overlaps(n *record) bool {
+	return f.within.covers(n.key()) || n.key().covers(*f.within)
+}
 
-// Allowed reports whether a person has allowed exactly p, and the allow has neither ended nor been taken back. A manual block
-// may override the allow. Then List does not return it.
+// Allowed reports whether there is a manual allow for exactly p that has neither expired nor been revoked. This
+// includes an allow that a manual block overrides, which List does not return.
 func (t *Table) Allowed(p netip.Prefix, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := t.records.head(keyOf(p)); i != 0; i = t.records.at(i).next {
-		if n := t.records.at(i); n.kind == Allow && !n.ended(unix32(now)) && !t.allows.takenBack(n) && !t.origins.hides(n) {
+	for i := t.records.firstRecord(newPrefixKey(p)); i != 0; i = t.records.at(i).next {
+		if n := t.records.at(i); n.kind == Allow && !n.isExpired(ceilUnix32(now)) && !t.allows.isRevoked(n) && !t.origins.isIgnored(n) {
 			return true
 		}
 	}
 	return false
 }
 
-// Inside returns the standing blocks strictly inside p, the newest first, and their number. It returns at most limit blocks; 0
-// is no limit. About and Decide return what covers p.
+// Inside returns the active blocks strictly inside p, newest first, and their total number. It returns at most limit
+// blocks; 0 means no limit. For entries that cover p, use CoveringEntries or Decide.
 func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	at := unix32(now)
-	t.tally.update(at)
-	found := newest{records: &t.records, limit: limit}
-	t.records.inside(keyOf(p), func(o pkey) bool {
-		for i := t.records.head(o); i != 0; i = t.records.at(i).next {
-			if n := t.records.at(i); n.kind == Block && n.counted && !n.ended(at) {
+	at := ceilUnix32(now)
+	t.counter.recountIfStale(at)
+	found := newestCollector{records: &t.records, limit: limit}
+	t.records.eachInside(newPrefixKey(p), func(o prefixKey) bool {
+		for i := t.records.firstRecord(o); i != 0; i = t.records.at(i).next {
+			if n := t.records.at(i); n.kind == Block && n.counted && !n.isExpired(at) {
 				found.add(i)
 			}
 		}
 		return true
 	})
 	var list []Entry
-	for _, i := range found.sort() {
+	for _, i := range found.sortedIDs() {
 		list = append(list, t.records.entry(i))
 	}
 	for _, f := range t.decider.feeds {
-		f.List.eachInside(keyOf(p), func(o pkey) bool {
-			if o != keyOf(p) && !f.ended(at) {
+		f.List.eachInside(newPrefixKey(p), func(o prefixKey) bool {
+			if o != newPrefixKey(p) && !f.isExpired(at) {
 				if found.total++; limit == 0 || len(list) < limit {
 					list = append(list, f.entry(t.origins.self().name, o))
 				}
@@ -184,47 +187,49 @@ func (t *Table) Inside(p netip.Prefix, limit int, now time.Time) ([]Entry, int) 
 	return list, found.total
 }
 
-// newest collects the nodes with the latest stamps. It never has many more than twice the limit.
-type newest struct {
-	records *records
-	limit   int   // 0: no limit
-	after   Place // only nodes after this place
-	list    []stamped
-	floor   Stamp // there are enough nodes with later stamps
-	total   int
+// newestCollector collects the records with the latest timestamps. It holds little more than twice its limit at any
+// time.
+type newestCollector struct {
+	records  *recordSet
+	limit    int   // maximum number of results; 0 means no limit
+	after    Place // collect only records after this cursor
+	list     []timedRecord
+	minStamp Stamp // records older than this cannot be among the results
+	total    int
 }
 
-// stamped is a node with its stamp, so that most comparisons need not look at the node.
-type stamped struct {
+// timedRecord pairs a record ID with its timestamp, so that most comparisons need not load the record.
+type timedRecord struct {
 	stamp Stamp
-	i     uint32
+	id    uint32
 }
 
-func (c *newest) add(i uint32) {
+func (c *newestCollector) add(i uint32) {
 	n := c.records.at(i)
-	if a := &c.after; a.Stamp != 0 && (n.stamp > a.Stamp || n.stamp == a.Stamp && comparePlaces(c.records.place(i), *a) <= 0) {
+	if a := &c.after; a.Stamp != 0 && (n.stamp > a.Stamp || n.stamp == a.Stamp && compareCursors(c.records.cursor(i), *a) <= 0) {
 		return
 	}
 	c.total++
-	if n.stamp < c.floor {
+	if n.stamp < c.minStamp {
 		return
 	}
-	if c.list = append(c.list, stamped{n.stamp, i}); c.limit > 0 && len(c.list) >= 2*c.limit+64 {
-		c.cut()
+	if c.list = append(c.list, timedRecord{n.stamp, i}); c.limit > 0 && len(c.list) >= 2*c.limit+64 {
+		c.truncate()
 	}
 }
 
-// compare puts the newest first.
-func (c *newest) compare(a, b stamped) int {
+// compare orders records newest first.
+func (c *newestCollector) compare(a, b timedRecord) int {
 	if a.stamp != b.stamp {
 		return cmp.Compare(b.stamp, a.stamp)
 	}
-	return comparePlaces(c.records.place(a.i), c.records.place(b.i))
+	return compareCursors(c.records.cursor(a.id), c.records.cursor(b.id))
 }
 
-// cut removes the nodes beyond the limit. It is called often if the oldest nodes come first, so it does not sort: it moves the last node
-// that stays to its place, and the newer ones before it (Hoare's quickselect).
-func (c *newest) cut() {
+// truncate drops the records beyond the limit. It runs often when records arrive oldest first, so it uses Hoare's
+// quickselect instead of a full sort: the last retained record moves to its final position, with all newer ones before
+// it.
+func (c *newestCollector) truncate() {
 	part, last := c.list, c.limit-1
 	for len(part) > 1 {
 		pivot, i, j := part[len(part)/2], 0, len(part)-1
@@ -250,18 +255,18 @@ func (c *newest) cut() {
 		}
 	}
 	c.list = c.list[:c.limit]
-	c.floor = c.list[c.limit-1].stamp
+	c.minStamp = c.list[c.limit-1].stamp
 }
 
-// sort returns the nodes, the newest first, and not more than the limit.
-func (c *newest) sort() []uint32 {
+// sortedIDs returns the IDs of the collected records, newest first, up to the limit.
+func (c *newestCollector) sortedIDs() []uint32 {
 	slices.SortFunc(c.list, c.compare)
 	if c.limit > 0 && len(c.list) > c.limit {
 		c.list = c.list[:c.limit]
 	}
 	numbers := make([]uint32, len(c.list))
 	for n, s := range c.list {
-		numbers[n] = s.i
+		numbers[n] = s.id
 	}
 	return numbers
 }

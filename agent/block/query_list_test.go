@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// parts reads a list in parts. It writes and parses each place in between.
-func parts(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) {
+// listPaged reads a list page by page, passing each cursor through its JSON encoding.
+func listPaged(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) {
 	t.Helper()
 	for {
 		rows, total := tab.List(q, now)
@@ -19,7 +19,7 @@ func parts(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) {
 			return all
 		}
 		if len(rows) == 0 {
-			t.Fatalf("%d more, and none of them", total)
+			t.Fatalf("got an empty page although %d entries remain", total)
 		}
 		b, err := json.Marshal(rows[len(rows)-1].Place())
 		if err = errors.Join(err, json.Unmarshal(b, &q.After)); err != nil {
@@ -28,14 +28,14 @@ func parts(t *testing.T, tab *Table, q Query, now time.Time) (all []Listed) {
 	}
 }
 
-// TestListInParts: together, the parts have all entries, also if entries have the same stamp, and where the feeds begin.
-func TestListInParts(t *testing.T) {
+// TestPagedListReturnsEveryEntry includes entries with equal timestamps and the boundary between entries and feeds.
+func TestPagedListReturnsEveryEntry(t *testing.T) {
 	tab, _ := newTable(t)
 	for i := range 300 {
-		e := auto("198.18.0.1", Dictionary, time.Hour, t0)
-		e.Prefix = v4(i * 7 % 300)
-		apply(t, tab, e, t0)
-		e.Origin, e.Stamp, e.Epoch, e.Seq = "mx2", StampAt(t0), 1, uint64(i+1) // all have the same stamp
+		e := autoBlock("198.18.0.1", Dictionary, time.Hour, t0)
+		e.Prefix = nthIPv4(i * 7 % 300)
+		mustApply(t, tab, e, t0)
+		e.Origin, e.Stamp, e.Epoch, e.Seq = "mx2", StampAt(t0), 1, uint64(i+1) // all peer entries share one timestamp
 		if _, err := tab.Merge(e, t0); err != nil {
 			t.Fatal(err)
 		}
@@ -51,23 +51,22 @@ func TestListInParts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, q := range []Query{{}, {Cause: Feed}, {Within: pfx("203.0.0.0/19")}, {Within: pfx("203.0.7.97")}, {Origin: "mx2"}, {Within: pfx("0.0.0.0/0")}} {
+	for _, q := range []Query{{}, {Cause: Feed}, {Within: mustPrefix("203.0.0.0/19")}, {Within: mustPrefix("203.0.7.97")}, {Origin: "mx2"}, {Within: mustPrefix("0.0.0.0/0")}} {
 		whole, total := tab.List(q, t0)
 		if len(whole) == 0 || total != len(whole) {
 			t.Errorf("%+v: %d of %d", q, len(whole), total)
 		}
 		for _, q.Limit = range []int{1, 7, 50, 100, 299, 1000} {
-			if got := parts(t, tab, q, t0); !reflect.DeepEqual(got, whole) {
-				t.Errorf("%+v: %d entries in parts, %d in one", q, len(got), len(whole))
+			if got := listPaged(t, tab, q, t0); !reflect.DeepEqual(got, whole) {
+				t.Errorf("%+v: %d entries when paged, %d in a single call", q, len(got), len(whole))
 			}
 		}
 	}
 }
 
-// TestListOfAnyOrder: the order in which the entries came into the table does not matter.
-func TestListOfAnyOrder(t *testing.T) {
+func TestListOrderIsIndependentOfInsertionOrder(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	want, _ := fill(t, nil, 2000).List(Query{}, t0)
+	want, _ := newFilledTable(t, nil, 2000).List(Query{}, t0)
 	for range 5 {
 		tab := New(Options{Origin: "mx1"})
 		for _, i := range r.Perm(len(want)) {
@@ -76,17 +75,18 @@ func TestListOfAnyOrder(t *testing.T) {
 			}
 		}
 		for _, limit := range []int{10, 100, 900} {
-			if got := parts(t, tab, Query{Limit: limit}, t0); !reflect.DeepEqual(got, want) {
-				t.Errorf("in parts of %d: %d entries, want %d in their order", limit, len(got), len(want))
+			if got := listPaged(t, tab, Query{Limit: limit}, t0); !reflect.DeepEqual(got, want) {
+				t.Errorf("page size %d: %d entries, want %d in the original order", limit, len(got), len(want))
 			}
 		}
 	}
 }
 
-// TestAllowedByHand: an allow that a manual block overrides still exists, and can be taken back.
-func TestAllowedByHand(t *testing.T) {
+// TestAllowedReportsOverriddenManualAllow checks that an allow still exists, and can be revoked, while a manual block
+// overrides it.
+func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 	tab, _ := newTable(t)
-	p, at := pfx("198.51.100.7"), t0
+	p, at := mustPrefix("198.51.100.7"), t0
 	for _, step := range []struct {
 		kind Kind
 		want bool
@@ -96,20 +96,21 @@ func TestAllowedByHand(t *testing.T) {
 		if step.kind == Block {
 			e.Cause, e.Scope = Manual, ScopeAll
 		}
-		apply(t, tab, e, at)
+		mustApply(t, tab, e, at)
 		if got := tab.Allowed(p, at); got != step.want {
 			t.Errorf("after %s: %v", step.kind, got)
 		}
 	}
-	if tab.Allowed(pfx("198.51.100.0/24"), at) || tab.Allowed(p, at.Add(2*time.Hour)) {
-		t.Error("another prefix, or after its time")
+	if tab.Allowed(mustPrefix("198.51.100.0/24"), at) || tab.Allowed(p, at.Add(2*time.Hour)) {
+		t.Error("Allowed is true for a different prefix or an expired allow")
 	}
 }
 
-// BenchmarkListAll reads a million entries in parts, as mxshieldctl does. After a start they may stand in the table in either order.
+// BenchmarkListAll pages through a million entries, as mxshieldctl does. After a restart, they may be stored either
+// oldest first or newest first.
 func BenchmarkListAll(b *testing.B) {
 	const n = 1 << 20
-	upwards := fill(b, new(drain), n)
+	upwards := newFilledTable(b, new(discardSink), n)
 	all, _ := upwards.List(Query{}, t0)
 	downwards := New(Options{Origin: "mx1"})
 	for i := range all {

@@ -5,28 +5,29 @@ import (
 	"time"
 )
 
-// A Blocked is a prefix with a block, for those who count blocks.
+// A Blocked is a blocked prefix and its cause, as reported by Walk for aggregation.
 type Blocked struct {
 	Prefix netip.Prefix
 	Cause  Cause
 }
 
-// walkStep is how many nodes, or prefixes of a feed, are looked at while the table is locked. That takes some milliseconds.
-const walkStep = 1 << 13
+// walkBatchSize is the number of records or feed prefixes examined per acquisition of the table lock. A batch takes a
+// few milliseconds.
+const walkBatchSize = 1 << 13
 
-// Walk calls visit with part after part of the blocks that List would return, in no order. A prefix that several entries of the same
-// cause block comes once. The table can be used in the meantime; what comes or goes then may be missing. The slice is valid during the
-// call only.
+// Walk calls visit with successive batches of the blocks that List would return, in no particular order. A prefix
+// blocked by several entries with the same cause is reported once. The table remains usable during the walk, and
+// entries added or removed meanwhile may be missed. The slice passed to visit is valid only during the call.
 func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	q.Kinds = nil
-	wanted, at, part := q.filter(), unix32(now), make([]Blocked, 0, walkStep)
+	wanted, at, part := q.newFilter(), ceilUnix32(now), make([]Blocked, 0, walkBatchSize)
 	for from := uint32(1); from != 0; {
 		part = part[:0]
 		from = t.walkEntries(&q, &wanted, from, at, &part)
 		visit(part)
 	}
 	if q.Cause != Feed && (q.Cause != NoCause || !q.Within.IsValid()) {
-		return // as in List
+		return // like List, skip feeds unless the query sets Cause or Within
 	}
 	t.mu.Lock()
 	all, own := t.decider.feeds, t.origins.self().name
@@ -43,39 +44,41 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	}
 }
 
-// walkEntries adds the blocks among some nodes to part. It returns the node to go on with, or 0 at the end.
-func (t *Table) walkEntries(q *Query, wanted *filter, from, at uint32, part *[]Blocked) uint32 {
+// walkEntries appends the matching blocks in one batch of records to part. It returns the ID at which to continue, or 0
+// at the end.
+func (t *Table) walkEntries(q *Query, wanted *queryFilter, from, at uint32, part *[]Blocked) uint32 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.tally.update(at)
-	match := func(i uint32, n *node) bool {
-		if !wanted.has(n) || q.Origin != "" && t.origins.of(n).name != q.Origin {
+	t.counter.recountIfStale(at)
+	match := func(i uint32, n *record) bool {
+		if !wanted.matches(n) || q.Origin != "" && t.origins.originOf(n).name != q.Origin {
 			return false
 		}
 		if q.All {
 			return true
 		}
-		if n.ended(at) || !n.counted {
+		if n.isExpired(at) || !n.counted {
 			return false
 		}
 		o := t.decider.decide(n.key(), at)
 		return t.decider.inEffect(i, &o, at)
 	}
-	for i := from; i <= t.records.used; i++ {
-		if i == from+walkStep {
+	for i := from; i <= t.records.maxID; i++ {
+		if i == from+walkBatchSize {
 			return i
 		}
 		n := t.records.at(i)
-		if match(i, n) && !t.walked(i, n, match) {
+		if match(i, n) && !t.hasEarlierMatch(i, n, match) {
 			*part = append(*part, Blocked{n.key().prefix(), n.cause})
 		}
 	}
 	return 0
 }
 
-// walked reports whether an entry before i in the list of its prefix stands for it.
-func (t *Table) walked(i uint32, n *node, match func(uint32, *node) bool) bool {
-	for j := t.records.head(n.key()); j != i; {
+// hasEarlierMatch reports whether a matching record with the same prefix and cause precedes record i in the prefix's
+// linked list.
+func (t *Table) hasEarlierMatch(i uint32, n *record, match func(uint32, *record) bool) bool {
+	for j := t.records.firstRecord(n.key()); j != i; {
 		m := t.records.at(j)
 		if m.cause == n.cause && match(j, m) {
 			return true
@@ -85,17 +88,17 @@ func (t *Table) walked(i uint32, n *node, match func(uint32, *node) bool) bool {
 	return false
 }
 
-// walkFeed does what walkEntries does, for the prefixes of a feed from number from on.
-func (t *Table) walkFeed(f *feed, q *Query, within *pkey, from int, at uint32, part *[]Blocked) (next int, more bool) {
+// walkFeed is like walkEntries, but for the prefixes of a feed, starting at index from.
+func (t *Table) walkFeed(f *activeFeed, q *Query, within *prefixKey, from int, at uint32, part *[]Blocked) (next int, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	left := walkStep
-	more = !f.List.eachTouching(within, from, func(k pkey) bool {
+	left := walkBatchSize
+	more = !f.List.eachOverlapping(within, from, func(k prefixKey) bool {
 		if left == 0 {
 			return false
 		}
 		left--
-		next = f.List.behind(k)
+		next = f.List.indexAfter(k)
 		if o := t.decider.decide(k, at); q.All || o.drop && o.feed == f {
 			*part = append(*part, Blocked{k.prefix(), Feed})
 		}

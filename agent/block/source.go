@@ -2,12 +2,12 @@ package block
 
 import "net/netip"
 
-// SourceBits6 is the length of the IPv6 network that counts as one source, unless block.ipv6_prefix in the config says
-// otherwise. A host can use any address of its /64, and a new one each day (RFC 8981).
+// SourceBits6 is the default length of the IPv6 prefix that counts as one source; block.ipv6_prefix in the config
+// overrides it. A host can use any address in its /64, and a new one each day (RFC 8981).
 const SourceBits6 = 64
 
-// SourceOf returns the prefix that counts as one source, and is scored, shared and blocked as a whole. This is a single IPv4
-// address, or the IPv6 network of bits6 bits around an address.
+// SourceOf returns the source that a belongs to: the prefix that is scored, replicated and blocked as a unit. That is
+// the address itself for IPv4, and the enclosing network of length bits6 for IPv6.
 func SourceOf(a netip.Addr, bits6 int) netip.Prefix {
 	a = a.Unmap()
 	bits := 32

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSourceOf(t *testing.T) {
+func TestSourceOfGroupsIPv6ByPrefix(t *testing.T) {
 	for a, want := range map[string]string{
 		"192.0.2.7":           "192.0.2.7/32",
 		"::ffff:192.0.2.7":    "192.0.2.7/32",
@@ -20,6 +20,6 @@ func TestSourceOf(t *testing.T) {
 		t.Errorf("with /56: %s", got)
 	}
 	if got := SourceOf(netip.Addr{}, SourceBits6); got.IsValid() {
-		t.Errorf("no address counts as %s", got)
+		t.Errorf("the zero address counts as %s", got)
 	}
 }

@@ -1,22 +1,22 @@
 package block
 
-// Grounds say in a few bytes why an automatic block was made. Unlike a Reason they go to all nodes. Package score writes and reads
-// them. The table only bounds their length, because another node can send anything.
+// Grounds is a compact evidence summary that explains an automatic block. Unlike Entry.Reason, it is replicated to all
+// nodes. Package score encodes and decodes it. The table only limits its length, because a peer can send anything.
 type Grounds string
 
-// MaxGrounds is the most bytes that Grounds can have.
+// MaxGrounds is the maximum length of a Grounds value in bytes.
 const MaxGrounds = 32
 
-// Groundless calls visit for each log of another node that has automatic blocks without Grounds. The first and the last of these have the
-// numbers from and to. visit must not call the table.
+// EachMissingEvidence calls visit for each peer log that has automatic blocks without an evidence summary. from and to
+// are the lowest and highest sequence numbers of those blocks. visit must not use the table.
 func (t *Table) Groundless(visit func(origin string, epoch, from, to uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	type ends struct{ from, to uint64 }
 	found := make([]ends, len(t.origins.logs))
-	for i := uint32(1); i <= t.records.used; i++ {
+	for i := uint32(1); i <= t.records.maxID; i++ {
 		n := t.records.at(i)
-		if !n.automatic() || n.marks&(grounded|listed) != 0 || n.seq == 0 || t.origins.idOf(n) == 0 {
+		if !n.isAutomatic() || n.flags&(flagHasEvidence|flagDNSBLOnly) != 0 || n.seq == 0 || t.origins.originID(n) == 0 {
 			continue
 		}
 		if e := &found[n.log]; e.from == 0 {
@@ -32,73 +32,76 @@ func (t *Table) Groundless(visit func(origin string, epoch, from, to uint64)) {
 	}
 }
 
-// account is what a node has in place of its hits if there are grounds too. Most blocks of an attack have the same, so each account is
-// stored once, and a node has its number.
-type account struct {
+// evidence is the hit count and evidence summary of a block. Most blocks in an attack share the same values, so each
+// distinct value is interned, and a record stores its ID in the hits field.
+type evidence struct {
 	hits    uint32
-	grounds Grounds
+	summary Grounds
 }
 
-// accounts are the accounts in use. They are bounded, because one member of a cluster could invent a new one for each block.
-type accounts struct {
-	list []accountUse // by number
-	ids  map[account]uint32
+// evidencePool interns evidence values with reference counting. Its size is bounded, because a peer could invent a new
+// value for every block.
+type evidencePool struct {
+	list []evidenceRef // indexed by evidence ID
+	ids  map[evidence]uint32
 	free []uint32
 }
 
-type accountUse struct {
-	account
-	nodes uint32 // how many nodes have it; 0: unused
+type evidenceRef struct {
+	evidence
+	refCount uint32 // number of records that use this value; 0 if the slot is free
 }
 
-// maxAccounts is how many accounts can be in use. Further blocks are stored without their grounds. They take some 30 MB at most.
-const maxAccounts = 1 << 18
+// maxEvidenceValues limits the distinct values in an evidencePool, and so its memory to about 30 MB. Beyond that,
+// blocks are stored without their evidence summary.
+const maxEvidenceValues = 1 << 18
 
-// take returns the number of an account for one more node. It returns false if there is no room.
-func (x *accounts) take(a account) (uint32, bool) {
-	if id, ok := x.ids[a]; ok {
-		x.list[id].nodes++
+// acquire returns the ID of a and increments its reference count. It returns false if the pool is full.
+func (pool *evidencePool) acquire(a evidence) (uint32, bool) {
+	if id, ok := pool.ids[a]; ok {
+		pool.list[id].refCount++
 		return id, true
 	}
 	var id uint32
-	switch n := len(x.free); {
+	switch n := len(pool.free); {
 	case n > 0:
-		id, x.free = x.free[n-1], x.free[:n-1]
-	case len(x.list) < maxAccounts:
-		id, x.list = uint32(len(x.list)), append(x.list, accountUse{})
+		id, pool.free = pool.free[n-1], pool.free[:n-1]
+	case len(pool.list) < maxEvidenceValues:
+		id, pool.list = uint32(len(pool.list)), append(pool.list, evidenceRef{})
 	default:
 		return 0, false
 	}
-	if x.ids == nil {
-		x.ids = map[account]uint32{}
+	if pool.ids == nil {
+		pool.ids = map[evidence]uint32{}
 	}
-	x.list[id], x.ids[a] = accountUse{a, 1}, id
+	pool.list[id], pool.ids[a] = evidenceRef{a, 1}, id
 	return id, true
 }
 
-// open gives n, which has plain hits, an account with these grounds. If there is no room, n stays as it is.
-func (x *accounts) open(n *node, g Grounds) {
+// attach replaces the plain hit count of n with a reference to interned evidence with summary g. If the pool is full, n
+// is left unchanged.
+func (pool *evidencePool) attach(n *record, g Grounds) {
 	if g == "" {
 		return
 	}
-	if id, ok := x.take(account{n.hits, g}); ok {
-		n.hits, n.marks = id, n.marks|grounded
+	if id, ok := pool.acquire(evidence{n.hits, g}); ok {
+		n.hits, n.flags = id, n.flags|flagHasEvidence
 	}
 }
 
-// give returns what a node took.
-func (x *accounts) give(id uint32) {
-	use := &x.list[id]
-	if use.nodes--; use.nodes == 0 {
-		delete(x.ids, use.account)
-		*use, x.free = accountUse{}, append(x.free, id)
+// release decrements the reference count of an evidence ID, and frees the ID when the count reaches zero.
+func (pool *evidencePool) release(id uint32) {
+	use := &pool.list[id]
+	if use.refCount--; use.refCount == 0 {
+		delete(pool.ids, use.evidence)
+		*use, pool.free = evidenceRef{}, append(pool.free, id)
 	}
 }
 
-// accountOf returns the hits and the grounds of n.
-func (x *accounts) accountOf(n *node) account {
-	if n.marks&grounded != 0 {
-		return x.list[n.hits].account
+// evidenceOf returns the hit count and evidence summary of n.
+func (pool *evidencePool) evidenceOf(n *record) evidence {
+	if n.flags&flagHasEvidence != 0 {
+		return pool.list[n.hits].evidence
 	}
-	return account{hits: n.hits}
+	return evidence{hits: n.hits}
 }

@@ -1,45 +1,45 @@
 package block
 
-// records stores the entries as nodes, and finds them by prefix. The nodes of one prefix are a linked list that begins at its
-// head.
-type records struct {
-	nodes
-	origins *origins
-	heads   index
-	have    [2]lengths        // number of prefixes by family and length
-	long    map[uint64][]pkey // the prefixes longer than /64, by their /64
-	reasons map[uint32]string // by node; only manual entries have one
-	accounts
-	found []uint32 // memory that covering uses again
+// recordSet stores records and finds them by prefix. The records of one prefix form a linked list, whose head is in the
+// index.
+type recordSet struct {
+	recordPool
+	origins      *originRegistry
+	index        prefixIndex
+	lengths      [2]lengthCounts        // number of prefixes by family and length
+	longPrefixes map[uint64][]prefixKey // IPv6 prefixes longer than /64, keyed by their /64
+	reasons      map[uint32]string      // operator comments on manual entries, by record ID
+	evidencePool
+	scratch []uint32 // scratch buffer reused by covering
 }
 
-func newRecords(o *origins) records {
-	return records{origins: o, heads: newIndex(), long: map[uint64][]pkey{}, reasons: map[uint32]string{}}
+func newRecordSet(o *originRegistry) recordSet {
+	return recordSet{origins: o, index: newPrefixIndex(), longPrefixes: map[uint64][]prefixKey{}, reasons: map[uint32]string{}}
 }
 
-// role distinguishes the entries of one prefix.
-type role struct {
+// recordRole distinguishes the records that share a prefix.
+type recordRole struct {
 	origin    uint16
 	kind      Kind
-	automatic bool // manual blocks have another role
+	automatic bool // separates automatic from manual blocks
 	local     bool
-	list      uint16
-	early     bool // an entry that must wait is stored beside the one in force
+	dnsblID   uint16
+	future    bool // a future-dated entry is stored alongside the one in effect
 }
 
-func roleOf(e *Entry, origin uint16) role {
-	return role{origin: origin, kind: e.Kind, automatic: e.Automatic(), local: e.Local, list: e.List}
+func entryRole(e *Entry, origin uint16) recordRole {
+	return recordRole{origin: origin, kind: e.Kind, automatic: e.Automatic(), local: e.Local, dnsblID: e.List}
 }
 
-// head returns the first node of exactly k, or 0.
-func (r *records) head(k pkey) uint32 { return r.heads.get(&r.nodes, k) }
+// firstRecord returns the ID of the first record with exactly the prefix k, or 0.
+func (r *recordSet) firstRecord(k prefixKey) uint32 { return r.index.get(&r.recordPool, k) }
 
-// find returns the node of exactly k with that role.
-func (r *records) find(k pkey, want role) (uint32, bool) {
-	for i := r.head(k); i != 0; {
+// find returns the ID of the record with exactly the prefix k and the given role.
+func (r *recordSet) find(k prefixKey, want recordRole) (uint32, bool) {
+	for i := r.firstRecord(k); i != 0; {
 		n := r.at(i)
-		if n.kind == want.kind && n.automatic() == want.automatic && (n.marks&early != 0) == want.early &&
-			(n.marks&local != 0) == want.local && n.list() == want.list && r.origins.idOf(n) == want.origin {
+		if n.kind == want.kind && n.isAutomatic() == want.automatic && (n.flags&flagFuture != 0) == want.future &&
+			(n.flags&flagLocal != 0) == want.local && n.dnsblID() == want.dnsblID && r.origins.originID(n) == want.origin {
 			return i, true
 		}
 		i = n.next
@@ -47,23 +47,23 @@ func (r *records) find(k pkey, want role) (uint32, bool) {
 	return 0, false
 }
 
-// add creates a node for k.
-func (r *records) add(k pkey, kind Kind) uint32 {
-	head, i := r.head(k), r.nodes.take()
-	*r.at(i) = node{hi: k.hi, lo: k.lo, bits: k.bits, kind: kind, next: head}
-	if r.heads.set(&r.nodes, k, i) {
-		r.have[family(k)].add(k.bits, 1)
+// add allocates a record for k and returns its ID.
+func (r *recordSet) add(k prefixKey, kind Kind) uint32 {
+	head, i := r.firstRecord(k), r.recordPool.alloc()
+	*r.at(i) = record{hi: k.hi, lo: k.lo, bits: k.bits, kind: kind, next: head}
+	if r.index.set(&r.recordPool, k, i) {
+		r.lengths[familyIndex(k)].add(k.bits, 1)
 		if !k.is4() && k.bits > 64 {
-			r.long[k.hi] = append(r.long[k.hi], k)
+			r.longPrefixes[k.hi] = append(r.longPrefixes[k.hi], k)
 		}
 	}
 	return i
 }
 
-// remove removes node i.
-func (r *records) remove(i uint32) {
+// remove unlinks and frees record i.
+func (r *recordSet) remove(i uint32) {
 	k, next := r.at(i).key(), r.at(i).next
-	switch head := r.head(k); {
+	switch head := r.firstRecord(k); {
 	case head != i:
 		before := r.at(head)
 		for before.next != i {
@@ -71,28 +71,29 @@ func (r *records) remove(i uint32) {
 		}
 		before.next = next
 	case next != 0:
-		r.heads.set(&r.nodes, k, next)
+		r.index.set(&r.recordPool, k, next)
 	default:
-		r.heads.remove(&r.nodes, k)
-		r.have[family(k)].add(k.bits, -1)
+		r.index.remove(&r.recordPool, k)
+		r.lengths[familyIndex(k)].add(k.bits, -1)
 		if !k.is4() && k.bits > 64 {
 			r.removeLong(k)
 		}
 	}
 	delete(r.reasons, i)
-	r.forgetAccount(r.at(i))
-	r.nodes.give(i)
+	r.releaseEvidence(r.at(i))
+	r.recordPool.release(i)
 }
 
-// forgetAccount must be called before n is replaced or removed.
-func (r *records) forgetAccount(n *node) {
-	if n.marks&grounded != 0 {
-		r.accounts.give(n.hits)
+// releaseEvidence drops the reference from n to its interned evidence. It must be called before n is replaced or
+// removed.
+func (r *recordSet) releaseEvidence(n *record) {
+	if n.flags&flagHasEvidence != 0 {
+		r.evidencePool.release(n.hits)
 	}
 }
 
-func (r *records) removeLong(k pkey) {
-	list := r.long[k.hi]
+func (r *recordSet) removeLong(k prefixKey) {
+	list := r.longPrefixes[k.hi]
 	for j := range list {
 		if list[j] == k {
 			list[j] = list[len(list)-1]
@@ -100,101 +101,102 @@ func (r *records) removeLong(k pkey) {
 			break
 		}
 	}
-	if r.long[k.hi] = list; len(list) == 0 {
-		delete(r.long, k.hi)
+	if r.longPrefixes[k.hi] = list; len(list) == 0 {
+		delete(r.longPrefixes, k.hi)
 	}
 }
 
-func (r *records) entry(i uint32) (e Entry) {
+func (r *recordSet) entry(i uint32) (e Entry) {
 	n := r.at(i)
-	n.tell(&e, r.origins.of(n).name, r.origins.logs[n.log].epoch, &r.accounts)
+	n.fillEntry(&e, r.origins.originOf(n).name, r.origins.logs[n.log].epoch, &r.evidencePool)
 	e.Reason = r.reasons[i]
 	return e
 }
 
-// covering returns the nodes that count here and whose prefix covers k, the widest first. The slice is valid until the next
-// call.
-func (r *records) covering(k pkey) []uint32 { return r.cover(k, false) }
+// covering returns the IDs of the records whose prefix covers k, widest first, excluding ignored records. The slice is
+// valid until the next call.
+func (r *recordSet) covering(k prefixKey) []uint32 { return r.collectCovering(k, false) }
 
-// allCovering also returns the nodes that do not count here.
-func (r *records) allCovering(k pkey) []uint32 { return r.cover(k, true) }
+// allCovering is like covering, but includes records that are ignored on this node.
+func (r *recordSet) allCovering(k prefixKey) []uint32 { return r.collectCovering(k, true) }
 
-func (r *records) cover(k pkey, hidden bool) []uint32 {
-	r.found = r.found[:0]
-	r.have[family(k)].around(k, func(w pkey) {
-		for i := r.head(w); i != 0; {
+func (r *recordSet) collectCovering(k prefixKey, hidden bool) []uint32 {
+	r.scratch = r.scratch[:0]
+	r.lengths[familyIndex(k)].eachCovering(k, func(w prefixKey) {
+		for i := r.firstRecord(w); i != 0; {
 			n := r.at(i)
-			if hidden || !r.origins.hides(n) {
-				r.found = append(r.found, i)
+			if hidden || !r.origins.isIgnored(n) {
+				r.scratch = append(r.scratch, i)
 			}
 			i = n.next
 		}
 	})
-	return r.found
+	return r.scratch
 }
 
-// eachAround calls visit for the prefixes that cover k and have entries, the widest first.
-func (r *records) eachAround(k pkey, visit func(pkey)) {
-	r.have[family(k)].around(k, func(w pkey) {
-		if r.head(w) != 0 {
+// eachCovering calls visit for each prefix that covers k and has entries, widest first.
+func (r *recordSet) eachCovering(k prefixKey, visit func(prefixKey)) {
+	r.lengths[familyIndex(k)].eachCovering(k, func(w prefixKey) {
+		if r.firstRecord(w) != 0 {
 			visit(w)
 		}
 	})
 }
 
-// insideCost returns how many look-ups inside makes for k. It tries every prefix that could exist, in the lengths in use, or it
-// walks over the table if that takes less. A /24 takes some hundred look-ups, a /16 up to 131,071, and an IPv6 /56 the 511
-// between it and its /64s. There are few prefixes longer than /64, so they are in lists by their /64.
-func (r *records) insideCost(k pkey) int {
-	have, cost := &r.have[family(k)].count, 1
-	for l := k.bits + 1; l <= probed(k) && cost <= r.live; l++ {
+// insideCost returns the number of lookups that eachInside makes for k. eachInside either probes every possible prefix
+// of the lengths in use, or scans the table if that is cheaper. A /24 takes a few hundred lookups, a /16 up to 131,071,
+// and an IPv6 /56 takes 511 to reach its /64s. Prefixes longer than /64 are rare, so they are kept in lists keyed by
+// their /64.
+func (r *recordSet) insideCost(k prefixKey) int {
+	have, cost := &r.lengths[familyIndex(k)].count, 1
+	for l := k.bits + 1; l <= maxProbeBits(k) && cost <= r.live; l++ {
 		if have[l] > 0 {
 			cost += 1 << min(l-k.bits, 32)
 		}
 	}
 	if !k.is4() && k.bits < 64 {
-		cost += min(len(r.long), 1<<min(64-k.bits, 32))
+		cost += min(len(r.longPrefixes), 1<<min(64-k.bits, 32))
 	}
 	return min(cost, r.live)
 }
 
-// probed returns the length up to which inside looks up prefixes one by one.
-func probed(k pkey) uint8 {
+// maxProbeBits returns the longest prefix length that eachInside probes individually.
+func maxProbeBits(k prefixKey) uint8 {
 	if k.is4() {
 		return 128
 	}
 	return 64
 }
 
-// inside calls visit for every prefix strictly inside k that has entries, until visit returns false. visit must not change the
-// table.
-func (r *records) inside(k pkey, visit func(pkey) bool) {
+// eachInside calls visit for every prefix strictly inside k that has entries, until visit returns false. visit must not
+// modify the table.
+func (r *recordSet) eachInside(k prefixKey, visit func(prefixKey) bool) {
 	if r.insideCost(k) >= r.live {
-		r.scan(k, visit)
+		r.scanInside(k, visit)
 	} else {
-		r.probe(k, visit)
+		r.probeInside(k, visit)
 	}
 }
 
-// scan does what inside does, by a walk over the table.
-func (r *records) scan(k pkey, visit func(pkey) bool) {
-	for i := uint32(1); i <= r.used; i++ {
+// scanInside implements eachInside by scanning the whole table.
+func (r *recordSet) scanInside(k prefixKey, visit func(prefixKey) bool) {
+	for i := uint32(1); i <= r.maxID; i++ {
 		n := r.at(i)
 		if n.kind == 0 || n.bits <= k.bits {
 			continue
 		}
-		if o := n.key(); k.covers(o) && r.head(o) == i && !visit(o) {
+		if o := n.key(); k.covers(o) && r.firstRecord(o) == i && !visit(o) {
 			return
 		}
 	}
 }
 
-// probe does what inside does, by look-ups.
-func (r *records) probe(k pkey, visit func(pkey) bool) {
-	have := &r.have[family(k)].count
-	for l := k.bits + 1; l <= probed(k); l++ {
+// probeInside implements eachInside by looking up each candidate prefix.
+func (r *recordSet) probeInside(k prefixKey, visit func(prefixKey) bool) {
+	have := &r.lengths[familyIndex(k)].count
+	for l := k.bits + 1; l <= maxProbeBits(k); l++ {
 		for j := uint64(0); have[l] > 0 && j < 1<<(l-k.bits); j++ {
-			if o := k.child(l, j); r.head(o) != 0 && !visit(o) {
+			if o := k.child(l, j); r.firstRecord(o) != 0 && !visit(o) {
 				return
 			}
 		}
@@ -204,10 +206,10 @@ func (r *records) probe(k pkey, visit func(pkey) bool) {
 	}
 }
 
-// probeLong does what probe does, for the prefixes longer than /64.
-func (r *records) probeLong(k pkey, visit func(pkey) bool) {
+// probeLong is the part of probeInside that handles prefixes longer than /64.
+func (r *recordSet) probeLong(k prefixKey, visit func(prefixKey) bool) {
 	list := func(hi uint64) bool {
-		for _, o := range r.long[hi] {
+		for _, o := range r.longPrefixes[hi] {
 			if o != k && k.covers(o) && !visit(o) {
 				return false
 			}
@@ -217,14 +219,14 @@ func (r *records) probeLong(k pkey, visit func(pkey) bool) {
 	switch n := uint64(1) << (64 - min(k.bits, 64)); {
 	case k.bits >= 64:
 		list(k.hi)
-	case n <= uint64(len(r.long)):
+	case n <= uint64(len(r.longPrefixes)):
 		for j := range n {
 			if !list(k.hi | j) {
 				return
 			}
 		}
 	default:
-		for hi := range r.long {
+		for hi := range r.longPrefixes {
 			if !list(hi) {
 				return
 			}
@@ -233,14 +235,14 @@ func (r *records) probeLong(k pkey, visit func(pkey) bool) {
 }
 
 // eachPrefix calls visit for every prefix that has entries, until visit returns false.
-func (r *records) eachPrefix(visit func(pkey) bool) {
-	r.heads.each(func(i uint32) bool { return visit(r.at(i).key()) })
+func (r *recordSet) eachPrefix(visit func(prefixKey) bool) {
+	r.index.each(func(i uint32) bool { return visit(r.at(i).key()) })
 }
 
-// eachOf calls visit for the nodes of one origin.
-func (r *records) eachOf(origin uint16, visit func(uint32, *node)) {
-	for i := uint32(1); i <= r.used; i++ {
-		if n := r.at(i); n.kind != 0 && r.origins.idOf(n) == origin {
+// eachFromOrigin calls visit for each record created by the given origin.
+func (r *recordSet) eachFromOrigin(origin uint16, visit func(uint32, *record)) {
+	for i := uint32(1); i <= r.maxID; i++ {
+		if n := r.at(i); n.kind != 0 && r.origins.originID(n) == origin {
 			visit(i, n)
 		}
 	}

@@ -13,21 +13,21 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestIndexAgainstMap: the index finds the same keys as a map, with collisions, after removals and while it grows.
-func TestIndexAgainstMap(t *testing.T) {
+// TestPrefixIndexMatchesMap compares the index with a Go map through collisions, removals and growth.
+func TestPrefixIndexMatchesMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var s nodes
-		x, want := newIndex(), map[pkey]uint32{}
+		var s recordPool
+		x, want := newPrefixIndex(), map[prefixKey]uint32{}
 		for range rapid.IntRange(1, 400).Draw(t, "steps") {
 			bits := rapid.SampledFrom([]int{24, 29, 32}).Draw(t, "bits")
-			k := keyOf(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, rapid.Byte().Draw(t, "a") % 8, rapid.Byte().Draw(t, "b")}), bits))
+			k := newPrefixKey(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, rapid.Byte().Draw(t, "a") % 8, rapid.Byte().Draw(t, "b")}), bits))
 			if i, ok := want[k]; ok {
 				x.remove(&s, k)
-				s.give(i)
+				s.release(i)
 				delete(want, k)
 			} else {
-				i := s.take()
-				*s.at(i) = node{hi: k.hi, lo: k.lo, bits: k.bits, kind: Block}
+				i := s.alloc()
+				*s.at(i) = record{hi: k.hi, lo: k.lo, bits: k.bits, kind: Block}
 				x.set(&s, k, i)
 				want[k] = i
 			}
@@ -46,8 +46,8 @@ func TestIndexAgainstMap(t *testing.T) {
 	})
 }
 
-// TestInsideAgainstScan: probing finds exactly what a walk over the table finds, before and after removals.
-func TestInsideAgainstScan(t *testing.T) {
+// TestProbeInsideMatchesFullScan compares the two search strategies before and after removals.
+func TestProbeInsideMatchesFullScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	tab := New(Options{Origin: "mx1"})
 	draw := func() netip.Prefix {
@@ -58,22 +58,22 @@ func TestInsideAgainstScan(t *testing.T) {
 		a := [16]byte{0x20, 1, 0xd, 0xb8, 0, byte(r.IntN(2)), byte(r.IntN(3)), byte(r.IntN(3)), 15: byte(r.IntN(3))}
 		return netip.PrefixFrom(netip.AddrFrom16(a), []int{32, 44, 48, 52, 56, 60, 64, 64, 80, 128}[r.IntN(10)]).Masked()
 	}
-	collect := func(k pkey, f func(pkey, func(pkey) bool)) (list []pkey) {
-		f(k, func(o pkey) bool { list = append(list, o); return true })
-		slices.SortFunc(list, comparePkey)
+	collect := func(k prefixKey, f func(prefixKey, func(prefixKey) bool)) (list []prefixKey) {
+		f(k, func(o prefixKey) bool { list = append(list, o); return true })
+		slices.SortFunc(list, comparePrefixKeys)
 		return list
 	}
 	check := func() {
 		for range 200 {
-			k := keyOf(draw())
+			k := newPrefixKey(draw())
 			if k.bits < 48 {
-				continue // 2^20 look-ups and more: inside walks over the table then
+				continue // probing would need 2^20 lookups or more, so eachInside scans instead
 			}
-			probed, walked := collect(k, tab.records.probe), collect(k, tab.records.scan)
+			probed, walked := collect(k, tab.records.probeInside), collect(k, tab.records.scanInside)
 			if !slices.Equal(probed, walked) {
-				t.Fatalf("inside %v: probing finds %d, a walk %d", k.prefix(), len(probed), len(walked))
+				t.Fatalf("inside %v: probing finds %d, scanning %d", k.prefix(), len(probed), len(walked))
 			}
-			if got := collect(k, tab.records.inside); !slices.Equal(got, walked) {
+			if got := collect(k, tab.records.eachInside); !slices.Equal(got, walked) {
 				t.Fatalf("inside %v: %d, want %d", k.prefix(), len(got), len(walked))
 			}
 		}
@@ -83,7 +83,7 @@ func TestInsideAgainstScan(t *testing.T) {
 		if r.IntN(2) == 0 {
 			e.Until = t0.Add(time.Hour)
 		}
-		apply(t, tab, e, t0)
+		mustApply(t, tab, e, t0)
 	}
 	check()
 	tab.Expire(t0.Add(2 * time.Hour))
@@ -94,17 +94,18 @@ func TestInsideAgainstScan(t *testing.T) {
 	}
 }
 
-func v4(i int) netip.Prefix {
+func nthIPv4(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, byte(18 + i>>16), byte(i >> 8), byte(i)}), 32)
 }
 
-// fill makes a table with n automatic blocks of single addresses. Each ends a little later than the one before.
-func fill(tb testing.TB, s Sink, n int) *Table {
+// newFilledTable returns a table with n automatic blocks of single addresses. Each expires slightly later than the
+// previous one.
+func newFilledTable(tb testing.TB, s Sink, n int) *Table {
 	tab := New(Options{Origin: "mx1", Sink: s})
 	_ = tab.SetNever(BuiltinNever(false), t0)
-	e := auto("198.51.100.7", Dictionary, 0, t0)
+	e := autoBlock("198.51.100.7", Dictionary, 0, t0)
 	for i := range n {
-		e.Prefix, e.Until = v4(i), t0.Add(time.Hour+time.Duration(i)*10*time.Millisecond)
+		e.Prefix, e.Until = nthIPv4(i), t0.Add(time.Hour+time.Duration(i)*10*time.Millisecond)
 		if _, err := tab.Apply(e, t0); err != nil {
 			tb.Fatal(err)
 		}
@@ -116,25 +117,24 @@ func fill(tb testing.TB, s Sink, n int) *Table {
 	return tab
 }
 
-// drain is a Sink that accepts everything.
-type drain struct{ n int }
+// discardSink is a Sink that only counts its calls.
+type discardSink struct{ n int }
 
-func (d *drain) Set(netip.Prefix, uint8, time.Time) error { d.n++; return nil }
-func (d *drain) Remove(netip.Prefix) error                { d.n++; return nil }
+func (d *discardSink) Set(netip.Prefix, uint8, time.Time) error { d.n++; return nil }
+func (d *discardSink) Remove(netip.Prefix) error                { d.n++; return nil }
 
-// TestManyEntries: the counts of a large table remain right while blocks are made, end and are cleared. BenchmarkTable measures
-// the time.
-func TestManyEntries(t *testing.T) {
+// TestCountsStayCorrectInLargeTable creates, expires and unblocks many entries. BenchmarkTable measures the speed.
+func TestCountsStayCorrectInLargeTable(t *testing.T) {
 	if testing.Short() {
 		t.Skip("short")
 	}
 	n := 200_000
-	tab := fill(t, new(drain), n)
-	tab.keep = 0
+	tab := newFilledTable(t, new(discardSink), n)
+	tab.maxRetainedManual = 0
 	at := t0.Add(time.Minute)
 	for i := range 1000 {
-		apply(t, tab, auto(fmt.Sprintf("2001:db8:%x:%x00::/56", i>>8, i&255), Dictionary, time.Hour, at), at)
-		apply(t, tab, auto(fmt.Sprintf("203.0.%d.0/24", i%256), Dictionary, time.Hour, at), at)
+		mustApply(t, tab, autoBlock(fmt.Sprintf("2001:db8:%x:%x00::/56", i>>8, i&255), Dictionary, time.Hour, at), at)
+		mustApply(t, tab, autoBlock(fmt.Sprintf("203.0.%d.0/24", i%256), Dictionary, time.Hour, at), at)
 		if c := tab.Count(at); c.Blocks != n+i+1+min(i+1, 256) {
 			t.Fatalf("after %d of each: %+v", i+1, c)
 		}
@@ -149,13 +149,14 @@ func TestManyEntries(t *testing.T) {
 		clears = append(clears, netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), 32))
 	}
 	for _, p := range clears {
-		apply(t, tab, Entry{Prefix: p, Kind: Clear, Until: t0.Add(2 * time.Hour)}, end)
+		mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: t0.Add(2 * time.Hour)}, end)
 	}
 	late := end.Add(8 * 24 * time.Hour)
-	for i := range n { // these blocks are still in force when the clears might be removed
-		e := auto("198.51.100.7", Dictionary, 72*time.Hour, late)
-		e.Prefix = v4(i)
-		apply(t, tab, e, late)
+	// These blocks are still active when the unblock records become removable.
+	for i := range n {
+		e := autoBlock("198.51.100.7", Dictionary, 72*time.Hour, late)
+		e.Prefix = nthIPv4(i)
+		mustApply(t, tab, e, late)
 	}
 	tab.Drain()
 	for range 10 {
@@ -166,14 +167,13 @@ func TestManyEntries(t *testing.T) {
 	}
 }
 
-// TestExpireIsBounded: if many entries end at once, they are removed in parts.
-func TestExpireIsBounded(t *testing.T) {
+func TestExpireLimitsRemovalsPerCall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("short")
 	}
-	tab := fill(t, nil, expireMost+10)
+	tab := newFilledTable(t, nil, maxExpirePerCall+10)
 	end := t0.Add(7 * 24 * time.Hour)
-	if a, b, c := tab.Expire(end), tab.Expire(end), tab.Expire(end); a != expireMost || b != 10 || c != 0 {
+	if a, b, c := tab.Expire(end), tab.Expire(end), tab.Expire(end); a != maxExpirePerCall || b != 10 || c != 0 {
 		t.Errorf("removed %d, %d, %d", a, b, c)
 	}
 }
@@ -184,21 +184,21 @@ func BenchmarkTableMemory(b *testing.B) {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		tab := fill(b, nil, n)
+		tab := newFilledTable(b, nil, n)
 		runtime.GC()
 		runtime.ReadMemStats(&after)
 		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/n, "bytes/entry")
 		runtime.KeepAlive(tab)
 	}
-	if s := unsafe.Sizeof(node{}); s != 56 {
-		b.Errorf("a node has %d bytes", s)
+	if s := unsafe.Sizeof(record{}); s != 56 {
+		b.Errorf("a record takes %d bytes, want 56", s)
 	}
 }
 
-// BenchmarkTable measures what the agent does with a table of a million entries.
+// BenchmarkTable measures the agent's typical operations on a table with a million entries.
 func BenchmarkTable(b *testing.B) {
 	const n = 1 << 20
-	tab := fill(b, new(drain), n)
+	tab := newFilledTable(b, new(discardSink), n)
 	at := t0.Add(time.Minute)
 	for _, bench := range []struct {
 		name string
@@ -206,26 +206,26 @@ func BenchmarkTable(b *testing.B) {
 	}{
 		{"count", func(int) { tab.Count(at) }},
 		{"list 100", func(int) { tab.List(Query{Limit: 100}, at) }},
-		{"decide", func(i int) { tab.Decide(v4(i%n), at) }},
-		{"block 24", func(i int) { _, _ = tab.Apply(auto("203.0.113.0/24", Dictionary, time.Hour, at), at) }},
-		{"block 56", func(i int) { _, _ = tab.Apply(auto("2001:db8:1::/56", Dictionary, time.Hour, at), at) }},
-		{"inside 16", func(i int) { tab.Inside(pfx("198.18.0.0/16"), 100, at) }},
+		{"decide", func(i int) { tab.Decide(nthIPv4(i%n), at) }},
+		{"block 24", func(i int) { _, _ = tab.Apply(autoBlock("203.0.113.0/24", Dictionary, time.Hour, at), at) }},
+		{"block 56", func(i int) { _, _ = tab.Apply(autoBlock("2001:db8:1::/56", Dictionary, time.Hour, at), at) }},
+		{"inside 16", func(i int) { tab.Inside(mustPrefix("198.18.0.0/16"), 100, at) }},
 		{"resync", func(i int) { _, _ = resync(tab, nil, at, false) }},
 		{"resync same", func(i int) {
 			_, _ = tab.ResyncEach(func(yield func(Enforced) bool) error {
 				for i := range n {
-					yield(Enforced{v4(i), 1, t0.Add(time.Hour + time.Duration(i)*10*time.Millisecond)})
+					yield(Enforced{nthIPv4(i), 1, t0.Add(time.Hour + time.Duration(i)*10*time.Millisecond)})
 				}
 				return nil
 			}, at, true)
 		}},
 		{"load", func(i int) {
-			fresh := New(Options{Origin: "mx1"})
-			e := auto("198.51.100.7", Dictionary, time.Hour, t0)
+			isNew := New(Options{Origin: "mx1"})
+			e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 			e.Origin, e.Since, e.Stamp = "mx1", t0, StampAt(t0)
 			for i := range n {
-				e.Prefix = v4(i)
-				_, _ = fresh.Load(e)
+				e.Prefix = nthIPv4(i)
+				_, _ = isNew.Load(e)
 			}
 		}},
 	} {
@@ -234,15 +234,15 @@ func BenchmarkTable(b *testing.B) {
 			i := 0
 			for b.Loop() {
 				bench.f(i)
-				tab.ledger.unsaved = journal{}
+				tab.store.unsaved = journal{}
 				i++
 			}
 		})
 	}
 }
 
-// TestNeverAround: around finds the widest rule that covers the prefix, in the right address family.
-func TestNeverAround(t *testing.T) {
+// TestNeverRuleLookupFindsWidestCoveringRule also checks that a rule never matches the other address family.
+func TestNeverRuleLookupFindsWidestCoveringRule(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	draw := func() netip.Prefix {
 		if r.IntN(2) == 0 {
@@ -250,22 +250,23 @@ func TestNeverAround(t *testing.T) {
 			return netip.PrefixFrom(a, 8+r.IntN(25)).Masked()
 		}
 		a := netip.AddrFrom16([16]byte{1: byte(r.IntN(2)), 5: byte(r.IntN(3)), 15: byte(r.IntN(3))})
-		return netip.PrefixFrom(a, 8+r.IntN(121)).Masked() // ::/8 begins before the range of IPv4-mapped addresses and ends after it
+		// The prefix may be ::/8, which numerically encloses the IPv4-mapped range.
+		return netip.PrefixFrom(a, 8+r.IntN(121)).Masked()
 	}
 	for range 2000 {
 		var list []Never
 		for range r.IntN(8) {
 			list = append(list, Never{Prefix: draw(), Rule: "test"})
 		}
-		s, p := newNeverSet(list), draw()
+		s, p := newNeverRuleSet(list), draw()
 		var want netip.Prefix
 		for _, n := range list {
 			if n.Prefix.Bits() <= p.Bits() && n.Prefix.Contains(p.Addr()) && (!want.IsValid() || n.Prefix.Bits() < want.Bits()) {
 				want = n.Prefix
 			}
 		}
-		if got := s.around(keyOf(p)); (got != nil) != want.IsValid() || got != nil && got.Prefix != want {
-			t.Fatalf("around %s of %v: %v, want %s", p, list, got, want)
+		if got := s.absoluteRule(newPrefixKey(p)); (got != nil) != want.IsValid() || got != nil && got.Prefix != want {
+			t.Fatalf("rule covering %s in %v: %v, want %s", p, list, got, want)
 		}
 	}
 }

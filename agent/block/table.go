@@ -6,60 +6,46 @@ import (
 	"time"
 )
 
-// Options of a Table.
+// Options configures a Table.
 type Options struct {
 	Origin string // this node's name, 1 to 255 bytes
-	Sink   Sink   // nil: nothing is enforced (dry run)
-	// Epoch is the number of the present epoch of this node. It must be a new one if the state file may lack numbers that this
-	// node has given (NewEpoch makes one). 0: the node was never in a cluster.
+	Sink   Sink   // nil means that nothing is enforced (dry run)
+	// Epoch is this node's current epoch. It must be a new one (see NewEpoch) if the state file may lack sequence
+	// numbers that this node has assigned. 0 means that the node has never been in a cluster.
 	Epoch uint64
-	// MaxEntries is how many entries the table can have. If it is full, automatic blocks are refused. 0: 2,097,152.
+	// MaxEntries is the capacity of the table. When it is full, automatic blocks are rejected. 0 means 2,097,152.
 	MaxEntries int
-	// Budget is how many automatic blocks of each other origin are enforced. Zero: DefaultBudget.
+	// Budget limits how many of each peer's automatic blocks are enforced. The zero value means DefaultBudget.
 	Budget Budget
-	// Uptime is a monotonic clock, with which the table notices that the wall clock was set. nil: the table uses the monotonic
-	// readings of the times that Expire gets. The times of time.Now and of tickers have one.
+	// Uptime is a monotonic clock that the table uses to detect wall clock steps. If it is nil, the table uses the
+	// monotonic readings of the times passed to Expire. Times from time.Now and from tickers have such a reading.
 	Uptime func() time.Duration
-	// Deprecated: it has no effect.
+	// Deprecated: Fault has no effect.
 	Fault Fault
 }
 
-// Fault broke a rule of the table in release 0.1.0, for its simulator.
-//
-// Deprecated: it has no effect.
-type Fault uint8
-
-// Deprecated: they have no effect.
-const (
-	NoFault Fault = iota
-	FaultForgetClears
-	FaultNoHold
-	FaultLastWriter
-	FaultArrivalBudget
-)
-
-// ErrFull refuses an automatic block because the table has MaxEntries entries.
+// ErrFull rejects an automatic block because the table already has MaxEntries entries.
 var ErrFull = errors.New("the block table is full")
 
-// Table is safe for concurrent use. Its parts have no locks of their own, because mu guards them all.
+// Table is the block table. It is safe for concurrent use; mu guards all of its components.
 type Table struct {
 	mu       sync.Mutex
-	origins  origins
-	records  records
-	ledger   ledger
-	trust    trust
+	origins  originRegistry
+	records  recordSet
+	store    entryStore
+	trust    originTrust
 	decider  decider
-	tally    tally
-	allows   allowList
+	counter  entryCounts
+	allows   allowlistSync
 	enforcer enforcer
-	watched  watched
+	changes  changeLog
 
-	watchPaused chan struct{} // not nil while Watch reports an empty set; closed when that ends
-	wall        wallClock
+	watchPaused chan struct{} // non-nil while Watch is paused; closed on resume
+	wallClock   wallClock
 
-	keep    int    // how many entries of people are kept after their end
-	merged  []pkey // memory that mergeSome uses again
-	expired uint32 // the last time for which Expire has told the Sink what ended
+	maxRetainedManual int         // number of manual entries up to which expired ones are retained
+	mergeScratch      []prefixKey // scratch buffer reused by mergeBatch
+	lastExpire        uint32      // last time at which Expire applied all expiries to the Sink
 }
 
 // New returns an empty table.
@@ -70,82 +56,82 @@ func New(o Options) *Table {
 	if o.Budget == (Budget{}) {
 		o.Budget = DefaultBudget
 	}
-	t := &Table{keep: MaxManual / 2, wall: wallClock{uptime: o.Uptime}}
-	t.origins = newOrigins(o.Origin, o.Epoch, o.Budget)
-	t.records = newRecords(&t.origins)
-	t.decider = decider{records: &t.records, never: newNeverSet(nil)}
-	t.watched = watched{decider: &t.decider}
-	t.tally = tally{decider: &t.decider, wake: &t.ledger.wake, watched: &t.watched}
-	t.allows = newAllowList(&t.decider, o.Sink)
-	t.enforcer = enforcer{decider: &t.decider, tally: &t.tally, allows: &t.allows, watched: &t.watched, out: writer{o.Sink, map[pkey]error{}}}
-	t.ledger = ledger{
-		records: &t.records, origins: &t.origins, tally: &t.tally, allows: &t.allows,
-		clears: originClears{origins: &t.origins}, max: o.MaxEntries, linger: map[uint32]uint32{},
+	t := &Table{maxRetainedManual: MaxManual / 2, wallClock: wallClock{uptime: o.Uptime}}
+	t.origins = newOriginRegistry(o.Origin, o.Epoch, o.Budget)
+	t.records = newRecordSet(&t.origins)
+	t.decider = decider{records: &t.records, never: newNeverRuleSet(nil)}
+	t.changes = changeLog{decider: &t.decider}
+	t.counter = entryCounts{decider: &t.decider, nextSweep: &t.store.nextSweep, changes: &t.changes}
+	t.allows = newAllowlistSync(&t.decider, o.Sink)
+	t.enforcer = enforcer{decider: &t.decider, counter: &t.counter, allows: &t.allows, changes: &t.changes, out: sinkWriter{o.Sink, map[prefixKey]error{}}}
+	t.store = entryStore{
+		records: &t.records, origins: &t.origins, counter: &t.counter, allows: &t.allows,
+		originClears: originClearSet{origins: &t.origins}, maxEntries: o.MaxEntries, retainUntil: map[uint32]uint32{},
 	}
-	t.trust = trust{ledger: &t.ledger, enforcer: &t.enforcer}
+	t.trust = originTrust{store: &t.store, enforcer: &t.enforcer}
 	return t
 }
 
-// Load adds an entry of the state file. The Sink gets it at the next ResyncEach.
+// Load restores an entry from the state file. The next ResyncEach writes it to the Sink.
 func (t *Table) Load(e Entry) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	i, err := t.ledger.merge(&e, 0)
+	i, err := t.store.merge(&e, 0)
 	if err == nil {
-		t.wall.load(e.Stamp.Time())
+		t.wallClock.observePersisted(e.Stamp.Time())
 	}
-	t.tally.stale = true
+	t.counter.stale = true
 	return i != 0, err
 }
 
-// Drain returns the entries that were made or merged since the last call, for the state file.
+// Drain returns the entries created or merged since the last call, so that the caller can persist them.
 func (t *Table) Drain() []Entry {
 	t.mu.Lock()
-	unsaved, origins := t.ledger.unsaved, t.origins.list
-	t.ledger.unsaved = journal{}
+	unsaved, origins := t.store.unsaved, t.origins.list
+	t.store.unsaved = journal{}
 	t.mu.Unlock()
-	return unsaved.entries(origins) // names never change, and others are only added behind them
+	return unsaved.entries(origins) // safe without the lock: origin names never change, and the list is append-only
 }
 
-// Holds reports whether the table has an entry with e's key: e itself, a newer or an older one. If it has none, the entry has
-// ended, and the state file can forget it.
+// Contains reports whether the table has an entry with the same key as e, whether identical, newer or older. If not,
+// the entry has expired and can be deleted from the state file.
 func (t *Table) Holds(e *Entry) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.ledger.holds(e)
+	return t.store.contains(e)
 }
 
-// Entries returns the entries for a new state file, in parts. from is 0 for the first part, and then the last value of next. A
-// part has about most entries. Entries that are made or removed in the meantime may be missing or come twice. Drain returns
-// them later, and what Drain returns is right.
-func (t *Table) Entries(from uint32, most int) (list []Entry, next uint32) {
+// Entries returns one batch of about limit entries, for writing a new state file. Pass 0 as from for the first batch,
+// and the previous value of next afterwards. Entries created or removed between calls may be missed or returned twice.
+// Drain returns them later, and its result is authoritative.
+func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if from == 0 {
-		list = t.ledger.clears.entries()
+		list = t.store.originClears.entries()
 	}
-	for next = from; next < t.records.used && len(list) < most; {
+	for next = from; next < t.records.maxID && len(list) < limit; {
 		next++
-		if n := t.records.at(next); n.kind != 0 && n.marks&local == 0 {
+		if n := t.records.at(next); n.kind != 0 && n.flags&flagLocal == 0 {
 			list = append(list, t.records.entry(next))
 		}
 	}
 	return list, next
 }
 
-// Lead returns how far the newest stamp is ahead of now. It is more than a moment if the wall clock was set back, or is behind
-// the clocks of other nodes.
+// ClockLead returns how far the newest timestamp is ahead of now. A significant lead means that the wall clock was set
+// back or lags the clocks of peers.
 func (t *Table) Lead(now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return max(0, t.ledger.clock.last.Time().Sub(now))
+	return max(0, t.store.clock.last.Time().Sub(now))
 }
 
-// Newest returns the time of the newest stamp. It is zero if there is none.
+// Newest returns the time of the newest timestamp in the table, or the zero time if there is none.
 func (t *Table) Newest() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n := max(t.ledger.clock.last, t.ledger.ahead); n != 0 {
+	if n := max(t.store.clock.last, t.store.maxLoadedStamp); n != 0 {
 		return n.Time()
 	}
 	return time.Time{}

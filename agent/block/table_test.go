@@ -17,39 +17,38 @@ import (
 
 var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
-// lpm is a Sink that does what the interface asks for, in the simplest way: the longest prefix that contains an address
-// decides.
-type lpm struct {
+// fakeSink is a naive Sink implementation: the longest prefix that contains an address decides.
+type fakeSink struct {
 	set  map[netip.Prefix]Enforced
 	fail error
 	ops  []string
 }
 
-func newLPM() *lpm { return &lpm{set: map[netip.Prefix]Enforced{}} }
+func newFakeSink() *fakeSink { return &fakeSink{set: map[netip.Prefix]Enforced{}} }
 
-func (l *lpm) Set(p netip.Prefix, scope uint8, until time.Time) error {
-	if l.fail != nil {
-		return l.fail
+func (s *fakeSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
+	if s.fail != nil {
+		return s.fail
 	}
-	l.ops = append(l.ops, fmt.Sprintf("set %s %d", p, scope))
-	l.set[p] = Enforced{p, scope, until}
+	s.ops = append(s.ops, fmt.Sprintf("set %s %d", p, scope))
+	s.set[p] = Enforced{p, scope, until}
 	return nil
 }
 
-func (l *lpm) Remove(p netip.Prefix) error {
-	if l.fail != nil {
-		return l.fail
+func (s *fakeSink) Remove(p netip.Prefix) error {
+	if s.fail != nil {
+		return s.fail
 	}
-	if _, ok := l.set[p]; ok {
-		l.ops = append(l.ops, "remove "+p.String())
+	if _, ok := s.set[p]; ok {
+		s.ops = append(s.ops, "remove "+p.String())
 	}
-	delete(l.set, p)
+	delete(s.set, p)
 	return nil
 }
 
-func (l *lpm) scope(a netip.Addr, now time.Time) Scope {
+func (s *fakeSink) scope(a netip.Addr, now time.Time) Scope {
 	best := Enforced{}
-	for p, e := range l.set {
+	for p, e := range s.set {
 		if p.Contains(a) && (!best.Prefix.IsValid() || p.Bits() > best.Prefix.Bits()) {
 			best = e
 		}
@@ -60,14 +59,14 @@ func (l *lpm) scope(a netip.Addr, now time.Time) Scope {
 	return ScopeNone
 }
 
-func (l *lpm) all() (list []Enforced) {
-	for _, e := range l.set {
+func (s *fakeSink) all() (list []Enforced) {
+	for _, e := range s.set {
 		list = append(list, e)
 	}
 	return list
 }
 
-func pfx(s string) netip.Prefix {
+func mustPrefix(s string) netip.Prefix {
 	p, err := ParsePrefix(s)
 	if err != nil {
 		panic(err)
@@ -75,21 +74,21 @@ func pfx(s string) netip.Prefix {
 	return p
 }
 
-func auto(p string, c Cause, d time.Duration, at time.Time) Entry {
-	return Entry{Prefix: pfx(p), Kind: Block, Cause: c, Scope: c.Scope(), Until: at.Add(d), Hits: 10}
+func autoBlock(p string, c Cause, d time.Duration, at time.Time) Entry {
+	return Entry{Prefix: mustPrefix(p), Kind: Block, Cause: c, Scope: c.Scope(), Until: at.Add(d), Hits: 10}
 }
 
-func manual(p string, at time.Time) Entry {
-	return Entry{Prefix: pfx(p), Kind: Block, Cause: Manual, Scope: ScopeAll, Until: at}
+func manualBlock(p string, at time.Time) Entry {
+	return Entry{Prefix: mustPrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll, Until: at}
 }
 
-func newTable(t *testing.T, never ...string) (*Table, *lpm) {
+func newTable(t *testing.T, never ...string) (*Table, *fakeSink) {
 	t.Helper()
-	s := newLPM()
+	s := newFakeSink()
 	tab := New(Options{Origin: "mx1", Sink: s})
 	list := BuiltinNever(false)
 	for _, n := range never {
-		list = append(list, Never{Prefix: pfx(n), Rule: "own address"})
+		list = append(list, Never{Prefix: mustPrefix(n), Rule: "own address"})
 	}
 	if err := tab.SetNever(list, t0); err != nil {
 		t.Fatal(err)
@@ -97,12 +96,12 @@ func newTable(t *testing.T, never ...string) (*Table, *lpm) {
 	return tab, s
 }
 
-// resync calls ResyncEach with a list.
-func resync(tab *Table, kernel []Enforced, now time.Time, orphans bool) (int, error) {
-	return tab.ResyncEach(func(yield func(Enforced) bool) error { slices.Values(kernel)(yield); return nil }, now, orphans)
+// resync calls ResyncEach with the given slice as the contents of the Sink.
+func resync(tab *Table, kernel []Enforced, now time.Time, removeOrphans bool) (int, error) {
+	return tab.ResyncEach(func(yield func(Enforced) bool) error { slices.Values(kernel)(yield); return nil }, now, removeOrphans)
 }
 
-func apply(t *testing.T, tab *Table, e Entry, now time.Time) Result {
+func mustApply(t *testing.T, tab *Table, e Entry, now time.Time) Result {
 	t.Helper()
 	r, err := tab.Apply(e, now)
 	if err != nil {
@@ -111,10 +110,10 @@ func apply(t *testing.T, tab *Table, e Entry, now time.Time) Result {
 	return r
 }
 
-func TestUnblockInsideCIDR(t *testing.T) {
+func TestUnblockExemptsAddressInsideBlockedCIDR(t *testing.T) {
 	tab, s := newTable(t)
-	apply(t, tab, manual("198.51.100.0/24", time.Time{}), t0)
-	r := apply(t, tab, Entry{Prefix: pfx("198.51.100.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
+	mustApply(t, tab, manualBlock("198.51.100.0/24", time.Time{}), t0)
+	r := mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
 	if r.CancelledTotal != 1 {
 		t.Errorf("cancelled %d blocks, want 1", r.CancelledTotal)
 	}
@@ -124,44 +123,44 @@ func TestUnblockInsideCIDR(t *testing.T) {
 			t.Errorf("%s: kernel drops %s, want %s", a, got, want)
 		}
 	}
-	d := tab.Decide(pfx("198.51.100.7"), now)
+	d := tab.Decide(mustPrefix("198.51.100.7"), now)
 	if d.Drop || d.Rule != RuleCleared || d.By == nil || d.Clear == nil {
 		t.Errorf("decision %+v", d)
 	}
-	// A newer block of the single address is in force again.
-	apply(t, tab, manual("198.51.100.7", time.Time{}), now)
+	// A block that is newer than the unblock takes effect.
+	mustApply(t, tab, manualBlock("198.51.100.7", time.Time{}), now)
 	if s.scope(netip.MustParseAddr("198.51.100.7"), now) != ScopeAll {
-		t.Error("a block newer than the clear does not hold")
+		t.Error("a block newer than the unblock is not enforced")
 	}
 }
 
-func TestUnblockCIDROverSingles(t *testing.T) {
+func TestUnblockCIDRCancelsBlocksInsideIt(t *testing.T) {
 	tab, s := newTable(t)
 	for i := range 100 {
-		apply(t, tab, auto(fmt.Sprintf("198.51.100.%d", i), Dictionary, 72*time.Hour, t0), t0)
+		mustApply(t, tab, autoBlock(fmt.Sprintf("198.51.100.%d", i), Dictionary, 72*time.Hour, t0), t0)
 	}
 	for i := range 5 {
-		apply(t, tab, auto(fmt.Sprintf("2001:db8:1:%d::/64", i), Dictionary, 72*time.Hour, t0), t0)
+		mustApply(t, tab, autoBlock(fmt.Sprintf("2001:db8:1:%d::/64", i), Dictionary, 72*time.Hour, t0), t0)
 	}
-	r := apply(t, tab, Entry{Prefix: pfx("198.51.100.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
+	r := mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
 	if r.CancelledTotal != 100 {
 		t.Errorf("cancelled %d, want 100", r.CancelledTotal)
 	}
 	if n := len(s.set); n != 5 {
 		t.Errorf("the kernel holds %d prefixes, want the 5 of IPv6: %v", n, s.set)
 	}
-	apply(t, tab, Entry{Prefix: pfx("2001:db8::/32"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
+	mustApply(t, tab, Entry{Prefix: mustPrefix("2001:db8::/32"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
 	if n := len(s.set); n != 0 {
-		t.Errorf("the kernel holds %d prefixes after the second clear", n)
+		t.Errorf("the kernel holds %d prefixes after the second unblock", n)
 	}
 }
 
-func TestHoleInExact64(t *testing.T) {
+func TestAllowedAddressPassesInsideBlockedSlash64(t *testing.T) {
 	tab, s := newTable(t, "2001:db8:9::25")
 	now := t0
-	apply(t, tab, auto("2001:db8:5::/64", Dictionary, time.Hour, now), now)
-	apply(t, tab, Entry{Prefix: pfx("2001:db8:5::1"), Kind: Allow, Cause: Manual}, now)
-	r := apply(t, tab, auto("2001:db8:9::/64", Dictionary, time.Hour, now), now)
+	mustApply(t, tab, autoBlock("2001:db8:5::/64", Dictionary, time.Hour, now), now)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("2001:db8:5::1"), Kind: Allow, Cause: Manual}, now)
+	r := mustApply(t, tab, autoBlock("2001:db8:9::/64", Dictionary, time.Hour, now), now)
 	if len(r.Open) != 1 {
 		t.Errorf("open %v, want the own address", r.Open)
 	}
@@ -174,43 +173,43 @@ func TestHoleInExact64(t *testing.T) {
 	}
 }
 
-func TestHoldsAgainstAutomaticBlocks(t *testing.T) {
+func TestGracePeriodPreventsAutomaticBlocks(t *testing.T) {
 	tab, s := newTable(t)
 	now := t0
-	apply(t, tab, auto("203.0.113.7", Dictionary, 72*time.Hour, now), now)
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.7"), Kind: Clear, Until: now.Add(time.Hour)}, now.Add(time.Second))
-	_, err := tab.Apply(auto("203.0.113.7", Dictionary, 72*time.Hour, now), now.Add(30*time.Minute))
+	mustApply(t, tab, autoBlock("203.0.113.7", Dictionary, 72*time.Hour, now), now)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Clear, Until: now.Add(time.Hour)}, now.Add(time.Second))
+	_, err := tab.Apply(autoBlock("203.0.113.7", Dictionary, 72*time.Hour, now), now.Add(30*time.Minute))
 	var held *HeldError
 	if !errors.As(err, &held) {
-		t.Fatalf("automatic block during the hold: %v, want a HeldError", err)
+		t.Fatalf("automatic block during the grace period: %v, want a HeldError", err)
 	}
 	if len(s.set) != 0 {
 		t.Errorf("the kernel holds %v", s.set)
 	}
 	later := now.Add(61 * time.Minute)
-	apply(t, tab, auto("203.0.113.7", Dictionary, 72*time.Hour, later), later)
+	mustApply(t, tab, autoBlock("203.0.113.7", Dictionary, 72*time.Hour, later), later)
 	if s.scope(netip.MustParseAddr("203.0.113.7"), later) != ScopeMX {
-		t.Error("no block after the hold")
+		t.Error("no block after the grace period")
 	}
-	// A clear cancels an entry that another node made during its hold, also after the hold has ended.
-	e := auto("203.0.113.7", AuthBrute, 100*time.Hour, now)
+	// An unblock cancels a block that a peer created during the grace period, even after that period has ended.
+	e := autoBlock("203.0.113.7", AuthBrute, 100*time.Hour, now)
 	e.Origin, e.Stamp, e.Seq, e.Since = "mx2", StampAt(now.Add(20*time.Minute)), 1, now
 	if _, err := tab.Merge(e, later); err != nil {
 		t.Fatal(err)
 	}
-	if d := tab.Decide(pfx("203.0.113.7"), later); d.By.Origin != "mx1" || d.Scope != ScopeMX {
+	if d := tab.Decide(mustPrefix("203.0.113.7"), later); d.By.Origin != "mx1" || d.Scope != ScopeMX {
 		t.Errorf("decision by %s, scope %s", d.By.Origin, d.Scope)
 	}
 }
 
-func TestNever(t *testing.T) {
+func TestNeverBlockRulesPreventAllBlocks(t *testing.T) {
 	tab, s := newTable(t, "192.0.2.25")
-	if err := tab.SetNever(append(BuiltinNever(false), Never{Prefix: pfx("192.0.2.25"), Rule: "own address"},
-		Never{Prefix: pfx("203.0.113.0/24"), Rule: "allow in config line 4", Config: true}), t0); err != nil {
+	if err := tab.SetNever(append(BuiltinNever(false), Never{Prefix: mustPrefix("192.0.2.25"), Rule: "own address"},
+		Never{Prefix: mustPrefix("203.0.113.0/24"), Rule: "allow in config line 4", Config: true}), t0); err != nil {
 		t.Fatal(err)
 	}
 	for _, p := range []string{"192.0.2.25", "203.0.113.9", "203.0.113.0/25", "127.0.0.1", "10.1.2.3", "fe80::1", "::1", "224.0.0.1", "::ffff:10.0.0.1", "100.64.3.4", "fd00::1"} {
-		for _, e := range []Entry{manual(p, time.Time{}), auto(p, Dictionary, time.Hour, t0)} {
+		for _, e := range []Entry{manualBlock(p, time.Time{}), autoBlock(p, Dictionary, time.Hour, t0)} {
 			_, err := tab.Apply(e, t0)
 			var never *NeverError
 			if !errors.As(err, &never) && !(e.Automatic() && errors.Is(err, ErrPrefix)) {
@@ -223,11 +222,11 @@ func TestNever(t *testing.T) {
 			t.Errorf("clear %s: %v, want ErrPrefix", p, err)
 		}
 	}
-	if _, err := tab.Apply(auto("198.51.100.0/23", Dictionary, time.Hour, t0), t0); !errors.Is(err, ErrPrefix) {
+	if _, err := tab.Apply(autoBlock("198.51.100.0/23", Dictionary, time.Hour, t0), t0); !errors.Is(err, ErrPrefix) {
 		t.Errorf("automatic /23: %v", err)
 	}
-	// An entry in an edited state file cannot block them either.
-	e := manual("203.0.113.9", time.Time{})
+	// An entry from an edited state file cannot block an exempt address either.
+	e := manualBlock("203.0.113.9", time.Time{})
 	e.Origin, e.Stamp, e.Since = "mx1", StampAt(t0), t0
 	if _, err := tab.Load(e); err != nil {
 		t.Fatal(err)
@@ -235,11 +234,11 @@ func TestNever(t *testing.T) {
 	if _, err := resync(tab, nil, t0, true); err != nil || len(s.set) != 0 {
 		t.Errorf("the kernel holds %v, %v", s.set, err)
 	}
-	if d := tab.Decide(pfx("203.0.113.9"), t0); d.Drop || d.Rule != RuleConfig {
+	if d := tab.Decide(mustPrefix("203.0.113.9"), t0); d.Drop || d.Rule != RuleConfig {
 		t.Errorf("decision %+v", d)
 	}
-	// A blocked CIDR around them has holes for them. If a rule is removed, its hole is closed.
-	apply(t, tab, manual("192.0.2.0/24", time.Time{}), t0)
+	// A blocked CIDR gets an exception for each never-block rule inside it. Removing the rule removes the exception.
+	mustApply(t, tab, manualBlock("192.0.2.0/24", time.Time{}), t0)
 	own := netip.MustParseAddr("192.0.2.25")
 	if s.scope(own, t0) != ScopeNone || s.scope(own.Next(), t0) != ScopeAll {
 		t.Errorf("the kernel holds %v", s.set)
@@ -248,77 +247,78 @@ func TestNever(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.scope(own, t0) != ScopeAll {
-		t.Errorf("the hole of a rule that went is open: %v", s.set)
+		t.Errorf("the exception outlived its rule: %v", s.set)
 	}
 }
 
-// TestSenders: an allow by name prevents automatic blocks, and a person can still block one bad host of a large sender.
-func TestSenders(t *testing.T) {
+// TestSenderAllowlistPreventsOnlyAutomaticBlocks checks that an operator can still block one host of a large
+// allowlisted sender.
+func TestSenderAllowlistPreventsOnlyAutomaticBlocks(t *testing.T) {
 	tab, s := newTable(t)
 	host, other := netip.MustParseAddr("198.51.100.9"), netip.MustParseAddr("198.51.100.10")
-	apply(t, tab, auto("198.51.100.9", Dictionary, time.Hour, t0), t0) // made before the name was allowed
-	rule := Never{Prefix: pfx("198.51.100.0/25"), Rule: "spf:google.com", Sender: true}
+	mustApply(t, tab, autoBlock("198.51.100.9", Dictionary, time.Hour, t0), t0) // this block predates the allowlist entry
+	rule := Never{Prefix: mustPrefix("198.51.100.0/25"), Rule: "spf:google.com", Sender: true}
 	if err := tab.SetNever([]Never{rule}, t0); err != nil {
 		t.Fatal(err)
 	}
-	d := tab.Decide(pfx("198.51.100.9"), t0)
+	d := tab.Decide(mustPrefix("198.51.100.9"), t0)
 	if d.Drop || d.Rule != RuleSender || d.Never == nil || *d.Never != rule || d.By == nil || d.By.Cause != Dictionary {
 		t.Errorf("decision %+v", d)
 	}
 	if len(s.set) != 0 {
 		t.Errorf("the kernel holds %v", s.set)
 	}
-	_, err := tab.Apply(auto("198.51.100.10", Dictionary, time.Hour, t0), t0)
+	_, err := tab.Apply(autoBlock("198.51.100.10", Dictionary, time.Hour, t0), t0)
 	var never *NeverError
 	if !errors.As(err, &never) || never.By != rule || !strings.Contains(err.Error(), "spf:google.com") || !strings.Contains(never.HintText(), "block 198.51.100.10") {
 		t.Errorf("an automatic block: %v", err)
 	}
-	// An automatic block of the network around it leaves a hole, and a manual one does not.
-	r := apply(t, tab, auto("198.51.100.0/24", Dictionary, time.Hour, t0), t0)
+	// An automatic block of the enclosing network leaves an exception, but a manual block does not.
+	r := mustApply(t, tab, autoBlock("198.51.100.0/24", Dictionary, time.Hour, t0), t0)
 	if len(r.Open) != 1 || s.scope(host, t0) != ScopeNone || s.scope(netip.MustParseAddr("198.51.100.200"), t0) != ScopeMX {
 		t.Errorf("open %v, the kernel holds %v", r.Open, s.set)
 	}
-	apply(t, tab, manual("198.51.100.9", time.Time{}), t0)
+	mustApply(t, tab, manualBlock("198.51.100.9", time.Time{}), t0)
 	if s.scope(host, t0) != ScopeAll || s.scope(other, t0) != ScopeNone {
 		t.Errorf("one bad host: the kernel holds %v", s.set)
 	}
-	if r := apply(t, tab, manual("198.51.100.0/24", time.Time{}), t0); len(r.Open) != 0 || s.scope(other, t0) != ScopeAll {
+	if r := mustApply(t, tab, manualBlock("198.51.100.0/24", time.Time{}), t0); len(r.Open) != 0 || s.scope(other, t0) != ScopeAll {
 		t.Errorf("open %v, the kernel holds %v", r.Open, s.set)
 	}
-	// If the prefix is also an own address, it is never blocked at all.
+	// If the prefix is also one of this host's addresses, even manual blocks are rejected.
 	if err := tab.SetNever([]Never{rule, {Prefix: rule.Prefix, Rule: "own"}}, t0); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := tab.Apply(manual("198.51.100.9", time.Time{}), t0); !errors.As(err, &never) || never.By.Rule != "own" {
+	if _, err := tab.Apply(manualBlock("198.51.100.9", time.Time{}), t0); !errors.As(err, &never) || never.By.Rule != "own" {
 		t.Errorf("a manual block of an own address: %v", err)
 	}
 }
 
-// TestSomePorts: an allow by name for some ports keeps these open, and a person can still close them.
-func TestSomePorts(t *testing.T) {
+// TestPortLimitedAllowKeepsOnlyItsPortsOpen also checks that a manual block still closes those ports.
+func TestPortLimitedAllowKeepsOnlyItsPortsOpen(t *testing.T) {
 	tab, s := newTable(t)
 	nat := netip.MustParseAddr("198.51.100.9")
-	rule := Never{Prefix: pfx("198.51.100.9"), Rule: "people log in", Sender: true, Ports: ScopeSubmission}
+	rule := Never{Prefix: mustPrefix("198.51.100.9"), Rule: "people log in", Sender: true, Ports: ScopeSubmission}
 	if err := tab.SetNever([]Never{rule}, t0); err != nil {
 		t.Fatal(err)
 	}
-	r := apply(t, tab, auto("198.51.100.9", AuthBrute, time.Hour, t0), t0)
-	d := tab.Decide(pfx("198.51.100.9"), t0)
+	r := mustApply(t, tab, autoBlock("198.51.100.9", AuthBrute, time.Hour, t0), t0)
+	d := tab.Decide(mustPrefix("198.51.100.9"), t0)
 	if !d.Drop || d.Scope != ScopeMX || d.By == nil || d.By.Scope != ScopeAll || d.Never == nil || *d.Never != rule || r.Unenforced != "" || s.scope(nat, t0) != ScopeMX {
 		t.Errorf("%+v, the kernel holds %v", d, s.set)
 	}
-	// This is also true inside a blocked network, but not next to the allowed prefix.
-	net := auto("198.51.100.0/24", AuthBrute, time.Hour, t0)
-	if r = apply(t, tab, net, t0); len(r.Open) != 0 || s.scope(nat, t0) != ScopeMX || s.scope(nat.Next(), t0) != ScopeAll {
+	// The ports also stay open inside a blocked network, but only for the allowed prefix.
+	net := autoBlock("198.51.100.0/24", AuthBrute, time.Hour, t0)
+	if r = mustApply(t, tab, net, t0); len(r.Open) != 0 || s.scope(nat, t0) != ScopeMX || s.scope(nat.Next(), t0) != ScopeAll {
 		t.Errorf("open %v, the kernel holds %v", r.Open, s.set)
 	}
-	apply(t, tab, manual("198.51.100.9", time.Time{}), t0)
+	mustApply(t, tab, manualBlock("198.51.100.9", time.Time{}), t0)
 	if s.scope(nat, t0) != ScopeAll {
-		t.Errorf("by hand: the kernel holds %v", s.set)
+		t.Errorf("after a manual block, the kernel holds %v", s.set)
 	}
-	// If the rule is removed, the block is in force for all ports. If a rule for all ports is added, it is not in force.
+	// Without the rule, the block closes all ports. With a rule for all ports, it closes none.
 	tab, s = newTable(t)
-	apply(t, tab, net, t0)
+	mustApply(t, tab, net, t0)
 	for _, c := range []struct {
 		ports Scope
 		want  Scope
@@ -330,7 +330,7 @@ func TestSomePorts(t *testing.T) {
 		if s.scope(nat, t0) != c.want || s.scope(nat.Next(), t0) != ScopeAll {
 			t.Errorf("ports %s: the kernel holds %v", c.ports, s.set)
 		}
-		if d := tab.Decide(pfx("198.51.100.9"), t0); d.Drop != (c.want != ScopeNone) || !d.Drop && d.Rule != RuleSender {
+		if d := tab.Decide(mustPrefix("198.51.100.9"), t0); d.Drop != (c.want != ScopeNone) || !d.Drop && d.Rule != RuleSender {
 			t.Errorf("ports %s: %+v", c.ports, d)
 		}
 		if err := tab.SetNever(nil, t0); err != nil {
@@ -342,39 +342,39 @@ func TestSomePorts(t *testing.T) {
 	}
 }
 
-func TestFamiliesAreApart(t *testing.T) {
+func TestIPv6UnblockDoesNotAffectIPv4(t *testing.T) {
 	tab, s := newTable(t)
-	apply(t, tab, Entry{Prefix: netip.MustParsePrefix("::/32"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
-	apply(t, tab, auto("198.51.100.7", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: netip.MustParsePrefix("::/32"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
+	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
 	if s.scope(netip.MustParseAddr("198.51.100.7"), t0) != ScopeMX {
-		t.Error("a clear of ::/32 holds against an IPv4 block")
+		t.Error("an unblock of ::/32 cancelled an IPv4 block")
 	}
 }
 
-func TestManualBeatsAutomatic(t *testing.T) {
+func TestManualEntriesOverrideAutomaticBlocks(t *testing.T) {
 	tab, s := newTable(t)
 	a := netip.MustParseAddr("198.51.100.7")
-	apply(t, tab, auto("198.51.100.7", Dictionary, time.Hour, t0), t0)
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.0/24"), Kind: Allow, Cause: Manual}, t0)
+	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: Allow, Cause: Manual}, t0)
 	if s.scope(a, t0) != ScopeNone {
-		t.Error("an allow does not beat an automatic block")
+		t.Error("an allow does not override an automatic block")
 	}
-	apply(t, tab, manual("198.51.100.7", t0.Add(time.Hour)), t0)
+	mustApply(t, tab, manualBlock("198.51.100.7", t0.Add(time.Hour)), t0)
 	if s.scope(a, t0) != ScopeAll {
-		t.Error("a more specific manual block does not beat an allow")
+		t.Error("a more specific manual block does not override an allow")
 	}
-	r := apply(t, tab, auto("198.51.100.7", Dictionary, 2*time.Hour, t0), t0.Add(time.Minute))
+	r := mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, 2*time.Hour, t0), t0.Add(time.Minute))
 	if !r.Already || r.Entry.Cause != Manual {
-		t.Errorf("evidence replaced a manual block: %+v", r)
+		t.Errorf("an automatic block replaced a manual block: %+v", r)
 	}
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.0/24"), Kind: Disallow}, t0.Add(time.Minute))
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: Disallow}, t0.Add(time.Minute))
 	tab.Expire(t0.Add(2 * time.Hour))
 	if s.scope(a, t0.Add(2*time.Hour)) != ScopeNone || len(s.set) != 0 {
-		t.Errorf("after the end the kernel holds %v", s.set)
+		t.Errorf("after expiry, the kernel holds %v", s.set)
 	}
 }
 
-func prefixes(list []Entry) (out []string) {
+func sortedPrefixes(list []Entry) (out []string) {
 	for _, e := range list {
 		out = append(out, e.Prefix.String())
 	}
@@ -382,135 +382,135 @@ func prefixes(list []Entry) (out []string) {
 	return out
 }
 
-// TestWhatAnAllowDoes: an allow ends no block. The blocks that it overrides come back after it, and narrower blocks remain in
-// force.
-func TestWhatAnAllowDoes(t *testing.T) {
+// TestAllowOverridesBlocksWithoutCancellingThem checks that overridden blocks apply again when the allow expires, and
+// that more specific manual blocks stay in effect.
+func TestAllowOverridesBlocksWithoutCancellingThem(t *testing.T) {
 	tab, _ := newTable(t)
-	apply(t, tab, manual("203.0.113.7", time.Time{}), t0)
-	apply(t, tab, auto("203.0.113.8", Dictionary, 72*time.Hour, t0), t0)
-	apply(t, tab, manual("203.0.0.0/16", time.Time{}), t0)
-	r := apply(t, tab, Entry{Prefix: pfx("203.0.113.0/24"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Hour)}, t0)
+	mustApply(t, tab, manualBlock("203.0.113.7", time.Time{}), t0)
+	mustApply(t, tab, autoBlock("203.0.113.8", Dictionary, 72*time.Hour, t0), t0)
+	mustApply(t, tab, manualBlock("203.0.0.0/16", time.Time{}), t0)
+	r := mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.0/24"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Hour)}, t0)
 	if r.CancelledTotal != 0 || len(r.Cancelled) != 0 {
-		t.Errorf("an allow cancelled %v", prefixes(r.Cancelled))
+		t.Errorf("an allow cancelled %v", sortedPrefixes(r.Cancelled))
 	}
-	if got, want := prefixes(r.Overridden), []string{"203.0.0.0/16", "203.0.113.8/32"}; !slices.Equal(got, want) || r.OverriddenTotal != 2 {
+	if got, want := sortedPrefixes(r.Overridden), []string{"203.0.0.0/16", "203.0.113.8/32"}; !slices.Equal(got, want) || r.OverriddenTotal != 2 {
 		t.Errorf("overridden %v, %d; want %v", got, r.OverriddenTotal, want)
 	}
-	if got, want := prefixes(r.Remaining), []string{"203.0.113.7/32"}; !slices.Equal(got, want) || r.RemainingTotal != 1 {
+	if got, want := sortedPrefixes(r.Remaining), []string{"203.0.113.7/32"}; !slices.Equal(got, want) || r.RemainingTotal != 1 {
 		t.Errorf("remaining %v, %d; want %v", got, r.RemainingTotal, want)
 	}
 	if !r.Held.IsZero() {
-		t.Errorf("an allow holds until %s", r.Held)
+		t.Errorf("an allow has a grace period until %s", r.Held)
 	}
 	for _, e := range r.Overridden {
-		if d := tab.Decide(pfx("203.0.113.8"), t0.Add(2*time.Hour)); !d.Drop {
+		if d := tab.Decide(mustPrefix("203.0.113.8"), t0.Add(2*time.Hour)); !d.Drop {
 			t.Errorf("%s did not come back: %+v", e.Prefix, d)
 		}
 	}
 	// A second allow of the same prefix overrides nothing more.
-	r = apply(t, tab, Entry{Prefix: pfx("203.0.113.8"), Kind: Allow, Cause: Manual}, t0)
+	r = mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.8"), Kind: Allow, Cause: Manual}, t0)
 	if r.OverriddenTotal != 0 || r.RemainingTotal != 0 {
 		t.Errorf("second allow: %+v", r)
 	}
-	r = apply(t, tab, Entry{Prefix: pfx("203.0.113.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
-	if got := prefixes(r.Cancelled); !slices.Equal(got, []string{"203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32"}) || r.RemainingTotal+r.OverriddenTotal != 0 {
+	r = mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
+	if got := sortedPrefixes(r.Cancelled); !slices.Equal(got, []string{"203.0.0.0/16", "203.0.113.7/32", "203.0.113.8/32"}) || r.RemainingTotal+r.OverriddenTotal != 0 {
 		t.Errorf("clear: cancelled %v, %+v", got, r)
 	}
 }
 
-// TestHoldIsNotShortened: a colleague's unblock with the default hold does not shorten an earlier unblock for 30 days.
-func TestHoldIsNotShortened(t *testing.T) {
+// TestSecondUnblockDoesNotShortenGracePeriod follows an unblock for 30 days with one that has the default grace period.
+func TestSecondUnblockDoesNotShortenGracePeriod(t *testing.T) {
 	tab, _ := newTable(t)
-	long, p := t0.Add(30*24*time.Hour), pfx("203.0.113.7")
-	apply(t, tab, Entry{Prefix: p, Kind: Clear, Until: long}, t0)
-	r := apply(t, tab, Entry{Prefix: p, Kind: Clear, Until: t0.Add(2 * time.Hour)}, t0.Add(time.Hour))
+	long, p := t0.Add(30*24*time.Hour), mustPrefix("203.0.113.7")
+	mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: long}, t0)
+	r := mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: t0.Add(2 * time.Hour)}, t0.Add(time.Hour))
 	if !r.Entry.Until.Equal(long) || !r.Held.Equal(long) {
-		t.Errorf("held until %s, %s; want %s", r.Entry.Until, r.Held, long)
+		t.Errorf("grace period until %s, %s; want %s", r.Entry.Until, r.Held, long)
 	}
-	if _, err := tab.Apply(auto("203.0.113.7", Dictionary, time.Hour, t0), t0.Add(24*time.Hour)); err == nil {
-		t.Error("blocked automatically within the first hold")
+	if _, err := tab.Apply(autoBlock("203.0.113.7", Dictionary, time.Hour, t0), t0.Add(24*time.Hour)); err == nil {
+		t.Error("blocked automatically within the first grace period")
 	}
-	// The hold can be ended on purpose.
+	// An unblock with a zero Until explicitly ends the grace period.
 	at := t0.Add(24 * time.Hour)
-	if r = apply(t, tab, Entry{Prefix: p, Kind: Clear}, at); !r.Held.Equal(at) {
-		t.Errorf("ended hold: until %s", r.Held)
+	if r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear}, at); !r.Held.Equal(at) {
+		t.Errorf("the cancelled grace period lasts until %s", r.Held)
 	}
-	apply(t, tab, auto("203.0.113.7", Dictionary, time.Hour, at.Add(time.Minute)), at.Add(time.Minute))
-	// Held includes the hold of a wider clear.
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.0/24"), Kind: Clear, Until: at.Add(9 * time.Hour)}, at)
-	if r = apply(t, tab, Entry{Prefix: p, Kind: Clear, Until: at.Add(time.Hour)}, at); !r.Held.Equal(at.Add(9*time.Hour)) || !r.Entry.Until.Equal(at.Add(time.Hour)) {
-		t.Errorf("held until %s, entry %s", r.Held, r.Entry.Until)
+	mustApply(t, tab, autoBlock("203.0.113.7", Dictionary, time.Hour, at.Add(time.Minute)), at.Add(time.Minute))
+	// Result.Held includes the grace period of a wider unblock.
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.0/24"), Kind: Clear, Until: at.Add(9 * time.Hour)}, at)
+	if r = mustApply(t, tab, Entry{Prefix: p, Kind: Clear, Until: at.Add(time.Hour)}, at); !r.Held.Equal(at.Add(9*time.Hour)) || !r.Entry.Until.Equal(at.Add(time.Hour)) {
+		t.Errorf("grace period until %s, entry %s", r.Held, r.Entry.Until)
 	}
 }
 
-// TestHitsAreNotAddedUp: evidence is counted from its first event on, so the hits of a second verdict include those of the
-// first.
-func TestHitsAreNotAddedUp(t *testing.T) {
+// TestRenewedBlockKeepsMaximumHitCount checks that hits are not summed. Each verdict counts from the first event, so
+// its hits include those of earlier verdicts.
+func TestRenewedBlockKeepsMaximumHitCount(t *testing.T) {
 	tab, _ := newTable(t)
-	e := auto("203.0.113.7", Dictionary, time.Hour, t0)
+	e := autoBlock("203.0.113.7", Dictionary, time.Hour, t0)
 	for i, hits := range []uint32{10, 50, 20} {
 		e.Hits = hits
-		if r := apply(t, tab, e, t0); r.Entry.Hits != []uint32{10, 50, 50}[i] {
+		if r := mustApply(t, tab, e, t0); r.Entry.Hits != []uint32{10, 50, 50}[i] {
 			t.Errorf("%d hits after a verdict of %d", r.Entry.Hits, hits)
 		}
 	}
 }
 
-func TestDecisionTellsWhatTheKernelRefused(t *testing.T) {
+func TestDecisionReportsSinkErrors(t *testing.T) {
 	tab, s := newTable(t)
-	apply(t, tab, manual("203.0.113.0/24", time.Time{}), t0)
+	mustApply(t, tab, manualBlock("203.0.113.0/24", time.Time{}), t0)
 	s.fail = errors.New("no room")
-	apply(t, tab, auto("198.51.100.7", Dictionary, time.Hour, t0), t0)
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.7"), Kind: Allow, Cause: Manual}, t0)
+	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Allow, Cause: Manual}, t0)
 	for p, want := range map[string]string{
 		"198.51.100.7": "no room", "198.51.100.8": "", "203.0.113.7": "no room", "203.0.113.8": "",
 	} {
-		if d := tab.Decide(pfx(p), t0); d.Unenforced != want {
+		if d := tab.Decide(mustPrefix(p), t0); d.Unenforced != want {
 			t.Errorf("%s: drop %v, unenforced %q, want %q", p, d.Drop, d.Unenforced, want)
 		}
 	}
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.0/24"), Kind: Clear}, t0) // the Sink cannot remove it, so it still drops packets
-	if d := tab.Decide(pfx("203.0.113.8"), t0); d.Drop || d.Unenforced == "" {
+	// The Sink fails to remove the block, so it keeps dropping packets.
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.0/24"), Kind: Clear}, t0)
+	if d := tab.Decide(mustPrefix("203.0.113.8"), t0); d.Drop || d.Unenforced == "" {
 		t.Errorf("%+v", d)
 	}
 	s.fail = nil
 	tab.Expire(t0)
 	for _, p := range []string{"198.51.100.7", "203.0.113.7", "203.0.113.8"} {
-		if d := tab.Decide(pfx(p), t0); d.Unenforced != "" {
+		if d := tab.Decide(mustPrefix(p), t0); d.Unenforced != "" {
 			t.Errorf("%s: %+v after the second try", p, d)
 		}
 	}
 }
 
-func TestInside(t *testing.T) {
+func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
 	tab, _ := newTable(t)
 	for i, p := range []string{"203.0.112.9", "203.0.113.7", "203.0.113.8", "203.0.113.0/25", "203.0.114.1", "203.0.112.0/23"} {
-		apply(t, tab, manual(p, time.Time{}), t0.Add(time.Duration(i)*time.Second))
+		mustApply(t, tab, manualBlock(p, time.Time{}), t0.Add(time.Duration(i)*time.Second))
 	}
-	apply(t, tab, auto("203.0.113.200", Dictionary, time.Minute, t0), t0.Add(time.Minute))
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.8"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Minute))
+	mustApply(t, tab, autoBlock("203.0.113.200", Dictionary, time.Minute, t0), t0.Add(time.Minute))
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.8"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Minute))
 	at := t0.Add(2 * time.Minute)
-	list, total := tab.Inside(pfx("203.0.112.0/23"), 0, at)
+	list, total := tab.Inside(mustPrefix("203.0.112.0/23"), 0, at)
 	want := []string{"203.0.112.9/32", "203.0.113.0/25", "203.0.113.7/32"}
-	if got := prefixes(list); !slices.Equal(got, want) || total != 3 {
+	if got := sortedPrefixes(list); !slices.Equal(got, want) || total != 3 {
 		t.Errorf("%v, %d; want %v", got, total, want)
 	}
-	if list, total = tab.Inside(pfx("203.0.112.0/23"), 1, at); len(list) != 1 || total != 3 || list[0].Prefix != pfx("203.0.113.0/25") {
+	if list, total = tab.Inside(mustPrefix("203.0.112.0/23"), 1, at); len(list) != 1 || total != 3 || list[0].Prefix != mustPrefix("203.0.113.0/25") {
 		t.Errorf("%v, %d", list, total)
 	}
-	if list, total = tab.Inside(pfx("203.0.113.7"), 1, at); len(list) != 0 || total != 0 {
+	if list, total = tab.Inside(mustPrefix("203.0.113.7"), 1, at); len(list) != 0 || total != 0 {
 		t.Errorf("%v, %d", list, total)
 	}
 }
 
-// TestListLimit: List returns the newest entries, and how many there are in total.
-func TestListLimit(t *testing.T) {
+func TestListLimitReturnsNewestEntriesAndTotal(t *testing.T) {
 	tab, _ := newTable(t)
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
-		e := auto("198.51.100.1", Dictionary, time.Hour, t0)
+		e := autoBlock("198.51.100.1", Dictionary, time.Hour, t0)
 		e.Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(8)), byte(r.IntN(256))}), 32)
-		apply(t, tab, e, t0)
+		mustApply(t, tab, e, t0)
 	}
 	all, total := tab.List(Query{}, t0)
 	for _, n := range []int{1, 2, 7, 100, 1000, 5000} {
@@ -521,45 +521,46 @@ func TestListLimit(t *testing.T) {
 	}
 }
 
-func TestScopeWidens(t *testing.T) {
+func TestWidestScopeOfOverlappingBlocksApplies(t *testing.T) {
 	tab, s := newTable(t)
 	a := netip.MustParseAddr("198.51.100.7")
-	apply(t, tab, auto("198.51.100.7", Dictionary, 3*time.Hour, t0), t0)
-	r := apply(t, tab, auto("198.51.100.7", AuthBrute, time.Hour, t0), t0.Add(time.Second))
+	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, 3*time.Hour, t0), t0)
+	r := mustApply(t, tab, autoBlock("198.51.100.7", AuthBrute, time.Hour, t0), t0.Add(time.Second))
 	if !r.Already || s.scope(a, t0.Add(time.Second)) != ScopeAll || !r.Entry.Until.Equal(t0.Add(3*time.Hour)) || r.Entry.Hits != 10 {
 		t.Errorf("%+v", r)
 	}
-	// Two origins have blocks with different scopes. The wider one is in force until it ends, and then the narrower one.
+	// Two origins block the address with different scopes. The wider scope applies until it expires, then the narrower
+	// one.
 	tab, s = newTable(t)
-	apply(t, tab, auto("198.51.100.7", AuthBrute, time.Hour, t0), t0)
-	e := auto("198.51.100.7", Dictionary, 3*time.Hour, t0)
+	mustApply(t, tab, autoBlock("198.51.100.7", AuthBrute, time.Hour, t0), t0)
+	e := autoBlock("198.51.100.7", Dictionary, 3*time.Hour, t0)
 	e.Origin, e.Stamp, e.Since = "mx2", StampAt(t0), t0
 	if _, err := tab.Merge(e, t0); err != nil {
 		t.Fatal(err)
 	}
 	if s.scope(a, t0) != ScopeAll {
-		t.Error("the wider scope does not hold")
+		t.Error("the wider scope is not enforced")
 	}
 	at := t0.Add(61 * time.Minute)
 	if n := tab.Expire(at); n != 1 || s.scope(a, at) != ScopeMX {
-		t.Errorf("after its end: %d expired, scope %s", n, s.scope(a, at))
+		t.Errorf("after the wider block's expiry: %d expired, scope %s", n, s.scope(a, at))
 	}
 }
 
-func TestClockBehindStampsExpiresNothing(t *testing.T) {
+func TestExpireWaitsWhileClockLagsTimestamps(t *testing.T) {
 	tab, s := newTable(t)
-	e := auto("198.51.100.7", Dictionary, time.Hour, t0)
+	e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 	e.Origin, e.Stamp, e.Since = "mx1", StampAt(t0), t0
 	if _, err := tab.Load(e); err != nil {
 		t.Fatal(err)
 	}
-	long := auto("198.51.100.8", Dictionary, time.Second, t0.Add(-48*time.Hour))
+	long := autoBlock("198.51.100.8", Dictionary, time.Second, t0.Add(-48*time.Hour))
 	long.Origin, long.Stamp, long.Since = "mx1", StampAt(t0.Add(-48*time.Hour)), t0
 	if _, err := tab.Load(long); err != nil {
 		t.Fatal(err)
 	}
 	if n := tab.Expire(t0.Add(-time.Hour)); n != 0 {
-		t.Errorf("%d expired by a clock that is behind the newest stamp", n)
+		t.Errorf("%d entries expired although the clock lags the newest timestamp", n)
 	}
 	if n := tab.Expire(t0.Add(time.Second)); n != 1 {
 		t.Errorf("%d expired, want 1", n)
@@ -567,52 +568,52 @@ func TestClockBehindStampsExpiresNothing(t *testing.T) {
 	_ = s
 }
 
-func TestClearIsKeptWhileItIsNeeded(t *testing.T) {
+func TestUnblockRecordIsRetainedWhileItCancelsBlock(t *testing.T) {
 	tab, _ := newTable(t)
-	e := manual("198.51.100.0/24", time.Time{})
+	e := manualBlock("198.51.100.0/24", time.Time{})
 	e.Origin, e.Stamp, e.Since = "mx2", StampAt(t0), t0
 	if _, err := tab.Merge(e, t0); err != nil {
 		t.Fatal(err)
 	}
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0.Add(time.Second))
 	at := t0.Add(60 * 24 * time.Hour)
 	if n := tab.Expire(at); n != 0 {
-		t.Errorf("%d clears forgotten while there are few", n)
+		t.Errorf("%d unblock records were removed below the retention limit", n)
 	}
-	tab.keep = 1 // there are three entries that people made
+	tab.maxRetainedManual = 1 // the table has three manual entries, so this exceeds the limit
 	at = at.Add(25 * time.Hour)
-	tab.ledger.wake.by(1) // as if something had ended
+	tab.store.nextSweep.schedule(1) // force a sweep
 	if n := tab.Expire(at); n != 1 {
-		t.Errorf("%d clears forgotten, want the one that cancels nothing", n)
+		t.Errorf("%d unblock records removed, want only the one that cancels nothing", n)
 	}
-	if d := tab.Decide(pfx("198.51.100.7"), at); d.Drop {
-		t.Error("a block without end came back after its clear was forgotten")
+	if d := tab.Decide(mustPrefix("198.51.100.7"), at); d.Drop {
+		t.Error("a permanent block came back after its unblock record was removed")
 	}
 }
 
 func TestSinkFailureIsRetried(t *testing.T) {
 	tab, s := newTable(t)
 	s.fail = errors.New("no room")
-	r := apply(t, tab, auto("198.51.100.7", Dictionary, time.Hour, t0), t0)
+	r := mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
 	if r.Unenforced == "" || tab.Count(t0).Unenforced != 1 {
-		t.Errorf("a refused prefix is not reported: %+v", r)
+		t.Errorf("a failed Sink update is not reported: %+v", r)
 	}
 	s.fail = nil
 	tab.Expire(t0.Add(time.Second))
 	if s.scope(netip.MustParseAddr("198.51.100.7"), t0) != ScopeMX || tab.Count(t0).Unenforced != 0 {
-		t.Error("a refused prefix is not tried again")
+		t.Error("a failed Sink update is not retried")
 	}
 }
 
-// manyLPM has SetMany, and writes the prefixes as late as possible.
-type manyLPM struct {
-	*lpm
-	calls  int
-	refuse netip.Prefix
+// fakeBatchSink is a batchSink that buffers all prefixes of a batch before it writes any of them.
+type fakeBatchSink struct {
+	*fakeSink
+	calls      int
+	failPrefix netip.Prefix
 }
 
-func (m *manyLPM) SetMany(_ int, entries func(func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error)) {
+func (m *fakeBatchSink) SetMany(_ int, entries func(func(netip.Prefix, uint8, time.Time) bool), failed func(netip.Prefix, error)) {
 	m.calls++
 	var all []Enforced
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
@@ -621,7 +622,7 @@ func (m *manyLPM) SetMany(_ int, entries func(func(netip.Prefix, uint8, time.Tim
 	})
 	for _, e := range all {
 		err := m.Set(e.Prefix, e.Scope, e.Until)
-		if e.Prefix == m.refuse {
+		if e.Prefix == m.failPrefix {
 			delete(m.set, e.Prefix)
 			err = errors.New("no room")
 		}
@@ -631,11 +632,11 @@ func (m *manyLPM) SetMany(_ int, entries func(func(netip.Prefix, uint8, time.Tim
 	}
 }
 
-// TestResyncMany: a Sink with SetMany has the same prefixes after a resync, written in an order that is as safe. It gets again
-// what it refused.
-func TestResyncMany(t *testing.T) {
+// TestBatchResyncMatchesSingleWrites checks that a resync through SetMany installs the same prefixes in an equally safe
+// order, and that failed updates are retried.
+func TestBatchResyncMatchesSingleWrites(t *testing.T) {
 	at := t0.Add(time.Minute)
-	one, many := newLPM(), &manyLPM{lpm: newLPM(), refuse: pfx("198.51.100.3")}
+	one, many := newFakeSink(), &fakeBatchSink{fakeSink: newFakeSink(), failPrefix: mustPrefix("198.51.100.3")}
 	for _, sink := range []Sink{one, many} {
 		tab := New(Options{Origin: "mx1", Sink: sink})
 		set := func() map[netip.Prefix]Enforced {
@@ -645,10 +646,10 @@ func TestResyncMany(t *testing.T) {
 			return many.set
 		}
 		for i := range 40 {
-			apply(t, tab, auto(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
+			mustApply(t, tab, autoBlock(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
 		}
-		apply(t, tab, manual("203.0.113.0/24", time.Time{}), t0)
-		apply(t, tab, Entry{Prefix: pfx("203.0.113.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
+		mustApply(t, tab, manualBlock("203.0.113.0/24", time.Time{}), t0)
+		mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
 		clear(set())
 		one.ops, many.ops = nil, nil
 		n, err := resync(tab, nil, at, true)
@@ -659,13 +660,13 @@ func TestResyncMany(t *testing.T) {
 			continue
 		}
 		if many.calls == 0 || tab.Count(at).Unenforced != 1 {
-			t.Errorf("SetMany was called %d times, %d are counted as refused, want 1", many.calls, tab.Count(at).Unenforced)
+			t.Errorf("SetMany was called %d times, %d prefixes are unenforced, want 1", many.calls, tab.Count(at).Unenforced)
 		}
 		hole, drop := slices.Index(many.ops, "set 203.0.113.7/32 0"), slices.Index(many.ops, "set 203.0.113.0/24 3")
 		if hole < 0 || drop < hole {
-			t.Errorf("the block goes in before the hole in it: %q", many.ops[len(many.ops)-3:])
+			t.Errorf("the block was written before its exception: %q", many.ops[len(many.ops)-3:])
 		}
-		many.refuse = netip.Prefix{}
+		many.failPrefix = netip.Prefix{}
 		tab.Expire(at.Add(time.Second))
 		if tab.Count(at).Unenforced != 0 || len(many.set) != len(one.set) {
 			t.Errorf("%d prefixes are set, want %d", len(many.set), len(one.set))
@@ -678,29 +679,29 @@ func TestResyncMany(t *testing.T) {
 	}
 }
 
-func TestFull(t *testing.T) {
+func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
 	tab := New(Options{Origin: "mx1", MaxEntries: 3})
 	for i := range 3 {
-		apply(t, tab, auto(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
+		mustApply(t, tab, autoBlock(fmt.Sprintf("198.51.100.%d", i), Dictionary, time.Hour, t0), t0)
 	}
-	if _, err := tab.Apply(auto("198.51.100.9", Dictionary, time.Hour, t0), t0); !errors.Is(err, ErrFull) {
+	if _, err := tab.Apply(autoBlock("198.51.100.9", Dictionary, time.Hour, t0), t0); !errors.Is(err, ErrFull) {
 		t.Errorf("automatic: %v, want ErrFull", err)
 	}
-	apply(t, tab, manual("198.51.100.9", time.Time{}), t0) // manual blocks are accepted even if the table is full
+	mustApply(t, tab, manualBlock("198.51.100.9", time.Time{}), t0) // manual blocks are accepted even if the table is full
 }
 
-func TestResyncKeepsOrphansAtFirst(t *testing.T) {
+func TestResyncRemovesOrphansOnlyOnRequest(t *testing.T) {
 	tab, s := newTable(t)
-	apply(t, tab, auto("198.51.100.1", Dictionary, time.Hour, t0), t0)
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.2"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
+	mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.2"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
 	s.set = map[netip.Prefix]Enforced{}
 	for _, p := range []string{"198.51.100.2", "198.51.100.3", "127.0.0.1"} {
-		s.set[pfx(p)] = Enforced{pfx(p), 1, t0.Add(time.Hour)}
+		s.set[mustPrefix(p)] = Enforced{mustPrefix(p), 1, t0.Add(time.Hour)}
 	}
 	if _, err := resync(tab, s.all(), t0, false); err != nil {
 		t.Fatal(err)
 	}
-	has := func(p string) bool { _, ok := s.set[pfx(p)]; return ok }
+	has := func(p string) bool { _, ok := s.set[mustPrefix(p)]; return ok }
 	if !has("198.51.100.1") || has("198.51.100.2") || !has("198.51.100.3") || has("127.0.0.1") {
 		t.Errorf("first resync: %v", s.set)
 	}
@@ -709,24 +710,26 @@ func TestResyncKeepsOrphansAtFirst(t *testing.T) {
 		t.Errorf("second resync: %d changes, %v, %v", n, err, s.set)
 	}
 	if n, _ := resync(tab, s.all(), t0, true); n != 0 {
-		t.Errorf("a resync of what is in line makes %d changes", n)
+		t.Errorf("a resync of an up-to-date Sink made %d changes", n)
 	}
 }
 
-// TestHolesFirst: while a wide block is written or removed, packets from a hole in it are never dropped.
-func TestHolesFirst(t *testing.T) {
+// TestExceptionsAreWrittenBeforeEnclosingBlock checks that packets from an allowed address are never dropped while a
+// wider block is added or removed.
+func TestExceptionsAreWrittenBeforeEnclosingBlock(t *testing.T) {
 	tab, s := newTable(t)
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.7"), Kind: Allow, Cause: Manual}, t0)
-	apply(t, tab, manual("198.51.100.0/24", time.Time{}), t0)
-	apply(t, tab, Entry{Prefix: pfx("198.51.100.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.7"), Kind: Allow, Cause: Manual}, t0)
+	mustApply(t, tab, manualBlock("198.51.100.0/24", time.Time{}), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("198.51.100.0/24"), Kind: Clear, Until: t0.Add(time.Hour)}, t0)
 	want := []string{"set 198.51.100.7/32 0", "set 198.51.100.0/24 3", "remove 198.51.100.0/24", "remove 198.51.100.7/32"}
 	if !slices.Equal(s.ops, want) {
 		t.Errorf("order %q, want %q", s.ops, want)
 	}
 }
 
-// model decides by the rules of the package comment, over a plain list of entries.
-func model(entries []Entry, never []Never, fed *FeedList, a netip.Addr, now time.Time) Scope {
+// referenceScope is a reference implementation of the precedence rules in the package comment. It returns the ports
+// that are closed to a, given a plain list of entries.
+func referenceScope(entries []Entry, never []Never, fed *FeedList, a netip.Addr, now time.Time) Scope {
 	sender, open := false, Never{}
 	for _, n := range never {
 		switch {
@@ -775,7 +778,7 @@ func model(entries []Entry, never []Never, fed *FeedList, a netip.Addr, now time
 			best = &e
 		}
 	}
-	if fed != nil && fed.Until.After(now) && has(&fed.List, a) && !has(&fed.Known, a) {
+	if fed != nil && fed.Until.After(now) && containsAddr(&fed.List, a) && !containsAddr(&fed.Known, a) {
 		cancelled := false
 		for _, c := range latest {
 			cancelled = cancelled || c.Kind == Clear && c.Prefix.Contains(a) && c.Stamp >= StampAt(fed.Since)
@@ -796,32 +799,32 @@ func model(entries []Entry, never []Never, fed *FeedList, a netip.Addr, now time
 	return scope &^ open.Ports
 }
 
-// has searches a set for an address, prefix by prefix.
-func has(s *Prefixes, a netip.Addr) (yes bool) {
+// containsAddr reports whether a prefix in s contains a, using a linear search.
+func containsAddr(s *Prefixes, a netip.Addr) (yes bool) {
 	s.Each(func(p netip.Prefix) bool { yes = yes || p.Contains(a); return true })
 	return yes
 }
 
-// drawFeed makes a feed with prefixes of the same small range as drawEntry.
+// drawFeed generates a random feed in the same small address range as drawEntry.
 func drawFeed(t *rapid.T, now time.Time) FeedList {
 	f := FeedList{Name: "drop", Until: now.Add(time.Duration(rapid.IntRange(1, 90).Draw(t, "minutes")) * time.Minute)}
-	for _, p := range append(probes, "198.48.0.0/13", "198.51.0.0/16", "198.51.100.0/24", "2001:db8::/32", "2001:db8:1:1::/64") {
+	for _, p := range append(probeAddrs, "198.48.0.0/13", "198.51.0.0/16", "198.51.100.0/24", "2001:db8::/32", "2001:db8:1:1::/64") {
 		switch rapid.IntRange(0, 5).Draw(t, p) {
 		case 0, 1:
-			if err := f.List.Add(pfx(p)); err != nil {
+			if err := f.List.Add(mustPrefix(p)); err != nil {
 				t.Fatal(err)
 			}
 		case 2:
-			if err := f.Known.Add(pfx(p)); err != nil {
+			if err := f.Known.Add(mustPrefix(p)); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	_, _ = f.List.Len(), f.Known.Len() // this sorts them, because the table will own the sets
+	_, _ = f.List.Len(), f.Known.Len() // Len sorts the sets before the table takes ownership
 	return f
 }
 
-// drawEntry makes an entry in a small range of addresses, so that many entries overlap.
+// drawEntry generates a random entry in a small address range, so that many entries overlap.
 func drawEntry(t *rapid.T, now time.Time) Entry {
 	prefixes := []string{
 		"198.51.0.0/16", "198.51.100.0/24", "198.51.100.0/28", "198.51.100.1/32", "198.51.100.2/32", "198.51.100.200/32",
@@ -854,39 +857,39 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 	return e
 }
 
-// in puts an entry into an epoch of its origin.
-func (e *Entry) in(epoch uint64) {
+// setEpoch sets the epoch of e, using the matching ListEpoch for a DNSBL-only block.
+func (e *Entry) setEpoch(epoch uint64) {
 	if e.Epoch = epoch; e.List != 0 {
 		e.Epoch = ListEpoch(epoch)
 	}
 }
 
-var probes = []string{
+var probeAddrs = []string{
 	"198.51.100.1", "198.51.100.2", "198.51.100.9", "198.51.100.200", "198.51.100.77", "198.51.7.7", "198.52.0.1",
 	"2001:db8:1:1::1", "2001:db8:1:1::2", "2001:db8:1:1:8000::", "2001:db8:1:2::1", "2001:db8:1:2::2", "2001:db8:1:3::1", "2001:db8:9::1", "2001:db9::1",
 }
 
-// TestDecisionAndSinkAgainstModel runs random histories of local entries, entries of other nodes, expiry, changed rules and
-// restarts. After each step, the decision about each address and what the kernel does must be the same as in the model.
-func TestDecisionAndSinkAgainstModel(t *testing.T) {
+// TestDecisionAndSinkMatchReferenceModel runs random sequences of local entries, peer entries, expiry, rule changes and
+// restarts. After each step, both the decision and the Sink must agree with the model for every probe address.
+func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := newLPM()
+		s := newFakeSink()
 		tab := New(Options{Origin: "mx1", Sink: s})
 		now := t0
 		never := []Never{}
 		var all []Entry
 		var fed *FeedList
-		refuses := map[uint16]bool{0: true} // and entries without a List always count
-		setRefusing := func() { tab.SetRefusing(slices.Collect(maps.Keys(refuses)), now) }
+		rejecting := map[uint16]bool{0: true} // list 0 stands for entries without a DNSBL, which always apply
+		setRefusing := func() { tab.SetRefusing(slices.Collect(maps.Keys(rejecting)), now) }
 		seq, foreign := uint64(1<<20), Stamp(0)
 		for range rapid.IntRange(1, 25).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(1, 1200).Draw(t, "seconds")) * time.Second)
 			switch rapid.IntRange(0, 12).Draw(t, "step") {
 			case 12:
 				for list := range uint16(3) {
-					refuses[list+1] = rapid.Bool().Draw(t, "refuses")
+					rejecting[list+1] = rapid.Bool().Draw(t, "refuses")
 				}
-				maps.DeleteFunc(refuses, func(_ uint16, yes bool) bool { return !yes })
+				maps.DeleteFunc(rejecting, func(_ uint16, yes bool) bool { return !yes })
 				setRefusing()
 			case 10:
 				f := drawFeed(t, now)
@@ -914,22 +917,23 @@ func TestDecisionAndSinkAgainstModel(t *testing.T) {
 				if err := tab.SetNever(never, now); err != nil {
 					t.Fatal(err)
 				}
-			case 1: // a restart: a new table gets the stored entries, and the kernel has kept its state
-				fresh := New(Options{Origin: "mx1", Sink: s})
-				if err := fresh.SetNever(never, now); err != nil {
+			// Simulate a restart: a new table loads the stored entries, while the kernel keeps its state.
+			case 1:
+				isNew := New(Options{Origin: "mx1", Sink: s})
+				if err := isNew.SetNever(never, now); err != nil {
 					t.Fatal(err)
 				}
 				for _, e := range all {
-					if _, err := fresh.Load(e); err != nil {
+					if _, err := isNew.Load(e); err != nil {
 						t.Fatal(err)
 					}
 				}
 				if fed != nil {
-					if err := fresh.LoadFeed(*fed); err != nil {
+					if err := isNew.LoadFeed(*fed); err != nil {
 						t.Fatal(err)
 					}
 				}
-				tab = fresh
+				tab = isNew
 				setRefusing()
 				if _, err := resync(tab, s.all(), now, true); err != nil {
 					t.Fatal(err)
@@ -940,7 +944,7 @@ func TestDecisionAndSinkAgainstModel(t *testing.T) {
 				// Entries may arrive late, but those of one origin arrive in order.
 				foreign = max(foreign+1, StampAt(now.Add(-time.Duration(rapid.IntRange(0, 3600).Draw(t, "age"))*time.Second)))
 				e.Origin, e.Stamp, e.Seq = "mx2", foreign, seq
-				e.in(0)
+				e.setEpoch(0)
 				if e.Automatic() && e.Prefix.Bits() < map[bool]int{true: MinAutoBits4, false: MinAutoBits6}[e.Prefix.Addr().Is4()] {
 					continue
 				}
@@ -961,14 +965,14 @@ func TestDecisionAndSinkAgainstModel(t *testing.T) {
 			}
 			tab.Expire(now)
 			got := tab.Count(now)
-			tab.tally.stale = true
+			tab.counter.stale = true
 			if want := tab.Count(now); !reflect.DeepEqual(got, want) {
-				t.Fatalf("the figures kept are %+v, counted anew %+v", got, want)
+				t.Fatalf("incremental counts are %+v, a full recount gives %+v", got, want)
 			}
 			checkCounts(t, tab, got, now)
-			for _, p := range probes {
+			for _, p := range probeAddrs {
 				a := netip.MustParseAddr(p)
-				want := model(slices.DeleteFunc(slices.Clone(all), func(e Entry) bool { return !refuses[e.List] }), never, fed, a, now)
+				want := referenceScope(slices.DeleteFunc(slices.Clone(all), func(e Entry) bool { return !rejecting[e.List] }), never, fed, a, now)
 				d := tab.Decide(netip.PrefixFrom(a, a.BitLen()), now)
 				if got := d.Scope; got != want || d.Drop != (want != ScopeNone) {
 					for _, e := range all {
@@ -986,8 +990,7 @@ func TestDecisionAndSinkAgainstModel(t *testing.T) {
 	})
 }
 
-// TestMergeLaws: the result does not depend on the order in which entries arrive, or on how often they do.
-func TestMergeLaws(t *testing.T) {
+func TestMergeIsCommutativeAndIdempotent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var list []Entry
 		for i := range rapid.IntRange(1, 20).Draw(t, "n") {
@@ -997,7 +1000,7 @@ func TestMergeLaws(t *testing.T) {
 			}
 			e.Origin = rapid.SampledFrom([]string{"mx1", "mx2", "mx3"}).Draw(t, "origin")
 			e.Stamp, e.Seq = StampAt(t0.Add(time.Duration(rapid.IntRange(0, 5).Draw(t, "stamp"))*time.Minute)), uint64(i)
-			e.in(0)
+			e.setEpoch(0)
 			list = append(list, e)
 		}
 		a, b := New(Options{Origin: "me"}), New(Options{Origin: "me"})
@@ -1016,16 +1019,16 @@ func TestMergeLaws(t *testing.T) {
 			}
 		}
 		b.SetRefusing([]uint16{1, 2}, t0)
-		for _, p := range probes {
-			x, y := a.Decide(pfx(p), t0), b.Decide(pfx(p), t0)
+		for _, p := range probeAddrs {
+			x, y := a.Decide(mustPrefix(p), t0), b.Decide(mustPrefix(p), t0)
 			if x.Drop != y.Drop || x.Scope != y.Scope || x.Rule != y.Rule || !x.Until.Equal(y.Until) {
-				t.Fatalf("%s: %+v against %+v", p, x, y)
+				t.Fatalf("%s: decisions differ: %+v and %+v", p, x, y)
 			}
 		}
 	})
 }
 
-func TestEntryBinary(t *testing.T) {
+func TestEntryBinaryEncodingRoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := drawEntry(t, t0)
 		if e.Automatic() {
@@ -1035,7 +1038,7 @@ func TestEntryBinary(t *testing.T) {
 		if e.Grounds != "" {
 			e.Reason = ""
 		}
-		e.in(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
+		e.setEpoch(uint64(rapid.IntRange(0, 1).Draw(t, "epoch")))
 		b, err := e.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
@@ -1051,11 +1054,11 @@ func TestEntryBinary(t *testing.T) {
 }
 
 func FuzzEntry(f *testing.F) {
-	grounded := auto("198.51.100.7", Dictionary, time.Hour, t0)
+	grounded := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 	grounded.Grounds = "\x00\x01"
-	for _, e := range []Entry{auto("198.51.100.7", Dictionary, time.Hour, t0), manual("2001:db8::/32", time.Time{}), onList("198.51.100.7", 9, time.Hour, t0), grounded} {
+	for _, e := range []Entry{autoBlock("198.51.100.7", Dictionary, time.Hour, t0), manualBlock("2001:db8::/32", time.Time{}), dnsblBlock("198.51.100.7", 9, time.Hour, t0), grounded} {
 		e.Origin = "mx1"
-		e.in(0)
+		e.setEpoch(0)
 		b, err := e.MarshalBinary()
 		if err != nil {
 			f.Fatal(err)
@@ -1077,7 +1080,7 @@ func FuzzEntry(f *testing.F) {
 	})
 }
 
-func TestParse(t *testing.T) {
+func TestParsePrefixAndDuration(t *testing.T) {
 	good := map[string]string{
 		"192.0.2.7": "192.0.2.7/32", "192.0.2.0/24": "192.0.2.0/24", "2001:DB8::": "2001:db8::/128",
 		"::ffff:192.0.2.7": "192.0.2.7/32", "::ffff:192.0.2.0/120": "192.0.2.0/24",
@@ -1108,26 +1111,27 @@ func BenchmarkApply(b *testing.B) {
 	tab := New(Options{Origin: "mx1", MaxEntries: 1 << 30})
 	_ = tab.SetNever(BuiltinNever(false), t0)
 	r := rand.New(rand.NewPCG(1, 2))
-	e := auto("198.51.100.7", Dictionary, time.Hour, t0)
+	e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
 	for b.Loop() {
 		v := r.Uint32()
 		e.Prefix = netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(v>>24)&0x3f | 0x80, byte(v >> 16), byte(v >> 8), byte(v)}), 32)
-		_, _ = tab.Apply(e, t0) // a few of these addresses are private, and refused
-		if tab.ledger.unsaved.len > 1000 {
+		_, _ = tab.Apply(e, t0) // a few of these addresses are private and are rejected
+		if tab.store.unsaved.len > 1000 {
 			tab.Drain()
 		}
 	}
 }
 
-// TestNAT64: behind a NAT64, one /64 has all IPv4 addresses. No block may close it. The networks next to it are ordinary.
-func TestNAT64(t *testing.T) {
+// TestNAT64PrefixesAreNeverBlocked protects the /64 into which NAT64 maps all IPv4 addresses. Adjacent networks can be
+// blocked normally.
+func TestNAT64PrefixesAreNeverBlocked(t *testing.T) {
 	tab, s := newTable(t)
 	for a, want := range map[string]Scope{
-		"64:ff9b::c633:6407": ScopeNone, "64:ff9b:1:7::c633:6407": ScopeNone, // 198.51.100.7
+		"64:ff9b::c633:6407": ScopeNone, "64:ff9b:1:7::c633:6407": ScopeNone, // NAT64 forms of 198.51.100.7
 		"64:ff9b:0:1::1": ScopeMX, "64:ff9b:2::1": ScopeMX,
 	} {
 		p := netip.PrefixFrom(netip.MustParseAddr(a), 64).Masked()
-		_, err := tab.Apply(auto(p.String(), Dictionary, time.Hour, t0), t0)
+		_, err := tab.Apply(autoBlock(p.String(), Dictionary, time.Hour, t0), t0)
 		if never := new(NeverError); errors.As(err, &never) != (want == ScopeNone) {
 			t.Errorf("block %s: %v", p, err)
 		}
@@ -1137,22 +1141,22 @@ func TestNAT64(t *testing.T) {
 	}
 }
 
-// TestCountBeforeExpire: a block has ended, and Count or a clear comes before Expire. The Sink must still get the blocks inside
-// it that are in force from now on.
-func TestCountBeforeExpire(t *testing.T) {
+// TestSinkIsUpdatedWhenCountPrecedesExpire lets Count or a merged unblock notice an expired block before Expire does.
+// The Sink must still receive the narrower blocks that now take effect.
+func TestSinkIsUpdatedWhenCountPrecedesExpire(t *testing.T) {
 	for name, ask := range map[string]func(*Table, time.Time) error{
 		"count": func(tab *Table, now time.Time) error { tab.Count(now); return nil },
 		"merge": func(tab *Table, now time.Time) error {
-			_, err := tab.Merge(Entry{Prefix: pfx("203.0.113.1/32"), Kind: Clear, Since: now, Until: now.Add(time.Hour), Origin: "mx2", Stamp: StampAt(now), Seq: 1}, now)
+			_, err := tab.Merge(Entry{Prefix: mustPrefix("203.0.113.1/32"), Kind: Clear, Since: now, Until: now.Add(time.Hour), Origin: "mx2", Stamp: StampAt(now), Seq: 1}, now)
 			return err
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newLPM()
+			s := newFakeSink()
 			tab := New(Options{Origin: "mx1", Sink: s})
 			for _, e := range []Entry{
-				{Prefix: pfx("198.51.100.0/24"), Kind: Block, Cause: Dictionary, Scope: ScopeMX, Since: t0, Until: t0.Add(time.Hour)},
-				{Prefix: pfx("198.51.0.0/16"), Kind: Block, Cause: Manual, Scope: ScopeAll, Since: t0, Until: t0.Add(time.Minute)},
+				{Prefix: mustPrefix("198.51.100.0/24"), Kind: Block, Cause: Dictionary, Scope: ScopeMX, Since: t0, Until: t0.Add(time.Hour)},
+				{Prefix: mustPrefix("198.51.0.0/16"), Kind: Block, Cause: Manual, Scope: ScopeAll, Since: t0, Until: t0.Add(time.Minute)},
 			} {
 				if _, err := tab.Apply(e, t0); err != nil {
 					t.Fatal(err)

@@ -6,138 +6,142 @@ import (
 	"time"
 )
 
-// wallClock decides whether the wall clock is reliable enough to remove entries. A clock that is wrong for a moment, such as
-// one with an empty battery before NTP answers, must not end everything. But a clock that stays wrong must not prevent
-// expiry for ever. So the clock is trusted again, whatever it shows, after it ran for the time settle without another step.
-// The monotonic clock measures that time.
+// wallClock decides whether the wall clock is reliable enough to remove expired entries. A briefly wrong clock, such as
+// one with a dead battery before NTP synchronizes it, must not expire everything. But a permanently wrong clock must
+// not prevent expiry forever. So the clock is trusted again, whatever it shows, once it has run for clockSettleTime,
+// measured by the monotonic clock, without another step.
 //
-// There is doubt
-//   - at the start, if the clock is behind the newest time in the state file, or more than stepMost ahead of it. Either the
-//     host was off, or its clock is wrong, and nothing shows which. Doubt ends when the clock comes close to that time.
-//   - when the wall clock steps by more than stepMost against the monotonic clock. Doubt ends when it steps back.
+// The clock is untrusted
+//   - at startup, if it is earlier than the newest time in the state file, or more than maxClockStep later. Either the
+//     host was off or its clock is wrong, and there is no way to know which. Trust returns when the clock gets close to
+//     that time.
+//   - when it steps by more than maxClockStep relative to the monotonic clock. Trust returns when it steps back.
 //
-// Only expiry waits. Blocks that have ended by the clock do not drop packets. They do so again if the clock is set back.
+// Only the removal of entries is postponed. Blocks that have expired by the untrusted clock stop dropping packets, and
+// resume if the clock is set back.
 type wallClock struct {
 	uptime func() time.Duration
 
-	mu     sync.Mutex // guards the fields below; steady must not wait for the lock of the table
-	first  time.Time  // the beginning of uptime, if uptime is nil
-	newest time.Time  // the newest time in the state file
-	saved  bool       // newest is not only the stamp of an entry, see Table.ClockWas
+	mu              sync.Mutex // guards the fields below, so that trustedNow does not need the table lock
+	startTime       time.Time  // reference point for the elapsed time if uptime is nil
+	newestPersisted time.Time  // the newest time in the state file
+	hasSavedTime    bool       // whether Table.RestoreClock has supplied a saved time
 
-	known  bool
-	origin time.Time // what the clock showed at uptime 0, when it was last trusted
-	fresh  bool      // this is the first start, and the clock has not stood for long
+	hasBaseline bool
+	trustedBase time.Time // wall time at uptime 0, according to the last trusted reading
+	firstRun    bool      // set during the first clockSettleTime of a run without earlier state
 
-	doubt bool
-	other time.Time     // the same for the clock that is in doubt
-	since time.Duration // the uptime when the doubt began
-	words string        // the reason, in words
+	untrusted      bool
+	untrustedBase  time.Time     // wall time at uptime 0, according to the untrusted reading
+	untrustedSince time.Duration // uptime at which the clock became untrusted
+	problem        string        // description of why the clock is untrusted
 }
 
 const (
-	settle   = time.Hour
-	stepMost = time.Hour
-	lagMost  = time.Minute // stamps may be a little ahead of the clock
+	clockSettleTime = time.Hour
+	maxClockStep    = time.Hour
+	maxClockLag     = time.Minute // tolerance for timestamps that are slightly ahead of the clock
 )
 
-// right reports whether the clock can be trusted now.
-func (w *wallClock) right(now time.Time) bool {
+// isTrusted reports whether the wall clock can be trusted now.
+func (w *wallClock) isTrusted(now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.rightAt(now.Round(0), w.up(now))
+	return w.isTrustedAt(now.Round(0), w.elapsed(now))
 }
 
-// steady returns now if the clock can be trusted, and otherwise what the last trusted clock would show.
-func (w *wallClock) steady(now time.Time) time.Time {
+// trustedNow returns now if the clock is trusted. Otherwise it extrapolates from the last trusted reading.
+func (w *wallClock) trustedNow(now time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	up := w.up(now)
-	switch right := w.rightAt(now.Round(0), up); {
-	case right, w.fresh, !w.known && !w.saved:
+	up := w.elapsed(now)
+	switch right := w.isTrustedAt(now.Round(0), up); {
+	case right, w.firstRun, !w.hasBaseline && !w.hasSavedTime:
 		return now
-	case w.known:
-		return w.origin.Add(up)
+	case w.hasBaseline:
+		return w.trustedBase.Add(up)
 	}
-	return w.newest.Add(up)
+	return w.newestPersisted.Add(up)
 }
 
-// up returns for how long the agent has run.
-func (w *wallClock) up(now time.Time) time.Duration {
+// elapsed returns how long the agent has been running.
+func (w *wallClock) elapsed(now time.Time) time.Duration {
 	if w.uptime != nil {
 		return w.uptime()
 	}
-	if w.first.IsZero() {
-		w.first = now
+	if w.startTime.IsZero() {
+		w.startTime = now
 	}
-	// The difference of two times with monotonic readings is monotonic. Without such readings, as in replay, it is that of the
-	// wall clock, and no step is noticed.
-	return now.Sub(w.first)
+	// The difference of two times with monotonic readings is monotonic. Without such readings, as in replay, it is that
+	// of the wall clock, and no step is noticed.
+	return now.Sub(w.startTime)
 }
 
-func (w *wallClock) rightAt(now time.Time, up time.Duration) bool {
+func (w *wallClock) isTrustedAt(now time.Time, up time.Duration) bool {
 	origin := now.Add(-up)
-	near := func(a time.Time) bool { return origin.Sub(a).Abs() <= stepMost }
-	behind := now.Add(lagMost).Before(w.newest)
-	if !w.known && w.newest.IsZero() {
-		w.fresh = true
-		return w.believe(origin, up)
+	near := func(a time.Time) bool { return origin.Sub(a).Abs() <= maxClockStep }
+	lagging := now.Add(maxClockLag).Before(w.newestPersisted)
+	if !w.hasBaseline && w.newestPersisted.IsZero() {
+		w.firstRun = true
+		return w.acceptBaseline(origin, up)
 	}
-	if w.known && near(w.origin) || !w.known && !behind && !now.After(w.newest.Add(stepMost+up)) {
-		return w.believe(origin, up)
+	if w.hasBaseline && near(w.trustedBase) || !w.hasBaseline && !lagging && !now.After(w.newestPersisted.Add(maxClockStep+up)) {
+		return w.acceptBaseline(origin, up)
 	}
-	if !w.doubt || !near(w.other) {
-		w.doubt, w.other, w.since = true, origin, up
+	if !w.untrusted || !near(w.untrustedBase) {
+		w.untrusted, w.untrustedBase, w.untrustedSince = true, origin, up
 		switch {
-		case w.known:
-			w.words = fmt.Sprintf("the clock was set by %s", origin.Sub(w.origin).Round(time.Second))
-		case behind:
-			w.words = fmt.Sprintf("the clock is behind the newest entry (%s)", w.newest.Format(time.RFC3339))
+		case w.hasBaseline:
+			w.problem = fmt.Sprintf("the clock was set by %s", origin.Sub(w.trustedBase).Round(time.Second))
+		case lagging:
+			w.problem = fmt.Sprintf("the clock is behind the newest entry (%s)", w.newestPersisted.Format(time.RFC3339))
 		default:
-			w.words = fmt.Sprintf("the clock is %s ahead of the newest entry", now.Sub(w.newest).Round(time.Second))
+			w.problem = fmt.Sprintf("the clock is %s ahead of the newest entry", now.Sub(w.newestPersisted).Round(time.Second))
 		}
 	}
-	if up-w.since >= settle {
-		return w.believe(origin, up)
+	if up-w.untrustedSince >= clockSettleTime {
+		return w.acceptBaseline(origin, up)
 	}
 	return false
 }
 
-func (w *wallClock) believe(origin time.Time, up time.Duration) bool {
-	w.known, w.origin, w.doubt, w.words = true, origin, false, ""
-	w.fresh = w.fresh && up < settle
+func (w *wallClock) acceptBaseline(origin time.Time, up time.Duration) bool {
+	w.hasBaseline, w.trustedBase, w.untrusted, w.problem = true, origin, false, ""
+	w.firstRun = w.firstRun && up < clockSettleTime
 	return true
 }
 
-// reason returns why the clock is in doubt, or "".
-func (w *wallClock) reason() string {
+// currentProblem returns the reason why the clock is untrusted, or "" if it is trusted.
+func (w *wallClock) currentProblem() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.words
+	return w.problem
 }
 
-// load notes the stamp of an entry of the state file.
-func (w *wallClock) load(at time.Time) {
+// observePersisted records the timestamp of an entry loaded from the state file.
+func (w *wallClock) observePersisted(at time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if at.After(w.newest) {
-		w.newest = at
+	if at.After(w.newestPersisted) {
+		w.newestPersisted = at
 	}
 }
 
-// ClockWas says what the clock showed when the state file was last written. Call it after Load. It replaces the newest stamp if that one
-// lies ahead of now, because an entry may have been made while the clock was wrong. A later stamp stays: a release that does not write
-// this time may have run since.
+// RestoreClock supplies last, the wall time at which the state file was last written. Call it after Load. If the newest
+// loaded timestamp is after now, last replaces it as the reference, because that entry may have been created while the
+// clock was wrong. Otherwise a timestamp later than last is kept, because a release that does not save this time may
+// have run since.
 func (t *Table) ClockWas(last, now time.Time) {
-	w := &t.wall
+	w := &t.wallClock
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.saved = true; w.newest.After(now) || last.After(w.newest) {
-		w.newest = last
+	if w.hasSavedTime = true; w.newestPersisted.After(now) || last.After(w.newestPersisted) {
+		w.newestPersisted = last
 	}
 }
 
-// Steady returns the time for everything that forgets by age: now, unless there is Doubt about the clock. Then time goes on as before, until
-// the clock has stood for an hour. So a wrong clock deletes nothing that is still needed when it is right again. At the first start there
-// is nothing to lose, and Steady returns now. now must come from time.Now, because a step is found by the monotonic reading.
-func (t *Table) Steady(now time.Time) time.Time { return t.wall.steady(now) }
+// TrustedNow returns the time to use for all age-based expiry. That is now, unless the clock is untrusted (see
+// ClockProblem). In that case time is extrapolated from the last trusted reading until the clock has been stable for an
+// hour, so that a temporarily wrong clock deletes nothing. On the first run there is nothing to lose, and the result is
+// always now. now must come from time.Now, because steps are detected through its monotonic reading.
+func (t *Table) Steady(now time.Time) time.Time { return t.wallClock.trustedNow(now) }

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// hourly returns a table with one block for each of 48 hours, as if loaded from a state file. The test sets its monotonic
-// clock.
-func hourly(t *testing.T) (tab *Table, sleep func(time.Duration)) {
+// newHourlyTable returns a table with 48 loaded blocks that expire at hourly intervals, and a function that advances
+// its monotonic clock.
+func newHourlyTable(t *testing.T) (tab *Table, sleep func(time.Duration)) {
 	t.Helper()
 	var up time.Duration
 	tab = New(Options{Origin: "mx1", Uptime: func() time.Duration { return up }})
 	for i := range 48 {
-		e := auto("198.51.100.7", Dictionary, time.Duration(i+1)*time.Hour, t0)
-		e.Prefix = pfx(fmt.Sprintf("198.51.100.%d", i))
+		e := autoBlock("198.51.100.7", Dictionary, time.Duration(i+1)*time.Hour, t0)
+		e.Prefix = mustPrefix(fmt.Sprintf("198.51.100.%d", i))
 		e.Origin, e.Stamp, e.Since = "mx1", StampAt(t0), t0
 		if _, err := tab.Load(e); err != nil {
 			t.Fatal(err)
@@ -23,11 +23,11 @@ func hourly(t *testing.T) (tab *Table, sleep func(time.Duration)) {
 	return tab, func(d time.Duration) { up += d }
 }
 
-func TestWallClock(t *testing.T) {
+func TestExpiryPausesAfterClockStep(t *testing.T) {
 	type step struct {
-		run  time.Duration // how long the agent has run since the last step
-		wall time.Duration // what the wall clock shows, counted from t0
-		gone int
+		run         time.Duration // monotonic time elapsed since the previous step
+		wall        time.Duration // wall clock reading, relative to t0
+		wantExpired int
 	}
 	const h, m = time.Hour, time.Minute
 	for name, steps := range map[string][]step{
@@ -46,27 +46,27 @@ func TestWallClock(t *testing.T) {
 		"suspended for less than is believed": {{0, m, 0}, {m, h, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tab, sleep := hourly(t)
+			tab, sleep := newHourlyTable(t)
 			for i, s := range steps {
 				sleep(s.run)
-				if got := tab.Expire(t0.Add(s.wall)); got != s.gone {
-					t.Fatalf("step %d, the clock at t0%+v: %d expired, want %d; doubt %q", i, s.wall, got, s.gone, tab.Doubt())
+				if got := tab.Expire(t0.Add(s.wall)); got != s.wantExpired {
+					t.Fatalf("step %d, the clock at t0%+v: %d expired, want %d; clock problem %q", i, s.wall, got, s.wantExpired, tab.Doubt())
 				}
 			}
 			if tab.Doubt() != "" {
-				t.Errorf("still in doubt: %s", tab.Doubt())
+				t.Errorf("the clock is still untrusted: %s", tab.Doubt())
 			}
 		})
 	}
 }
 
-// TestFutureBlockDoesNotPoison: a block was made while the clock was ten years ahead. The table must still expire entries
-// later, in this run and in the next.
-func TestFutureBlockDoesNotPoison(t *testing.T) {
+// TestFutureDatedBlockDoesNotStopExpiry creates a block while the clock is ten years fast. Other entries must still
+// expire, both in this run and after a restart.
+func TestFutureDatedBlockDoesNotStopExpiry(t *testing.T) {
 	far := t0.Add(10 * 365 * 24 * time.Hour)
 	tab := New(Options{Origin: "mx1"})
-	r := apply(t, tab, auto("198.51.100.1", Dictionary, time.Hour, far), far)
-	apply(t, tab, auto("198.51.100.2", Dictionary, time.Hour, t0), t0)
+	r := mustApply(t, tab, autoBlock("198.51.100.1", Dictionary, time.Hour, far), far)
+	mustApply(t, tab, autoBlock("198.51.100.2", Dictionary, time.Hour, t0), t0)
 	if n := tab.Expire(t0.Add(2 * time.Hour)); n != 1 {
 		t.Errorf("%d expired, want 1", n)
 	}
@@ -74,29 +74,29 @@ func TestFutureBlockDoesNotPoison(t *testing.T) {
 	if _, err := next.Load(r.Entry); err != nil {
 		t.Fatal(err)
 	}
-	apply(t, next, auto("198.51.100.2", Dictionary, time.Minute, t0), t0)
+	mustApply(t, next, autoBlock("198.51.100.2", Dictionary, time.Minute, t0), t0)
 	for d := time.Duration(0); d < 70*time.Minute; d += time.Second {
 		next.Expire(t0.Add(d))
 	}
 	if c := next.Count(t0.Add(70 * time.Minute)); c.Entries != 1 {
-		t.Errorf("%d entries, want the one of the future", c.Entries)
+		t.Errorf("%d entries, want only the future-dated one", c.Entries)
 	}
-	// With new evidence against this address, its block gets a normal end.
-	r = apply(t, next, auto("198.51.100.1", Dictionary, time.Hour, t0), t0)
+	// New evidence against the address resets its block to a normal expiry.
+	r = mustApply(t, next, autoBlock("198.51.100.1", Dictionary, time.Hour, t0), t0)
 	if r.Entry.Until.After(t0.Add(MaxAutomatic + time.Second)) {
 		t.Errorf("blocked until %s", r.Entry.Until)
 	}
 }
 
-// TestDoubtStopsDropping: while expiry waits, blocks that have ended do not drop packets and are not counted. They come back if
-// the clock is set back.
-func TestDoubtStopsDropping(t *testing.T) {
+// TestExpiredBlocksPassWhileClockIsUntrusted checks that expired blocks neither drop packets nor are counted while
+// their removal is postponed, and that they come back if the clock is set back.
+func TestExpiredBlocksPassWhileClockIsUntrusted(t *testing.T) {
 	tab, s := newTable(t)
 	var up time.Duration
-	tab.wall.uptime = func() time.Duration { return up }
-	apply(t, tab, auto("198.51.100.7", Dictionary, time.Hour, t0), t0)
-	apply(t, tab, Entry{Prefix: pfx("203.0.113.7"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Hour)}, t0)
-	apply(t, tab, manual("203.0.113.0/24", time.Time{}), t0)
+	tab.wallClock.uptime = func() time.Duration { return up }
+	mustApply(t, tab, autoBlock("198.51.100.7", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, Entry{Prefix: mustPrefix("203.0.113.7"), Kind: Allow, Cause: Manual, Until: t0.Add(time.Hour)}, t0)
+	mustApply(t, tab, manualBlock("203.0.113.0/24", time.Time{}), t0)
 	tab.Expire(t0)
 	wrong := t0.Add(100 * time.Hour)
 	up += time.Second
@@ -106,26 +106,27 @@ func TestDoubtStopsDropping(t *testing.T) {
 	if c := tab.Count(wrong); c.Blocks != 1 || c.Allows != 0 || c.Entries != 3 {
 		t.Errorf("%+v", c)
 	}
-	if got := s.scope(pfx("203.0.113.7").Addr(), wrong); got != ScopeAll {
-		t.Errorf("the hole of an ended allow is open: %s", got)
+	if got := s.scope(mustPrefix("203.0.113.7").Addr(), wrong); got != ScopeAll {
+		t.Errorf("the exception of an expired allow is still installed: %s", got)
 	}
 	if _, err := resync(tab, s.all(), t0.Add(2*time.Second), true); err != nil {
 		t.Fatal(err)
 	}
 	for p, want := range map[string]Scope{"198.51.100.7": ScopeMX, "203.0.113.7": ScopeNone, "203.0.113.8": ScopeAll} {
-		if got := s.scope(pfx(p).Addr(), t0.Add(2*time.Second)); got != want {
+		if got := s.scope(mustPrefix(p).Addr(), t0.Add(2*time.Second)); got != want {
 			t.Errorf("%s: %s, want %s", p, got, want)
 		}
 	}
 }
 
-// TestSteady: what forgets by age does not see that the clock is wrong for less than an hour.
-func TestSteady(t *testing.T) {
+// TestTrustedNowIgnoresBriefClockErrors checks that age-based expiry is shielded from clock errors shorter than an
+// hour.
+func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 	const h, day = time.Hour, 24 * time.Hour
-	type step struct{ up, wall, want time.Duration } // wall and want are counted from t0
+	type step struct{ up, wall, want time.Duration } // wall and want are relative to t0
 	for name, c := range map[string]struct {
-		last  time.Duration // what the state file says; 0: this is the first start
-		entry time.Duration // the newest stamp
+		last  time.Duration // time saved in the state file; 0 for a first run
+		entry time.Duration // newest entry timestamp in the state file
 		steps []step
 	}{
 		"a year ahead, and back":         {h, h, []step{{0, h, h}, {1, 365 * day, h + 1}, {4, h + 4, h + 4}}},
@@ -140,7 +141,7 @@ func TestSteady(t *testing.T) {
 			var up time.Duration
 			tab := New(Options{Origin: "mx1", Uptime: func() time.Duration { return up }})
 			if c.last != 0 {
-				tab.wall.load(t0.Add(c.entry))
+				tab.wallClock.observePersisted(t0.Add(c.entry))
 				tab.ClockWas(t0.Add(c.last), t0.Add(c.steps[0].wall))
 			}
 			for i, s := range c.steps {

@@ -7,81 +7,83 @@ import (
 	"time"
 )
 
-// A Change says how things stand with one prefix from now on. Whoever keeps the last Change of each prefix, and begins anew at each
-// WatchAll, knows all blocks in force and all prefixes inside them that pass. An allow opens what the blocks around it close.
+// A Change reports the new state of one prefix. A client that keeps the last Change for each prefix, and discards its
+// state at each WatchAll, knows all active blocks and all exceptions inside them. An allow overrides the blocks that
+// enclose it.
 type Change struct {
 	What  What
-	Place string // pass it to Watch to go on behind this Change
-	// Entry has the prefix. Of a block or an allow it is the entry that makes it, and of a clear the unblock, if there was one.
+	Place string // cursor to pass to Watch to resume after this Change
+	// Entry contains the prefix. For a block or allow, it is the entry in effect. For WatchClear, it is the unblock
+	// record, if there is one.
 	Entry Entry
-	Rule  Rule      // by which the prefix is decided now
-	At    time.Time // when it changed, or for what was in force already, when it was told
-	Feed  *FeedInfo // with WatchFeed
+	Rule  Rule      // rule that now decides the prefix
+	At    time.Time // time of the change; for a snapshot, the time it was reported
+	Feed  *FeedInfo // set for WatchFeed
 }
 
-// What is the kind of a Change.
+// ChangeKind is the kind of a Change.
 type What string
 
-// The kinds of a Change.
+// These are the kinds of a Change.
 const (
-	WatchAll   What = "all"   // forget everything: all blocks in force follow
-	WatchNow   What = "now"   // nothing else is known now: a good moment to carry out what came before, at once
-	WatchBlock What = "block" // the prefix is blocked, or its block has another end
-	WatchAllow What = "allow" // a person allowed the prefix, or it passes although it lies in a wider block
-	WatchClear What = "clear" // neither holds any more, or a person unblocked the prefix
-	WatchFeed  What = "feed"  // a feed was loaded or replaced, or is empty because it has ended. Its prefixes are not told
+	WatchAll   What = "all"   // the client must discard its state; a snapshot of all active blocks follows
+	WatchNow   What = "now"   // the client is up to date, so this is a good time to apply the preceding changes
+	WatchBlock What = "block" // the prefix is blocked, or the expiry of its block changed
+	WatchAllow What = "allow" // the prefix was allowed manually, or is an exception inside a wider block
+	WatchClear What = "clear" // the prefix is no longer blocked or allowed, or an operator unblocked it
+	WatchFeed  What = "feed"  // a feed was loaded, replaced or removed (empty); its prefixes are not reported
 )
 
 const (
-	watchKeep = 1 << 15 // how many changes are kept for those who watch
-	watchRest = 1 << 12 // how many prefixes Watch looks at while the table is locked, which takes a millisecond or two
-	watchIdle = 60 * 60 // seconds without a call of Watch after which nothing is kept any more
+	minRetainedChanges = 1 << 15 // number of recent changes that are always kept for watchers
+	snapshotBatchSize  = 1 << 12 // prefixes that Watch examines per lock acquisition (one or two milliseconds)
+	watchIdleTimeout   = 60 * 60 // seconds without a Watch call after which recording stops
 )
 
-// Watch returns what has changed behind a place, in the order in which it happened, and the place behind that. It returns about most
-// changes. If there are none and more is not nil, more is closed when one comes. If after is not a place of this table, or the changes
-// behind it are forgotten, Watch begins with WatchAll.
-func (t *Table) Watch(after string, most int, now time.Time) (list []Change, place string, more <-chan struct{}) {
+// Watch returns approximately limit changes that follow the cursor after, in chronological order, and the cursor at
+// which to continue. If there are no changes and more is not nil, more is closed when the next change occurs. If after
+// is not a cursor of this table, or the changes after it have been discarded, the list starts with WatchAll.
+func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cursor string, more <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.trust.boot(now)
-	at := unix32(now)
-	t.tally.update(at)
+	t.trust.initOnce(now)
+	at := ceilUnix32(now)
+	t.counter.recountIfStale(at)
 	if t.watchPaused != nil {
-		if after != pausedPlace {
-			list = []Change{{What: WatchAll, At: now, Place: pausedPlace}, {What: WatchNow, At: now, Place: pausedPlace}}
+		if after != pausedCursor {
+			list = []Change{{What: WatchAll, At: now, Place: pausedCursor}, {What: WatchNow, At: now, Place: pausedCursor}}
 		}
-		return list, pausedPlace, t.watchPaused
+		return list, pausedCursor, t.watchPaused
 	}
-	w := &t.watched
-	w.begin(now)
-	w.tell(nil, at)
-	p, ok := parseWatchPlace(after)
-	if !ok || p.run != w.run || p.number > w.last || w.last-p.number > uint64(len(w.recent)) {
-		p = watchPlace{w.run, w.last, 1}
+	w := &t.changes
+	w.startRecording(now)
+	w.flushPending(nil, at)
+	p, ok := parseWatchCursor(after)
+	if !ok || p.sessionID != w.sessionID || p.seq > w.lastSeq || w.lastSeq-p.seq > uint64(len(w.recent)) {
+		p = watchCursor{w.sessionID, w.lastSeq, 1}
 		list = append(list, Change{What: WatchAll, At: now, Place: p.String()})
 		for _, f := range t.decider.feeds {
 			info := f.Info()
 			list = append(list, Change{What: WatchFeed, Feed: &info, At: now, Place: p.String()})
 		}
 	}
-	if p.node != 0 {
-		list, p = w.rest(list, p, most, now)
+	if p.nextRecord != 0 {
+		list, p = w.appendSnapshot(list, p, limit, now)
 		return list, p.String(), nil
 	}
-	behind := w.recent[len(w.recent)-int(w.last-p.number):]
-	list = slices.Clone(behind[:min(len(behind), most)])
-	if p.number += uint64(len(list)); len(list) > 0 && p.number == w.last {
+	unread := w.recent[len(w.recent)-int(w.lastSeq-p.seq):]
+	list = slices.Clone(unread[:min(len(unread), limit)])
+	if p.seq += uint64(len(list)); len(list) > 0 && p.seq == w.lastSeq {
 		list = append(list, Change{What: WatchNow, At: now, Place: p.String()})
 	}
-	return list, p.String(), w.bell
+	return list, p.String(), w.changed
 }
 
-// pausedPlace is the place after the empty set that Watch reports while it is paused.
-const pausedPlace = "paused"
+// pausedCursor is the cursor that Watch returns while it is paused.
+const pausedCursor = "paused"
 
-// PauseWatch makes Watch report an empty set, as it must while no packets are to be dropped. After PauseWatch(false), Watch reports the
-// full set again.
+// PauseWatch makes Watch report an empty set, as it must while no packets are to be dropped. After PauseWatch(false),
+// Watch reports the full set again.
 func (t *Table) PauseWatch(pause bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -89,8 +91,8 @@ func (t *Table) PauseWatch(pause bool) {
 	case pause == (t.watchPaused != nil):
 	case pause:
 		t.watchPaused = make(chan struct{})
-		if t.watched.asked != 0 {
-			t.watched.end()
+		if t.changes.lastPolled != 0 {
+			t.changes.stopRecording()
 		}
 	default:
 		close(t.watchPaused)
@@ -98,155 +100,156 @@ func (t *Table) PauseWatch(pause bool) {
 	}
 }
 
-// watched notes changes of what is in force while somebody watches.
-type watched struct {
-	decider *decider
-	asked   uint32 // when somebody last asked; 0: nobody watches
-	run     uint64 // part of each place, because numbers begin anew when somebody begins to watch
-	last    uint64 // the number of the newest change
-	recent  []Change
-	touched []touch
-	open    map[pkey]bool // prefixes that pass although they lie in a wider block
-	bell    chan struct{}
+// changeLog records changes to the entries in effect, but only while there are watchers.
+type changeLog struct {
+	decider    *decider
+	lastPolled uint32 // time of the last Watch call; 0 if there are no watchers
+	sessionID  uint64 // included in each cursor, because numbering restarts whenever recording starts
+	lastSeq    uint64 // sequence number of the newest change
+	recent     []Change
+	pending    []pendingChange
+	exceptions map[prefixKey]bool // prefixes that pass although a wider block covers them
+	changed    chan struct{}
 }
 
-// touch says that something about a prefix may have changed.
-type touch struct {
-	key   pkey
-	held  bool // a block, an allow or a hole was in force there
-	freed bool // a person unblocked it
+// pendingChange marks a prefix whose state may have changed.
+type pendingChange struct {
+	key         prefixKey
+	wasInEffect bool // whether the prefix had a block, allow or exception before
+	unblocked   bool // whether an operator unblocked the prefix
 }
 
-// begin is called by those who watch.
-func (w *watched) begin(now time.Time) {
-	if w.asked == 0 {
-		*w = watched{decider: w.decider, run: uint64(now.UnixNano()), open: map[pkey]bool{}, bell: make(chan struct{})}
+// startRecording starts recording changes if necessary, and resets the idle timeout. Watch calls it on every poll.
+func (cl *changeLog) startRecording(now time.Time) {
+	if cl.lastPolled == 0 {
+		*cl = changeLog{decider: cl.decider, sessionID: uint64(now.UnixNano()), exceptions: map[prefixKey]bool{}, changed: make(chan struct{})}
 	}
-	w.asked = unix32(now)
+	cl.lastPolled = ceilUnix32(now)
 }
 
-// end discards the recorded changes, which invalidates all places, and wakes the watchers.
-func (w *watched) end() {
-	close(w.bell)
-	*w = watched{decider: w.decider}
+// stopRecording discards the recorded changes, which invalidates all cursors, and wakes the watchers.
+func (cl *changeLog) stopRecording() {
+	close(cl.changed)
+	*cl = changeLog{decider: cl.decider}
 }
 
-// note must be called when node n comes into effect, or is about to leave it.
-func (w *watched) note(n *node, inEffect bool) {
-	if w.asked == 0 || n.kind == Clear && !inEffect || n.kind == Disallow {
+// trackRecord queues a pending change for n. It must be called when n takes effect or is about to lose it.
+func (cl *changeLog) trackRecord(n *record, inEffect bool) {
+	if cl.lastPolled == 0 || n.kind == Clear && !inEffect || n.kind == Disallow {
 		return
 	}
-	w.touched = append(w.touched, touch{key: n.key(), held: !inEffect, freed: n.kind == Clear})
+	cl.pending = append(cl.pending, pendingChange{key: n.key(), wasInEffect: !inEffect, unblocked: n.kind == Clear})
 }
 
-// tell makes a Change for each prefix that was touched. keys are other prefixes about which was decided again: they may lie in a
-// wider block that has come or gone.
-func (w *watched) tell(keys []pkey, at uint32) {
-	if w.asked == 0 {
+// flushPending emits a Change for each prefix with a pending change. keys lists further prefixes whose decision was
+// recomputed; they may lie inside a wider block that was added or removed.
+func (cl *changeLog) flushPending(keys []prefixKey, at uint32) {
+	if cl.lastPolled == 0 {
 		return
 	}
-	if at > w.asked+watchIdle {
-		w.end()
+	if at > cl.lastPolled+watchIdleTimeout {
+		cl.stopRecording()
 		return
 	}
 	for _, k := range keys {
-		if was, is := w.open[k], w.passes(k, at); is && !was {
-			w.open[k] = true
-			w.touched = append(w.touched, touch{key: k})
+		if was, is := cl.exceptions[k], cl.isException(k, at); is && !was {
+			cl.exceptions[k] = true
+			cl.pending = append(cl.pending, pendingChange{key: k})
 		} else if was && !is {
-			delete(w.open, k)
-			w.touched = append(w.touched, touch{key: k, held: true})
+			delete(cl.exceptions, k)
+			cl.pending = append(cl.pending, pendingChange{key: k, wasInEffect: true})
 		}
 	}
-	if len(w.touched) == 0 {
+	if len(cl.pending) == 0 {
 		return
 	}
-	slices.SortStableFunc(w.touched, func(a, b touch) int { return comparePkey(a.key, b.key) })
-	before := w.last
-	for i, t := range w.touched {
-		if i+1 < len(w.touched) && w.touched[i+1].key == t.key {
-			next := &w.touched[i+1]
-			next.held, next.freed = next.held || t.held, next.freed || t.freed
+	slices.SortStableFunc(cl.pending, func(a, b pendingChange) int { return comparePrefixKeys(a.key, b.key) })
+	before := cl.lastSeq
+	for i, t := range cl.pending {
+		if i+1 < len(cl.pending) && cl.pending[i+1].key == t.key {
+			next := &cl.pending[i+1]
+			next.wasInEffect, next.unblocked = next.wasInEffect || t.wasInEffect, next.unblocked || t.unblocked
 			continue
 		}
-		if c := w.state(t.key, at); c.What != WatchClear || t.held || t.freed {
-			w.add(c, at)
+		if c := cl.currentState(t.key, at); c.What != WatchClear || t.wasInEffect || t.unblocked {
+			cl.add(c, at)
 		}
 	}
-	if w.touched = w.touched[:0]; w.last != before {
-		w.ring()
+	if cl.pending = cl.pending[:0]; cl.lastSeq != before {
+		cl.wakeWatchers()
 	}
 }
 
-// ring wakes those who wait for a change.
-func (w *watched) ring() {
-	close(w.bell)
-	w.bell = make(chan struct{})
+// wakeWatchers wakes all watchers that are waiting for a change.
+func (cl *changeLog) wakeWatchers() {
+	close(cl.changed)
+	cl.changed = make(chan struct{})
 }
 
-// add numbers a Change and keeps it.
-func (w *watched) add(c Change, at uint32) {
-	if w.last++; len(w.recent) == 2*watchKeep {
-		w.recent = append(w.recent[:0], w.recent[watchKeep:]...)
+// add assigns the next sequence number to c and appends it to the log.
+func (cl *changeLog) add(c Change, at uint32) {
+	if cl.lastSeq++; len(cl.recent) == 2*minRetainedChanges {
+		cl.recent = append(cl.recent[:0], cl.recent[minRetainedChanges:]...)
 	}
-	c.At, c.Place = time32(at), watchPlace{w.run, w.last, 0}.String()
-	w.recent = append(w.recent, c)
+	c.At, c.Place = fromUnix32(at), watchCursor{cl.sessionID, cl.lastSeq, 0}.String()
+	cl.recent = append(cl.recent, c)
 }
 
-// tellFeed notes that a feed has changed.
-func (w *watched) tellFeed(info FeedInfo, at uint32) {
-	if w.asked != 0 {
-		w.add(Change{What: WatchFeed, Feed: &info}, at)
-		w.ring()
+// recordFeedChange appends a WatchFeed change and wakes the watchers.
+func (cl *changeLog) recordFeedChange(info FeedInfo, at uint32) {
+	if cl.lastPolled != 0 {
+		cl.add(Change{What: WatchFeed, Feed: &info}, at)
+		cl.wakeWatchers()
 	}
 }
 
-// state returns how things stand with k.
-func (w *watched) state(k pkey, at uint32) Change {
-	d := w.decider
+// currentState returns a Change that describes the current state of k.
+func (cl *changeLog) currentState(k prefixKey, at uint32) Change {
+	d := cl.decider
 	o := d.decide(k, at)
 	block, allow, clear := uint32(0), uint32(0), uint32(0)
-	for i := d.records.head(k); i != 0; i = d.records.at(i).next {
+	for i := d.records.firstRecord(k); i != 0; i = d.records.at(i).next {
 		switch n := d.records.at(i); {
 		case n.kind == Allow && n.counted:
 			allow = i
 		case n.kind == Clear && n.counted && (clear == 0 || n.stamp > d.records.at(clear).stamp):
 			clear = i
-		case n.kind == Block && n.counted && (block == 0 || o.by == i || o.by != block && n.closesMore(d.records.at(block))):
+		case n.kind == Block && n.counted && (block == 0 || o.recordID == i || o.recordID != block && n.outranks(d.records.at(block))):
 			block = i
 		}
 	}
 	switch c := (Change{Rule: o.rule}); {
 	case block != 0:
 		c.What, c.Entry = WatchBlock, d.records.entry(block)
-		if o.by == block {
-			c.Entry.Scope = o.scope // an allow by name may keep some ports open
+		if o.recordID == block {
+			c.Entry.Scope = o.scope // a DNS-based allowlist entry may keep some ports open
 		}
 		return c
 	case allow != 0:
 		c.What, c.Entry = WatchAllow, d.records.entry(allow)
 		return c
-	case w.passes(k, at):
-		c.What, c.Entry = WatchAllow, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Allow, Since: time32(at)}
+	case cl.isException(k, at):
+		c.What, c.Entry = WatchAllow, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Allow, Since: fromUnix32(at)}
 		return c
 	case clear != 0:
 		c.What, c.Entry = WatchClear, d.records.entry(clear)
 		return c
 	default:
-		c.What, c.Entry = WatchClear, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Clear, Since: time32(at)}
+		c.What, c.Entry = WatchClear, Entry{Origin: d.records.origins.self().name, Prefix: k.prefix(), Kind: Clear, Since: fromUnix32(at)}
 		return c
 	}
 }
 
-// passes reports whether k passes, at some ports at least, only because of a hole in a block around it.
-func (w *watched) passes(k pkey, at uint32) bool {
-	d, closed := w.decider, ScopeNone
-	if !d.mentions(k) {
+// isException reports whether k is an exception inside a wider block, so that its packets pass on at least some of the
+// blocked ports.
+func (cl *changeLog) isException(k prefixKey, at uint32) bool {
+	d, closed := cl.decider, ScopeNone
+	if !d.hasExact(k) {
 		return false
 	}
 	own := false
-	d.records.eachAround(k, func(o pkey) { // the last one is k
-		for i := d.records.head(o); i != 0; i = d.records.at(i).next {
+	d.records.eachCovering(k, func(o prefixKey) { // visits the widest prefix first and k last
+		for i := d.records.firstRecord(o); i != 0; i = d.records.at(i).next {
 			switch n := d.records.at(i); {
 			case !n.counted || n.kind != Block && n.kind != Allow:
 			case o == k:
@@ -261,55 +264,55 @@ func (w *watched) passes(k pkey, at uint32) bool {
 	return !own && closed != ScopeNone && closed&^d.decide(k, at).scope != 0
 }
 
-// rest returns the next part of everything that is in force, from place on.
-func (w *watched) rest(list []Change, p watchPlace, most int, now time.Time) ([]Change, watchPlace) {
-	r, at := w.decider.records, unix32(now)
-	add := func(k pkey) {
-		c := w.state(k, at)
+// appendSnapshot appends the next batch of the snapshot of all entries in effect, starting at cursor p.
+func (cl *changeLog) appendSnapshot(list []Change, p watchCursor, limit int, now time.Time) ([]Change, watchCursor) {
+	r, at := cl.decider.records, ceilUnix32(now)
+	add := func(k prefixKey) {
+		c := cl.currentState(k, at)
 		if c.What == WatchClear {
 			return
 		}
-		if c.What == WatchAllow && w.passes(k, at) {
-			w.open[k] = true
+		if c.What == WatchAllow && cl.isException(k, at) {
+			cl.exceptions[k] = true
 		}
 		c.At, c.Place = now, p.String()
 		list = append(list, c)
 	}
-	for end := p.node + watchRest; p.node < end && p.node <= r.used && len(list) < most; {
-		i := p.node
-		p.node++
-		if n := r.at(i); n.kind != 0 && r.head(n.key()) == i {
+	for end := p.nextRecord + snapshotBatchSize; p.nextRecord < end && p.nextRecord <= r.maxID && len(list) < limit; {
+		i := p.nextRecord
+		p.nextRecord++
+		if n := r.at(i); n.kind != 0 && r.firstRecord(n.key()) == i {
 			add(n.key())
 		}
 	}
-	if p.node <= r.used {
+	if p.nextRecord <= r.maxID {
 		return list, p
 	}
-	for k := range w.decider.never.rules {
-		if r.head(k) == 0 {
+	for k := range cl.decider.never.rules {
+		if r.firstRecord(k) == 0 {
 			add(k)
 		}
 	}
-	p.node = 0
+	p.nextRecord = 0
 	return append(list, Change{What: WatchNow, At: now, Place: p.String()}), p
 }
 
-// watchPlace is a place behind a change.
-type watchPlace struct {
-	run    uint64
-	number uint64 // of the change
-	node   uint32 // not 0: everything in force from this node on comes first
+// watchCursor is a position in the change log, directly after one change.
+type watchCursor struct {
+	sessionID  uint64
+	seq        uint64 // sequence number of the last change delivered
+	nextRecord uint32 // if nonzero, the record ID at which an unfinished snapshot continues
 }
 
-func (p watchPlace) String() string {
-	s := strconv.FormatUint(p.run, 36) + "." + strconv.FormatUint(p.number, 36)
-	if p.node != 0 {
-		s += "." + strconv.FormatUint(uint64(p.node), 36)
+func (p watchCursor) String() string {
+	s := strconv.FormatUint(p.sessionID, 36) + "." + strconv.FormatUint(p.seq, 36)
+	if p.nextRecord != 0 {
+		s += "." + strconv.FormatUint(uint64(p.nextRecord), 36)
 	}
 	return s
 }
 
-func parseWatchPlace(s string) (p watchPlace, ok bool) {
+func parseWatchCursor(s string) (p watchCursor, ok bool) {
 	parts := strings.Split(s, ".")
 	var numbers [3]uint64
 	for i, part := range parts {
@@ -319,5 +322,5 @@ func parseWatchPlace(s string) (p watchPlace, ok bool) {
 		}
 		numbers[i] = n
 	}
-	return watchPlace{numbers[0], numbers[1], uint32(numbers[2])}, len(parts) > 1 && numbers[2] <= 1<<32-1
+	return watchCursor{numbers[0], numbers[1], uint32(numbers[2])}, len(parts) > 1 && numbers[2] <= 1<<32-1
 }

@@ -10,49 +10,51 @@ import (
 	"time"
 )
 
-// follower does what Change says: it keeps the last Change of each prefix, and begins anew at WatchAll.
-type follower struct {
-	place string
-	knows map[netip.Prefix]Change
-	lines []string
-	alls  int // how often it began anew
+// watchClient consumes Watch as documented for Change: it keeps the last Change for each prefix and resets its state at
+// WatchAll.
+type watchClient struct {
+	cursor string
+	state  map[netip.Prefix]Change
+	lines  []string
+	resets int // number of WatchAll changes received
 }
 
-func (f *follower) read(t *Table, most int, now time.Time) {
-	for f.readSome(t, most, now) {
+func (wc *watchClient) readAll(t *Table, limit int, now time.Time) {
+	for wc.readBatch(t, limit, now) {
 	}
 }
 
-func (f *follower) readSome(t *Table, most int, now time.Time) (more bool) {
-	list, place, _ := t.Watch(f.place, most, now)
+func (wc *watchClient) readBatch(t *Table, limit int, now time.Time) (more bool) {
+	list, place, _ := t.Watch(wc.cursor, limit, now)
 	for _, c := range list {
 		line := string(c.What)
 		switch c.What {
 		case WatchAll:
-			f.alls++
-			f.knows = map[netip.Prefix]Change{}
+			wc.resets++
+			wc.state = map[netip.Prefix]Change{}
 		case WatchNow:
 		case WatchFeed:
 			line += fmt.Sprintf(" %s %d", c.Feed.Name, c.Feed.Prefixes)
 		case WatchClear:
-			delete(f.knows, c.Entry.Prefix)
+			delete(wc.state, c.Entry.Prefix)
 			line += " " + c.Entry.Prefix.String()
 		default:
-			f.knows[c.Entry.Prefix] = c
+			wc.state[c.Entry.Prefix] = c
 			line += " " + c.Entry.Prefix.String()
 		}
-		f.lines = append(f.lines, line)
+		wc.lines = append(wc.lines, line)
 	}
-	more, f.place = place != f.place, place
+	more, wc.cursor = place != wc.cursor, place
 	return more
 }
 
-// drops returns what a firewall does that knows only what the follower does: an allow opens what the blocks around it close.
-func (f *follower) drops(a netip.Addr, now time.Time) Scope {
+// blockedScope returns the ports that a firewall fed by this client would close to a. An allow overrides the blocks
+// that enclose it.
+func (wc *watchClient) blockedScope(a netip.Addr, now time.Time) Scope {
 	closed := ScopeNone
 	for bits := range 33 {
 		p, _ := a.Prefix(bits)
-		switch c := f.knows[p]; {
+		switch c := wc.state[p]; {
 		case !c.Entry.Until.IsZero() && !c.Entry.Until.After(now):
 		case c.What == WatchAllow:
 			closed = ScopeNone
@@ -63,14 +65,14 @@ func (f *follower) drops(a netip.Addr, now time.Time) Scope {
 	return closed
 }
 
-func TestWatch(t *testing.T) {
-	x, f, now := New(Options{Origin: "mx1"}), &follower{}, t0
+func TestWatchReportsEachKindOfChange(t *testing.T) {
+	x, f, now := New(Options{Origin: "mx1"}), &watchClient{}, t0
 	do := func(want string, what func()) {
 		t.Helper()
 		what()
 		x.Expire(now)
 		f.lines = nil
-		f.read(x, 100, now)
+		f.readAll(x, 100, now)
 		if got := fmt.Sprint(f.lines); got != "["+want+"]" {
 			t.Errorf("got %s, want [%s]", got, want)
 		}
@@ -83,24 +85,24 @@ func TestWatch(t *testing.T) {
 			}
 		}
 	}
-	clear := func(p string) Entry { return Entry{Prefix: pfx(p), Kind: Clear, Until: now.Add(time.Hour)} }
-	must(auto("198.18.0.9", Dictionary, 2*time.Minute, now))()
+	clear := func(p string) Entry { return Entry{Prefix: mustPrefix(p), Kind: Clear, Until: now.Add(time.Hour)} }
+	must(autoBlock("198.18.0.9", Dictionary, 2*time.Minute, now))()
 	do("all block 198.18.0.9/32 now", func() {})
 	do("", func() {})
-	do("block 198.18.0.1/32 now", must(auto("198.18.0.1", Dictionary, time.Hour, now)))
-	do("block 198.18.0.1/32 now", must(auto("198.18.0.1", Dictionary, 2*time.Hour, now))) // it lasts longer
+	do("block 198.18.0.1/32 now", must(autoBlock("198.18.0.1", Dictionary, time.Hour, now)))
+	do("block 198.18.0.1/32 now", must(autoBlock("198.18.0.1", Dictionary, 2*time.Hour, now))) // extends the block
 	do("clear 198.18.0.1/32 now", must(clear("198.18.0.1")))
-	do("clear 198.18.0.2/32 now", must(clear("198.18.0.2"))) // a person says that it is good
+	do("clear 198.18.0.2/32 now", must(clear("198.18.0.2"))) // unblocks an unblocked address
 	do("clear 198.18.0.9/32 now", func() { now = now.Add(3 * time.Minute) })
-	do("block 198.18.1.0/24 now", must(manual("198.18.1.0/24", time.Time{})))
-	do("allow 198.18.1.7/32 now", must(clear("198.18.1.7"))) // it passes, and the block around it stays
-	do("allow 198.18.1.8/32 now", must(Entry{Prefix: pfx("198.18.1.8"), Kind: Allow}))
+	do("block 198.18.1.0/24 now", must(manualBlock("198.18.1.0/24", time.Time{})))
+	do("allow 198.18.1.7/32 now", must(clear("198.18.1.7"))) // creates an exception inside the /24 block
+	do("allow 198.18.1.8/32 now", must(Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Allow}))
 	do("clear 198.18.1.0/24 clear 198.18.1.7/32 now", must(clear("198.18.1.0/24")))
-	do("clear 198.18.1.8/32 now", must(Entry{Prefix: pfx("198.18.1.8"), Kind: Disallow}))
+	do("clear 198.18.1.8/32 now", must(Entry{Prefix: mustPrefix("198.18.1.8"), Kind: Disallow}))
 	do("feed drop 2 now", func() {
 		var l Prefixes
-		l.Add(pfx("198.18.8.0/24"))
-		l.Add(pfx("198.18.9.0/24"))
+		l.Add(mustPrefix("198.18.8.0/24"))
+		l.Add(mustPrefix("198.18.9.0/24"))
 		if _, err := x.SetFeed(FeedList{Name: "drop", List: l}, now); err != nil {
 			t.Fatal(err)
 		}
@@ -110,24 +112,24 @@ func TestWatch(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	_, _, more := x.Watch(f.place, 100, now)
-	must(auto("198.18.0.5", Dictionary, time.Hour, now))()
+	_, _, more := x.Watch(f.cursor, 100, now)
+	must(autoBlock("198.18.0.5", Dictionary, time.Hour, now))()
 	select {
 	case <-more:
 	default:
-		t.Error("nobody was told of a block")
+		t.Error("the watcher was not woken by a new block")
 	}
-	now = now.Add(2 * time.Hour) // nobody has watched for long
+	now = now.Add(2 * time.Hour) // exceed the idle timeout
 	do("all now", func() {})
 }
 
-// TestWatchKnowsAll: whatever happens, and however slowly somebody reads, he knows all blocks in force, and a firewall that he feeds lets
-// pass what the kernel lets pass.
-func TestWatchKnowsAll(t *testing.T) {
+// TestWatcherStateMatchesKernel applies random changes while a watcher reads slowly. The watcher must end up with all
+// active blocks, and a firewall that it feeds must pass the same addresses as the kernel.
+func TestWatcherStateMatchesKernel(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		s, now := newLPM(), t0
-		x, f := New(Options{Origin: "mx1", Sink: s}), &follower{}
+		s, now := newFakeSink(), t0
+		x, f := New(Options{Origin: "mx1", Sink: s}), &watchClient{}
 		prefix := func() netip.Prefix {
 			a := netip.AddrFrom4([4]byte{198, 18, byte(r.IntN(3)), byte(r.IntN(6))})
 			p, _ := a.Prefix([]int{32, 32, 32, 32, 30, 24, 22}[r.IntN(7)])
@@ -157,94 +159,93 @@ func TestWatchKnowsAll(t *testing.T) {
 				x.Expire(now)
 			}
 			if r.IntN(10) == 0 {
-				f.readSome(x, 1+r.IntN(20), now) // a part of what there is
+				f.readBatch(x, 1+r.IntN(20), now) // read only some of the pending changes
 			}
 		}
 		x.Expire(now)
-		f.read(x, 7, now)
+		f.readAll(x, 7, now)
 		want := map[netip.Prefix]bool{}
 		list, _ := x.List(Query{}, now)
 		for _, e := range list {
 			want[e.Prefix] = true
 		}
 		got := map[netip.Prefix]bool{}
-		for p, c := range f.knows {
+		for p, c := range f.state {
 			if c.What == WatchBlock {
 				got[p] = true
 			}
 		}
 		if !maps.Equal(got, want) {
-			t.Errorf("seed %d: knows %v, want %v", seed, slices.Collect(maps.Keys(got)), slices.Collect(maps.Keys(want)))
+			t.Errorf("seed %d: the watcher has %v, want %v", seed, slices.Collect(maps.Keys(got)), slices.Collect(maps.Keys(want)))
 		}
 		for i := range 3 * 256 {
 			a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
-			if got, want := f.drops(a, now), s.scope(a, now); got != want {
-				t.Errorf("seed %d: a firewall closes %s to %s, and the kernel %s; %+v", seed, got, a, want, x.Decide(pfx(a.String()), now))
+			if got, want := f.blockedScope(a, now), s.scope(a, now); got != want {
+				t.Errorf("seed %d: a firewall closes %s to %s, and the kernel %s; %+v", seed, got, a, want, x.Decide(mustPrefix(a.String()), now))
 				break
 			}
 		}
 	}
 }
 
-// TestWatchForgets: who is too far behind begins anew.
-func TestWatchForgets(t *testing.T) {
-	x, f := New(Options{Origin: "mx1"}), &follower{}
-	f.read(x, 100, t0)
+func TestLaggingWatcherRestartsFromSnapshot(t *testing.T) {
+	x, f := New(Options{Origin: "mx1"}), &watchClient{}
+	f.readAll(x, 100, t0)
 	block := func(i int) {
 		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), 32)
 		if _, err := x.Apply(Entry{Prefix: p, Kind: Block, Cause: Dictionary, Scope: ScopeMX, Until: t0.Add(time.Hour)}, t0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for i := range watchKeep {
+	for i := range minRetainedChanges {
 		block(i)
 	}
-	if f.read(x, 1000, t0); f.alls != 1 || len(f.knows) != watchKeep {
-		t.Errorf("began %d times, and knows %d", f.alls, len(f.knows))
+	if f.readAll(x, 1000, t0); f.resets != 1 || len(f.state) != minRetainedChanges {
+		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
 	}
-	for i := range 2*watchKeep + 1 {
-		block(watchKeep + i)
+	for i := range 2*minRetainedChanges + 1 {
+		block(minRetainedChanges + i)
 	}
-	if f.read(x, 1000, t0); f.alls != 2 || len(f.knows) != 3*watchKeep+1 {
-		t.Errorf("began %d times, and knows %d", f.alls, len(f.knows))
+	if f.readAll(x, 1000, t0); f.resets != 2 || len(f.state) != 3*minRetainedChanges+1 {
+		t.Errorf("the watcher was reset %d times and has %d blocks", f.resets, len(f.state))
 	}
-	for _, place := range []string{"x", "1.1", f.place + ".1.1", "1..", f.place + "0", "-1.1", ""} {
+	for _, place := range []string{"x", "1.1", f.cursor + ".1.1", "1..", f.cursor + "0", "-1.1", ""} {
 		if list, _, _ := x.Watch(place, 1, t0); len(list) == 0 || list[0].What != WatchAll {
-			t.Errorf("%q is taken for a place", place)
+			t.Errorf("%q was accepted as a cursor", place)
 		}
 	}
 }
 
-func TestPauseWatch(t *testing.T) {
+func TestPausedWatchReportsEmptySet(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	table, f := New(Options{Origin: "mx1"}), &follower{}
+	table, f := New(Options{Origin: "mx1"}), &watchClient{}
 	block := func(p string) {
 		t.Helper()
 		if _, err := table.Apply(Entry{Prefix: netip.MustParsePrefix(p), Kind: Block, Cause: Manual, Scope: ScopeAll}, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	// change calls do while the follower waits, and checks that it is woken and then knows want blocks.
+	// change calls do while the client is waiting, and checks that the client is woken and then has want blocks.
 	change := func(want int, do func()) {
 		t.Helper()
-		_, _, more := table.Watch(f.place, 10, now)
+		_, _, more := table.Watch(f.cursor, 10, now)
 		do()
 		select {
 		case <-more:
 		default:
 			t.Error("the watcher was not woken")
 		}
-		if f.read(table, 10, now); len(f.knows) != want {
-			t.Errorf("the watcher knows %d blocks, want %d: %q", len(f.knows), want, f.lines)
+		if f.readAll(table, 10, now); len(f.state) != want {
+			t.Errorf("the watcher has %d blocks, want %d: %q", len(f.state), want, f.lines)
 		}
 	}
-	f.read(table, 10, now)
+	f.readAll(table, 10, now)
 	change(1, func() { block("192.0.2.1/32") })
-	beforePause := f.place
+	beforePause := f.cursor
 	change(0, func() { table.PauseWatch(true) })
 	block("192.0.2.2/32")
 	table.PauseWatch(true)
-	if list, _, _ := table.Watch(f.place, 10, now); len(list) > 0 {
+	if list, _, _ := table.Watch(f.cursor, 10, now); len(list) > 0 {
 		t.Errorf("changes while paused: %+v", list)
 	}
 	change(2, func() { table.PauseWatch(false) })

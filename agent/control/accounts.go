@@ -8,112 +8,113 @@ import (
 	"time"
 )
 
-// An AccountCleaner is an [AccountAgent] whose cases people can end.
+// An AccountCleaner is an [AccountAgent] that lets operators close an account's cases.
 type AccountCleaner interface {
-	// ClearAccount ends the cases of an account. wasHim says that nobody else has used it, so that the same is no case again.
-	ClearAccount(who, login string, wasHim bool) (Done, error)
+	// ClearAccount closes the cases of an account. If wasOwner is true, the activity was legitimate, and the same
+	// activity will not open a new case.
+	ClearAccount(actor, login string, wasOwner bool) (Done, error)
 }
 
-// An AccountAgent is an [Agent] that knows who logs in from where.
+// An AccountAgent is an [Agent] that tracks which accounts log in from which networks.
 type AccountAgent interface {
-	// Accounts returns what is known of a login. If login is empty, it returns the accounts that somebody should look at.
+	// Accounts returns the data recorded for a login. If login is empty, it returns the accounts that need attention.
 	Accounts(login string) (Accounts, error)
-	// ForgetAccount deletes what is known of a login, on the disk too.
-	ForgetAccount(who, login string) (Done, error)
+	// ForgetAccount deletes all data recorded for a login, including the copy on disk.
+	ForgetAccount(actor, login string) (Done, error)
 }
 
-// Accounts is the answer to accounts.
+// Accounts is the response to GET /v1/accounts.
 type Accounts struct {
 	Now      time.Time `json:"now"`
-	Days     int       `json:"days"`  // after which a login is forgotten
-	Known    int       `json:"known"` // accounts that somebody has logged in to
+	Days     int       `json:"days"`  // retention period for logins
+	Known    int       `json:"known"` // number of accounts with a successful login
 	Accounts []Account `json:"accounts"`
-	Server   string    `json:"server,omitempty"` // the mail server of this host: postfix, exim, sendmail, opensmtpd or courier
+	Server   string    `json:"server,omitempty"` // this host's MTA: postfix, exim, sendmail, opensmtpd or courier
 }
 
-// Account is a login name, and who has tried it.
+// Account describes a login name and the login activity recorded for it.
 type Account struct {
 	Login    string           `json:"login"`
-	Also     []string         `json:"also,omitempty"`     // other names that the log shows to be the same account
-	First    time.Time        `json:"first,omitzero"`     // the first login that is remembered
-	Last     time.Time        `json:"last,omitzero"`      // the last login
-	Networks []AccountNetwork `json:"networks,omitempty"` // where somebody logged in, the newest first
-	Failures []AccountFailure `json:"failures,omitempty"` // where logins fail, the newest first
-	Guessed  *AccountGuess    `json:"guessed,omitempty"`  // somebody guesses its password from many addresses now
-	Mail     *AccountMail     `json:"mail,omitempty"`     // what it sends
-	Cases    []AccountCase    `json:"cases,omitempty"`    // the newest first
+	Also     []string         `json:"also,omitempty"`     // aliases of the account, as shown by the log
+	First    time.Time        `json:"first,omitzero"`     // time of the earliest recorded login
+	Last     time.Time        `json:"last,omitzero"`      // time of the latest login
+	Networks []AccountNetwork `json:"networks,omitempty"` // networks with successful logins, newest first
+	Failures []AccountFailure `json:"failures,omitempty"` // sources of failed logins, newest first
+	Guessed  *AccountGuess    `json:"guessed,omitempty"`  // set during a distributed brute force attack
+	Mail     *AccountMail     `json:"mail,omitempty"`     // statistics on outgoing mail
+	Cases    []AccountCase    `json:"cases,omitempty"`    // security cases, newest first
 }
 
-// AccountNetwork is a network from which somebody logged in.
+// AccountNetwork is a network from which an account has logged in successfully.
 type AccountNetwork struct {
-	Network netip.Prefix `json:"network"` // IPv4 /24, IPv6 /48
+	Network netip.Prefix `json:"network"` // an IPv4 /24 or IPv6 /48
 	First   time.Time    `json:"first"`
 	Last    time.Time    `json:"last"`
-	Days    int          `json:"days"`   // on how many days
-	Others  int          `json:"others"` // how many other accounts log in there
+	Days    int          `json:"days"`   // number of days with a login
+	Others  int          `json:"others"` // number of other accounts that log in from this network
 }
 
-// AccountFailure is an address from which logins fail, without a login in between.
+// AccountFailure describes consecutive failed logins to an account from one source.
 type AccountFailure struct {
-	Source netip.Prefix `json:"source"` // an address, or an IPv6 /64
+	Source netip.Prefix `json:"source"` // an IPv4 address or IPv6 /64
 	Since  time.Time    `json:"since"`
 	Last   time.Time    `json:"last"`
 	Times  int          `json:"times"`
-	Known  bool         `json:"known,omitempty"` // somebody has logged in to this account from there or nearby
-	Others int          `json:"others"`          // how many other accounts log in from its network
+	Known  bool         `json:"known,omitempty"` // whether the account has logged in from this source or nearby
+	Others int          `json:"others"`          // number of other accounts that log in from the source's network
 }
 
-// AccountGuess is an account whose password is guessed from many addresses.
+// AccountGuess describes a distributed brute force attack on an account.
 type AccountGuess struct {
 	Since    time.Time `json:"since"`
 	Last     time.Time `json:"last"`
-	Sources  int       `json:"sources"`            // from how many networks about
-	Failures int       `json:"failures,omitempty"` // logins that failed meanwhile, on this host
-	Members  int       `json:"members,omitempty"`  // other hosts of the cluster that see it too
+	Sources  int       `json:"sources"`            // approximate number of attacking networks
+	Failures int       `json:"failures,omitempty"` // failed logins on this host during the attack
+	Members  int       `json:"members,omitempty"`  // number of peers that also see the attack
 }
 
-// The kinds of cases.
+// These are the values of AccountCase.Kind.
 const (
-	CaseGuessed    = "guessed"     // its password is guessed from many addresses
-	CaseNewNetwork = "new_network" // somebody logged in from a new network while the password was guessed
-	CaseHacked     = "hacked"      // it sends mail that is not like its own
-	CaseComplaint  = "complaint"   // a provider says that its users complain about mail from this account
+	CaseGuessed    = "guessed"     // the account is under a distributed brute force attack
+	CaseNewNetwork = "new_network" // a login from a new network succeeded during a brute force attack
+	CaseHacked     = "hacked"      // the account's outgoing mail suggests that it is compromised
+	CaseComplaint  = "complaint"   // a provider reported complaints about mail from the account
 )
 
-// AccountCase is something about an account that somebody should look at.
+// AccountCase is a security finding about an account that needs an operator's attention.
 type AccountCase struct {
 	Login string    `json:"login"`
 	Kind  string    `json:"kind"`
 	Since time.Time `json:"since"`
 	Text  string    `json:"text"`
-	Queue []string  `json:"queue,omitempty"` // ids of messages
-	Of    string    `json:"of,omitempty"`    // what sends, if nobody logs in: OfMachine or OfProgram
-	Place string    `json:"place,omitempty"` // the folder or the file from which the program of OfProgram sends, if the log says so
-	Done  bool      `json:"done,omitempty"`  // it is over
+	Queue []string  `json:"queue,omitempty"` // queue IDs of the related messages
+	Of    string    `json:"of,omitempty"`    // OfMachine or OfProgram if the sender does not log in
+	Place string    `json:"place,omitempty"` // for OfProgram, the sending script's directory or file, if logged
+	Done  bool      `json:"done,omitempty"`  // whether the case is closed
 }
 
-// What a case may be about instead of somebody who logs in.
+// These are the values of AccountCase.Of, for senders that do not log in.
 const (
-	OfMachine = "machine" // Login is its address
-	OfProgram = "program" // Login is the local user that it runs as, or the folder of a web site
+	OfMachine = "machine" // a relay client; Login is its IP address
+	OfProgram = "program" // a local program; Login is its Unix user or the directory of a website
 )
 
-// AccountRequest names a login.
+// AccountRequest is the body of POST /v1/accounts/forget.
 type AccountRequest struct {
 	Login string `json:"login"`
 }
 
-// ClearRequest ends the cases of an account.
+// ClearRequest is the body of POST /v1/accounts/clear, which closes the cases of an account.
 type ClearRequest struct {
 	Login  string `json:"login"`
-	WasHim bool   `json:"was_him"` // nobody else has used it
+	WasHim bool   `json:"was_him"` // whether the activity came from the legitimate owner
 }
 
-// maxLogin bounds a login name, in bytes.
-const maxLogin = 320
+// maxLoginLen is the maximum length of a login name in bytes.
+const maxLoginLen = 320
 
-// accounts adds the routes.
-func (s *Server) accounts(mux *http.ServeMux, get func(string, func(url.Values) (any, error))) {
+// registerAccountRoutes adds the account routes if the agent implements AccountAgent.
+func (s *Server) registerAccountRoutes(mux *http.ServeMux, get func(string, func(url.Values) (any, error))) {
 	agent, ok := s.agent.(AccountAgent)
 	if !ok {
 		return
@@ -125,36 +126,36 @@ func (s *Server) accounts(mux *http.ServeMux, get func(string, func(url.Values) 
 		}
 		return agent.Accounts(login)
 	})
-	post(mux, s, "/v1/accounts/forget", func(who string, r AccountRequest) (any, error) {
+	handlePost(mux, s, "/v1/accounts/forget", func(actor string, r AccountRequest) (any, error) {
 		if strings.TrimSpace(r.Login) == "" {
-			return nil, bad("there is no login to forget", "`mxshieldctl accounts` lists logins")
+			return nil, badRequest("there is no login to forget", "`mxshieldctl accounts` lists logins")
 		}
 		if err := checkLogin(r.Login); err != nil {
 			return nil, err
 		}
-		return agent.ForgetAccount(who, r.Login)
+		return agent.ForgetAccount(actor, r.Login)
 	})
 }
 
-func (s *Server) clearAccounts(mux *http.ServeMux) {
+func (s *Server) registerAccountClearRoute(mux *http.ServeMux) {
 	agent, ok := s.agent.(AccountCleaner)
 	if !ok {
 		return
 	}
-	post(mux, s, "/v1/accounts/clear", func(who string, r ClearRequest) (any, error) {
+	handlePost(mux, s, "/v1/accounts/clear", func(actor string, r ClearRequest) (any, error) {
 		if strings.TrimSpace(r.Login) == "" {
-			return nil, bad("there is no login to clear", "`mxshieldctl accounts` lists logins")
+			return nil, badRequest("there is no login to clear", "`mxshieldctl accounts` lists logins")
 		}
 		if err := checkLogin(r.Login); err != nil {
 			return nil, err
 		}
-		return agent.ClearAccount(who, r.Login, r.WasHim)
+		return agent.ClearAccount(actor, r.Login, r.WasHim)
 	})
 }
 
 func checkLogin(login string) error {
-	if len(login) > maxLogin {
-		return bad("the login is too long", "a login is a name as it stands in the log, such as anna or anna@example.org")
+	if len(login) > maxLoginLen {
+		return badRequest("the login is too long", "a login is a name as it stands in the log, such as anna or anna@example.org")
 	}
 	return nil
 }

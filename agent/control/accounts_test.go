@@ -5,26 +5,25 @@ import (
 	"testing"
 )
 
-func (f *fake) Accounts(login string) (Accounts, error) {
-	f.asked = append(f.asked, "accounts "+login)
+func (f *fakeAgent) Accounts(login string) (Accounts, error) {
+	f.calls = append(f.calls, "accounts "+login)
 	return Accounts{}, f.err
 }
 
-func (f *fake) ForgetAccount(who, login string) (Done, error) {
-	f.asked = append(f.asked, "forget "+login)
+func (f *fakeAgent) ForgetAccount(actor, login string) (Done, error) {
+	f.calls = append(f.calls, "forget "+login)
 	return Done{}, f.err
 }
 
-// TestForgetNames: nothing is forgotten without a name, or with one that cannot be a login.
-func TestForgetNames(t *testing.T) {
-	f := &fake{}
+func TestForgetAccountRejectsInvalidLogin(t *testing.T) {
+	f := &fakeAgent{}
 	c := NewLocalClient(f)
 	for _, login := range []string{"", " ", strings.Repeat("x", 1000)} {
-		if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done)); err == nil || len(f.asked) > 0 {
-			t.Errorf("%.10q: %v, %q", login, err, f.asked)
+		if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: login}, new(Done)); err == nil || len(f.calls) > 0 {
+			t.Errorf("%.10q: %v, %q", login, err, f.calls)
 		}
 	}
-	if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: "anna"}, new(Done)); err != nil || len(f.asked) != 1 {
-		t.Errorf("%v, %q", err, f.asked)
+	if err := c.Post(t.Context(), "/v1/accounts/forget", AccountRequest{Login: "anna"}, new(Done)); err != nil || len(f.calls) != 1 {
+		t.Errorf("%v, %q", err, f.calls)
 	}
 }

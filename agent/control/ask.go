@@ -12,133 +12,138 @@ import (
 	"time"
 )
 
-// MaxAsk is how many bytes of text a question may have. A bounce begins with what matters, so the rest can be cut off.
+// MaxAsk is the maximum size of AskRequest.Text in bytes. The relevant part of a bounce comes first, so clients can
+// truncate longer texts.
 const MaxAsk = 256 << 10
 
 const (
-	maxAsks = 2                // questions that are answered at once
-	askTime = 25 * time.Second // for one answer, waiting included
+	maxConcurrentAsks = 2                // number of /v1/ask requests processed in parallel
+	askTimeout        = 25 * time.Second // limit per request, including time in the queue
 )
 
-// AskRequest asks whether we refuse somebody's mail. Text is what the caller has: an address, a CIDR, the name of a host, a mail domain,
-// a mail address, or a bounce, reply, header or log line.
+// AskRequest is the body of POST /v1/ask, which checks whether a sender's mail is blocked or rejected here. Text may be
+// an IP address, a CIDR, a host name, a mail domain, an email address, or a bounce, SMTP reply, header or log line.
 type AskRequest struct {
 	Text string `json:"text"`
 }
 
-// An AskAgent is an [Agent] that answers POST /v1/ask.
+// An AskAgent is an [Agent] that handles POST /v1/ask.
 type AskAgent interface {
 	Ask(ctx context.Context, text string) (Answer, error)
 }
 
-// AskResult says in one word what an [Answer] says.
+// AskResult is the machine-readable summary of an [Answer].
 type AskResult string
 
-// The results. A client should treat others like Unclear.
+// These are the values of AskResult. Clients should treat unknown values like ResultUnclear.
 const (
 	ResultBlocked   AskResult = "blocked"   // mxshield blocks at least one of the senders
-	ResultRefused   AskResult = "refused"   // mxshield blocks nobody, but the mail server here refused the mail, or lets it wait
-	ResultFree      AskResult = "free"      // nobody is blocked, and no refusal was found
-	ResultElsewhere AskResult = "elsewhere" // somebody else refused the mail
-	ResultOwn       AskResult = "own"       // it is about one of our own addresses or names
-	ResultUnclear   AskResult = "unclear"   // the text names nobody, or the DNS does not tell enough
+	ResultRefused   AskResult = "refused"   // no sender is blocked, but the local MTA rejected or deferred the mail
+	ResultFree      AskResult = "free"      // no sender is blocked, and no rejection was found
+	ResultElsewhere AskResult = "elsewhere" // another server rejected the mail
+	ResultOwn       AskResult = "own"       // the query is about one of this site's own addresses or names
+	ResultUnclear   AskResult = "unclear"   // the text identifies no sender, or DNS has too little information
 )
 
-// Answer is the answer to ask.
+// Answer is the response to POST /v1/ask.
 type Answer struct {
-	Words   string        `json:"words"` // the sentence to read out to the caller
+	Words   string        `json:"words"` // human-readable summary for the helpdesk
 	Result  AskResult     `json:"result"`
-	About   string        `json:"about"` // what was asked about: an address, a CIDR, a name, a mail address; "" for a longer text that names none
+	About   string        `json:"about"` // the queried address, CIDR, name or email address; "" if the text has none
 	Now     time.Time     `json:"now"`
-	Senders []AskSender   `json:"senders"`            // who sends for it, the blocked ones first; at most 100
-	More    int           `json:"more,omitempty"`     // how many senders were left out
-	Refusal *Rejection    `json:"refusal,omitempty"`  // what the text says about who refused whom
-	Passed  *LogFind      `json:"accepted,omitempty"` // the last mail that was accepted here
-	Refused *LogFind      `json:"refused,omitempty"`  // the last refusal by the mail server here
-	Logs    *LogsLookedAt `json:"logs,omitempty"`     // nil: no log was searched
-	// PeersSearched are the other nodes whose logs were searched for a domain, and PeersNotSearched those that could not
-	// answer. Logs.Bytes does not include them.
+	Senders []AskSender   `json:"senders"`            // up to 100 sending hosts, blocked ones first
+	More    int           `json:"more,omitempty"`     // number of senders omitted from Senders
+	Refusal *Rejection    `json:"refusal,omitempty"`  // the rejection described in the text, if any
+	Passed  *LogFind      `json:"accepted,omitempty"` // log line of the last accepted message
+	Refused *LogFind      `json:"refused,omitempty"`  // log line of the last rejection by the local MTA
+	Logs    *LogsLookedAt `json:"logs,omitempty"`     // nil if no log was searched
+	// PeersSearched lists the peers whose logs were searched for a domain, and PeersNotSearched those that could not
+	// respond. Logs.Bytes does not include peers.
 	PeersSearched    []string  `json:"peers_searched,omitempty"`
 	PeersNotSearched []string  `json:"peers_not_searched,omitempty"`
-	Passes           string    `json:"passes,omitempty"` // why packets of blocked senders pass at the moment, if they do
-	LetIn            time.Time `json:"let_in,omitzero"`  // somebody let a sender in then, and no mail of it has come since
-	Notes            []string  `json:"notes,omitempty"`  // what could not be found out, and what else to know
+	Passes           string    `json:"passes,omitempty"` // why packets from blocked senders currently pass, if they do
+	LetIn            time.Time `json:"let_in,omitzero"`  // time of an unblock after which no mail has arrived yet
+	Notes            []string  `json:"notes,omitempty"`  // caveats and additional information
 }
 
-// AskSender is an address or network that sends for what was asked about.
+// AskSender is an address or network that sends mail for the queried domain, host or address.
 type AskSender struct {
-	Prefix  netip.Prefix `json:"prefix"`
-	Name    string       `json:"name,omitempty"`
-	Known   []string     `json:"known"` // how we know: address, spf, mx, text, mail_from (it used the name on a node of the cluster, and nothing proves that it may)
-	Blocked bool         `json:"blocked"`
-	Undo    string       `json:"undo,omitempty"` // the command that lets it in; for other programs: POST /v1/unblock with Prefix
-	Why     *Why         `json:"why,omitempty"`  // everything about a blocked one
+	Prefix netip.Prefix `json:"prefix"`
+	Name   string       `json:"name,omitempty"`
+	// Known lists how the sender was identified: address, spf, mx, text or mail_from. mail_from means that it used the
+	// name on a node of the cluster, without proof that it is authorized to.
+	Known   []string `json:"known"`
+	Blocked bool     `json:"blocked"`
+	// Undo is the command that unblocks the sender. API clients can send Prefix to POST /v1/unblock instead.
+	Undo string `json:"undo,omitempty"`
+	Why  *Why   `json:"why,omitempty"` // details of the block, if the sender is blocked
 }
 
-// Claimed says whether all that is known of a sender is that it used the name here. It may be a forger.
+// Claimed reports whether the only link between the sender and the queried name is that it used the name in MAIL FROM,
+// which may be forged.
 func (s *AskSender) Claimed() bool { return len(s.Known) == 1 && s.Known[0] == "mail_from" }
 
-// Rejection is what a text says about a refused mail. Others wrote it, and nothing proves that it is true.
+// Rejection describes a rejected message as parsed from a user-supplied text. The information is unverified.
 type Rejection struct {
-	By     string `json:"by,omitempty"`   // the host that refused
-	Ours   bool   `json:"ours"`           // that is us
-	Whom   string `json:"whom,omitempty"` // the host that was refused
+	By     string `json:"by,omitempty"`   // the host that rejected the message
+	Ours   bool   `json:"ours"`           // whether the rejecting host belongs to this site
+	Whom   string `json:"whom,omitempty"` // the client that was rejected
 	Reply  string `json:"reply,omitempty"`
-	Silent bool   `json:"silent,omitempty"` // there was no reply: nobody answered in time
+	Silent bool   `json:"silent,omitempty"` // whether the connection timed out without a reply
 }
 
-// LogFind is a line of the mail server's log. Local parts of mail addresses are shortened.
+// LogMatch is a matching line from the MTA's log. Local parts of email addresses are shortened.
 type LogFind struct {
 	Time   time.Time  `json:"time"`
 	Source netip.Addr `json:"source,omitzero"`
-	Words  string     `json:"words"` // "accepted", "user unknown", ...
+	Words  string     `json:"words"` // summary, such as "accepted" or "user unknown"
 	Line   string     `json:"line"`
-	Log    string     `json:"log"` // the input that it stands in
+	Log    string     `json:"log"` // the log input that contains the line
 	// Node is set if the line is in the log of a peer. Line and Log are then empty.
 	Node string `json:"node,omitempty"`
 }
 
-// LogsLookedAt says what was searched.
+// LogSearchExtent describes how much of the logs was searched.
 type LogsLookedAt struct {
-	Since time.Time `json:"since,omitzero"` // how far back; zero: not known
+	Since time.Time `json:"since,omitzero"` // oldest time covered; zero if unknown
 	Bytes int64     `json:"bytes"`
-	Whole bool      `json:"whole"` // everything there is was searched; otherwise time or the allowed bytes ran out
+	Whole bool      `json:"whole"` // false if the search hit its time or size limit
 }
 
-// ask registers the route.
-func (s *Server) ask(mux *http.ServeMux) {
-	asks := make(chan struct{}, maxAsks)
+// registerAskRoute adds POST /v1/ask.
+func (s *Server) registerAskRoute(mux *http.ServeMux) {
+	slots := make(chan struct{}, maxConcurrentAsks)
 	mux.HandleFunc("POST /v1/ask", func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.answer(r, w, asks)
+		v, err := s.handleAsk(r, w, slots)
 		s.reply(w, v, err)
 	})
 }
 
-func (s *Server) answer(r *http.Request, w http.ResponseWriter, asks chan struct{}) (any, error) {
+func (s *Server) handleAsk(r *http.Request, w http.ResponseWriter, slots chan struct{}) (any, error) {
 	a, ok := s.agent.(AskAgent)
 	if !ok {
 		return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent answers no questions about names and texts", Hint: "ask about the address"}
 	}
 	var q AskRequest
-	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, 6*MaxAsk+1000)) // JSON writes some characters as six
+	d := json.NewDecoder(http.MaxBytesReader(w, r.Body, 6*MaxAsk+1000)) // JSON escapes some characters as six bytes
 	d.DisallowUnknownFields()
 	if err := d.Decode(&q); err != nil {
-		return nil, bad("read the request: "+quoteErr(err), `it is {"text": "..."}`)
+		return nil, badRequest("read the request: "+truncateError(err), `it is {"text": "..."}`)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, bad("read the request: there is more than one JSON value", "")
+		return nil, badRequest("read the request: there is more than one JSON value", "")
 	}
 	switch {
 	case len(q.Text) > MaxAsk:
-		return nil, bad(fmt.Sprintf("the text has %d bytes, more than %d", len(q.Text), MaxAsk), "its first page is enough")
+		return nil, badRequest(fmt.Sprintf("the text has %d bytes, more than %d", len(q.Text), MaxAsk), "its first page is enough")
 	case strings.TrimSpace(q.Text) == "":
-		return nil, bad("the question is empty", "an address, a name, a mail address, or a bounce")
+		return nil, badRequest("the question is empty", "an address, a name, a mail address, or a bounce")
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), askTime)
+	ctx, cancel := context.WithTimeout(r.Context(), askTimeout)
 	defer cancel()
 	select {
-	case asks <- struct{}{}:
-		defer func() { <-asks }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
 	case <-ctx.Done():
 		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many questions at once", Hint: "try again in a moment; `why ADDR` is answered meanwhile"}
 	}

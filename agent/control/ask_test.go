@@ -8,14 +8,14 @@ import (
 	"testing"
 )
 
-// wise is a fake that answers questions.
-type wise struct{ fake }
+// fakeAskAgent is a fakeAgent that also implements AskAgent.
+type fakeAskAgent struct{ fakeAgent }
 
-func (wise) Ask(_ context.Context, text string) (Answer, error) {
+func (fakeAskAgent) Ask(_ context.Context, text string) (Answer, error) {
 	return Answer{Words: "yes", About: text, Result: ResultFree}, nil
 }
 
-func TestAsk(t *testing.T) {
+func TestAskValidatesTextLength(t *testing.T) {
 	ask := func(a Agent, text string) (Answer, int) {
 		var got Answer
 		err := NewLocalClient(a).Post(t.Context(), "/v1/ask", AskRequest{Text: text}, &got)
@@ -28,18 +28,18 @@ func TestAsk(t *testing.T) {
 		}
 		return got, http.StatusOK
 	}
-	longest := strings.Repeat("<", MaxAsk) // JSON writes each as six bytes
+	longest := strings.Repeat("<", MaxAsk) // JSON escapes each "<" as six bytes
 	for _, text := range []string{"partner.example", "> 550 \x1b[31mno\r\n", longest} {
-		if got, code := ask(&wise{}, text); code != http.StatusOK || got.About != text {
+		if got, code := ask(&fakeAskAgent{}, text); code != http.StatusOK || got.About != text {
 			t.Errorf("%.20q: %d %.20q", text, code, got.About)
 		}
 	}
 	for _, text := range []string{"", " \n", longest + "x"} {
-		if _, code := ask(&wise{}, text); code != http.StatusBadRequest {
+		if _, code := ask(&fakeAskAgent{}, text); code != http.StatusBadRequest {
 			t.Errorf("%.20q: %d", text, code)
 		}
 	}
-	if _, code := ask(&fake{}, "partner.example"); code != http.StatusNotImplemented {
-		t.Errorf("an agent that answers no questions: %d", code)
+	if _, code := ask(&fakeAgent{}, "partner.example"); code != http.StatusNotImplemented {
+		t.Errorf("agent without AskAgent: status %d", code)
 	}
 }

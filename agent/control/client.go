@@ -18,16 +18,16 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// ErrUnreachable is in every error of a Client that got no answer from an agent.
+// ErrUnreachable is wrapped by Client errors that mean that the agent did not respond.
 var ErrUnreachable = errors.New("no agent answers")
 
-// Client talks to the agent on a socket.
+// Client sends requests to the agent over a Unix socket.
 type Client struct {
 	path string
 	http http.Client
 }
 
-// NewClient returns a client for the socket at path. It connects with each request, which may take up to timeout.
+// NewClient returns a client for the socket at path. Each request opens a new connection and may take up to timeout.
 func NewClient(path string, timeout time.Duration) *Client {
 	return &Client{path: path, http: http.Client{
 		Timeout: timeout,
@@ -40,15 +40,15 @@ func NewClient(path string, timeout time.Duration) *Client {
 	}}
 }
 
-// maxAnswer bounds what is read of an answer.
-const maxAnswer = 1 << 30
+// maxResponseSize is the maximum number of bytes that the client reads from a response.
+const maxResponseSize = 1 << 30
 
-// Get asks for path ("/v1/status") and decodes the answer into v.
+// Get requests path (such as "/v1/status") and decodes the JSON response into v.
 func (c *Client) Get(ctx context.Context, path string, q url.Values, v any) error {
 	return c.do(ctx, http.MethodGet, path+"?"+q.Encode(), nil, v)
 }
 
-// Post sends req to path and decodes the answer into v.
+// Post sends req to path as JSON and decodes the response into v.
 func (c *Client) Post(ctx context.Context, path string, req, v any) error {
 	b, err := json.Marshal(req)
 	if err != nil {
@@ -57,7 +57,7 @@ func (c *Client) Post(ctx context.Context, path string, req, v any) error {
 	return c.do(ctx, http.MethodPost, path, bytes.NewReader(b), v)
 }
 
-// Send sends a body of any length and decodes the answer into v.
+// Send streams a request body of any length and decodes the JSON response into v.
 func (c *Client) Send(ctx context.Context, method, path string, q url.Values, body io.Reader, v any) error {
 	return c.do(ctx, method, path+"?"+q.Encode(), body, v)
 }
@@ -71,30 +71,30 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	if err != nil {
 		var u *url.Error
 		if errors.As(err, &u) {
-			err = u.Err // the URL is of no use to anyone
+			err = u.Err // drop the placeholder URL from the message
 		}
 		var op *net.OpError
 		if !errors.As(err, &op) || op.Op != "dial" {
 			e := &Error{Text: fmt.Sprintf("the agent took the request on %s and did not answer: %v", c.path, err), Hint: "it may be busy: `--timeout 2m` waits longer; what was asked may have been done"}
-			if ctx.Err() != nil { // the caller did not want to wait
+			if ctx.Err() != nil { // the caller cancelled the request
 				return e
 			}
-			return fmt.Errorf("%w%w", unreachable{err}, e)
+			return fmt.Errorf("%w%w", unreachableError{err}, e)
 		}
 		var no syscall.Errno
 		if errors.As(err, &no) {
-			err = no // all the rest is said
+			err = no // the message below already has the rest of the context
 		}
 		e := &Error{Text: fmt.Sprintf("%v on %s: %v", ErrUnreachable, c.path, err), Hint: "is mxshield-agent running (systemctl status mxshield-agent)? --socket names another socket; `why`, `list`, `block`, `unblock` and `off` work without an agent"}
 		if errors.Is(err, fs.ErrPermission) {
 			e.Text = fmt.Sprintf("you may not talk to the agent on %s", c.path)
-			group := groupOf(c.path)
+			group := socketGroup(c.path)
 			e.Hint = fmt.Sprintf("be root or in the group %[1]s: sudo usermod -aG %[1]s $USER, and log in again", group)
 		}
-		return fmt.Errorf("%w%w", unreachable{err}, e)
+		return fmt.Errorf("%w%w", unreachableError{err}, e)
 	}
 	defer resp.Body.Close()
-	d := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer))
+	d := json.NewDecoder(io.LimitReader(resp.Body, maxResponseSize))
 	if resp.StatusCode >= 300 {
 		e := &Error{Status: resp.StatusCode}
 		if err := d.Decode(e); err != nil || e.Text == "" {
@@ -108,8 +108,8 @@ func (c *Client) do(ctx context.Context, method, path string, body io.Reader, v 
 	return nil
 }
 
-// groupOf names the group whose members may use a socket.
-func groupOf(socket string) string {
+// socketGroup returns the name of the group whose members may connect to a socket.
+func socketGroup(socket string) string {
 	for _, s := range []Socket{DeskSocket(socket), ComplainSocket(socket), WatchSocket(socket)} {
 		if s.Path == socket {
 			return s.Group
@@ -118,14 +118,15 @@ func groupOf(socket string) string {
 	return ControlSocket(socket).Group
 }
 
-// unreachable marks an error without adding to its text.
-type unreachable struct{ why error }
+// unreachableError makes an error match ErrUnreachable without changing its text.
+type unreachableError struct{ cause error }
 
-func (unreachable) Error() string        { return "" }
-func (unreachable) Is(target error) bool { return target == ErrUnreachable }
-func (u unreachable) Unwrap() error      { return u.why }
+func (unreachableError) Error() string        { return "" }
+func (unreachableError) Is(target error) bool { return target == ErrUnreachable }
+func (u unreachableError) Unwrap() error      { return u.cause }
 
-// SplitErrors returns the errors that errors.Join has joined in err. An error with two %w stays whole.
+// SplitErrors returns the errors that errors.Join combined into err. An error created with multiple %w verbs is not
+// split.
 func SplitErrors(err error) (list []error) {
 	if err == nil {
 		return nil
@@ -144,25 +145,20 @@ func SplitErrors(err error) (list []error) {
 	return list
 }
 
-// PrintError prints an error with its hint. Of joined errors it prints each with its own hint.
+// PrintError writes err and its hint to w. Joined errors are printed one by one, each with its own hint.
 func PrintError(w io.Writer, err error) {
-	say := func(what, text string) {
+	printLines := func(what, text string) {
 		for i, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
 			if i > 0 {
-				what = "      " // a text of somebody else cannot begin a line with words of ours
+				what = "      " // indent, so that untrusted text cannot forge an "error:" or "hint:" line
 			}
 			fmt.Fprintf(w, "%s %s\n", what, Printable(line))
 		}
 	}
 	for _, err := range SplitErrors(err) {
-		say("error:", err.Error())
+		printLines("error:", err.Error())
 		if h := hint.Of(err); h != "" {
-			say("hint:", h)
+			printLines("hint:", h)
 		}
 	}
 }
-
-// Hint returns the hint of an error.
-//
-// Deprecated: Use [hint.Of].
-func Hint(err error) string { return hint.Of(err) }

@@ -16,7 +16,7 @@ type ConfirmAgent interface {
 // Confirmation reports which peers have confirmed that they received a change.
 type Confirmation struct {
 	Confirmed   int      `json:"confirmed"`
-	Unconfirmed []string `json:"unconfirmed,omitempty"` // the names of the others, including those that are down
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // names of the peers that did not confirm, including those that are down
 }
 
 // String returns the confirmation as a sentence.
@@ -28,11 +28,11 @@ func (c *Confirmation) String() string {
 	return text + "; NOT confirmed by " + Few(c.Unconfirmed) + ", where the block may still apply until the change arrives (mxshieldctl peers)"
 }
 
-// Few joins the first five names and counts the others.
+// SummarizeNames joins the first five names and appends a count of the rest.
 func Few(names []string) string { return hint.Few(names, 5) }
 
-// confirm calls change and, if the agent supports it, waits for the peers.
-func (s *Server) confirm(ctx context.Context, change func() error) (*Confirmation, error) {
+// applyAndConfirm calls change and, if the agent supports it, waits for the peers to confirm it.
+func (s *Server) applyAndConfirm(ctx context.Context, change func() error) (*Confirmation, error) {
 	if a, ok := s.agent.(ConfirmAgent); ok {
 		return a.Confirm(ctx, change)
 	}

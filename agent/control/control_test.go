@@ -23,72 +23,72 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// fake is an agent that remembers what it was asked.
-type fake struct {
-	asked []string
-	who   string
+// fakeAgent is an Agent that records the calls it receives.
+type fakeAgent struct {
+	calls []string
+	actor string
 	err   error
 }
 
-func (f *fake) Status() Status             { return Status{Node: "mx1"} }
-func (f *fake) List(q block.Query) List    { return List{Total: q.Limit} }
-func (f *fake) Top(limit int) (Top, error) { return Top{SampleEvery: limit}, f.err }
-func (f *fake) Off(w, r string) (string, error) {
-	f.who = w
-	f.asked = append(f.asked, "off "+r)
+func (f *fakeAgent) Status() Status             { return Status{Node: "mx1"} }
+func (f *fakeAgent) List(q block.Query) List    { return List{Total: q.Limit} }
+func (f *fakeAgent) Top(limit int) (Top, error) { return Top{SampleEvery: limit}, f.err }
+func (f *fakeAgent) Off(w, r string) (string, error) {
+	f.actor = w
+	f.calls = append(f.calls, "off "+r)
 	return "off", f.err
 }
-func (f *fake) On(w string) (string, error) {
-	f.who = w
-	f.asked = append(f.asked, "on")
+func (f *fakeAgent) On(w string) (string, error) {
+	f.actor = w
+	f.calls = append(f.calls, "on")
 	return "on", f.err
 }
-func (f *fake) Why(p netip.Prefix) (Why, error) {
+func (f *fakeAgent) Why(p netip.Prefix) (Why, error) {
 	return Why{Prefix: p}, f.err
 }
-func (f *fake) Block(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
-	f.who = w
-	f.asked = append(f.asked, "block "+p.String()+" "+d.String()+" "+r)
+func (f *fakeAgent) Block(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
+	f.actor = w
+	f.calls = append(f.calls, "block "+p.String()+" "+d.String()+" "+r)
 	return block.Result{Entry: block.Entry{Prefix: p, Kind: block.Block}}, f.err
 }
-func (f *fake) Unblock(w string, p []netip.Prefix, h time.Duration, r string) ([]block.Result, error) {
+func (f *fakeAgent) Unblock(w string, p []netip.Prefix, h time.Duration, r string) ([]block.Result, error) {
 	for _, x := range p {
-		f.asked = append(f.asked, "unblock "+x.String()+" "+h.String())
+		f.calls = append(f.calls, "unblock "+x.String()+" "+h.String())
 	}
 	return nil, f.err
 }
-func (f *fake) Allow(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
-	f.asked = append(f.asked, "allow "+p.String())
+func (f *fakeAgent) Allow(w string, p netip.Prefix, d time.Duration, forever bool, r string) (block.Result, error) {
+	f.calls = append(f.calls, "allow "+p.String())
 	return block.Result{Entry: block.Entry{Prefix: p, Kind: block.Allow}}, f.err
 }
-func (f *fake) Disallow(w string, p netip.Prefix) (block.Result, error) {
-	f.asked = append(f.asked, "disallow "+p.String())
+func (f *fakeAgent) Disallow(w string, p netip.Prefix) (block.Result, error) {
+	f.calls = append(f.calls, "disallow "+p.String())
 	return block.Result{}, f.err
 }
 
-func (f *fake) Lookup(_ context.Context, a netip.Addr) (Lookup, error) {
-	f.asked = append(f.asked, "lookup "+a.String())
+func (f *fakeAgent) Lookup(_ context.Context, a netip.Addr) (Lookup, error) {
+	f.calls = append(f.calls, "lookup "+a.String())
 	return Lookup{Address: a}, f.err
 }
-func (f *fake) Reputation(a netip.Addr, limit int) (Reputation, error) {
-	f.asked = append(f.asked, fmt.Sprintf("reputation %s %d", a, limit))
+func (f *fakeAgent) Reputation(a netip.Addr, limit int) (Reputation, error) {
+	f.calls = append(f.calls, fmt.Sprintf("reputation %s %d", a, limit))
 	return Reputation{}, f.err
 }
-func (f *fake) Peers() Peers         { return Peers{Node: "mx1"} }
-func (f *fake) Keys() ([]Key, error) { return []Key{{ID: "01020304"}}, f.err }
-func (f *fake) ChangeKey(_ string, r KeyRequest) (string, error) {
-	f.asked = append(f.asked, "key "+r.Do+" "+r.Key+r.ID)
+func (f *fakeAgent) Peers() Peers         { return Peers{Node: "mx1"} }
+func (f *fakeAgent) Keys() ([]Key, error) { return []Key{{ID: "01020304"}}, f.err }
+func (f *fakeAgent) ChangeKey(_ string, r KeyRequest) (string, error) {
+	f.calls = append(f.calls, "key "+r.Do+" "+r.Key+r.ID)
 	return r.Do, f.err
 }
-func (f *fake) ChangeOrigin(_ string, r OriginRequest) (string, error) {
-	f.asked = append(f.asked, "origin "+r.Do+" "+r.Node)
+func (f *fakeAgent) ChangeOrigin(_ string, r OriginRequest) (string, error) {
+	f.calls = append(f.calls, "origin "+r.Do+" "+r.Node)
 	return r.Do, f.err
 }
 
-// TestClusterRequests: what makes no sense does not reach the agent.
-func TestClusterRequests(t *testing.T) {
-	f := &fake{}
-	c := NewClient(serve(t, f), 5*time.Second)
+// TestInvalidClusterRequestsAreRejected checks that only valid requests reach the agent.
+func TestInvalidClusterRequestsAreRejected(t *testing.T) {
+	f := &fakeAgent{}
+	c := NewClient(startServer(t, f), 5*time.Second)
 	var p Peers
 	if err := c.Get(t.Context(), "/v1/peers", nil, &p); err != nil || p.Node != "mx1" {
 		t.Errorf("%+v, %v", p, err)
@@ -100,7 +100,7 @@ func TestClusterRequests(t *testing.T) {
 	for _, r := range []struct {
 		path string
 		req  any
-		want string // empty: refused
+		want string // expected agent call; empty if the request is rejected
 	}{
 		{"/v1/cluster/key", KeyRequest{Do: "add", Key: "k"}, "key add k"},
 		{"/v1/cluster/key", KeyRequest{Do: "use", ID: "i"}, "key use i"},
@@ -116,23 +116,23 @@ func TestClusterRequests(t *testing.T) {
 		{"/v1/origin", OriginRequest{Do: "clear", Node: strings.Repeat("x", 256)}, ""},
 		{"/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}, ""},
 	} {
-		f.asked = nil
+		f.calls = nil
 		var d Done
 		err := c.Post(t.Context(), r.path, r.req, &d)
 		var e *Error
 		switch {
-		case r.want != "" && (err != nil || len(f.asked) != 1 || f.asked[0] != r.want):
-			t.Errorf("%+v: %q, %v", r.req, f.asked, err)
-		case r.want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.asked) > 0):
-			t.Errorf("%+v: %q, %v", r.req, f.asked, err)
+		case r.want != "" && (err != nil || len(f.calls) != 1 || f.calls[0] != r.want):
+			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
+		case r.want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.calls) > 0):
+			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
 		}
 	}
 }
 
-// TestQuestions: what makes no sense does not reach the agent.
-func TestQuestions(t *testing.T) {
-	f := &fake{}
-	c := NewClient(serve(t, f), 5*time.Second)
+// TestInvalidQueryParametersAreRejected checks that only valid queries reach the agent.
+func TestInvalidQueryParametersAreRejected(t *testing.T) {
+	f := &fakeAgent{}
+	c := NewClient(startServer(t, f), 5*time.Second)
 	for query, want := range map[string]string{
 		"lookup?address=192.0.2.7": "lookup 192.0.2.7", "lookup?address=::ffff:192.0.2.7": "lookup 192.0.2.7", "lookup?address=192.0.2.0/24": "", "lookup": "", "lookup?address=x": "",
 		"reputation": "reputation invalid IP 100", "reputation?address=2001:db8::7&limit=5": "reputation 2001:db8::7 5", "reputation?limit=-1": "", "reputation?limit=1000000": "",
@@ -144,21 +144,21 @@ func TestQuestions(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.asked = nil
+		f.calls = nil
 		var v any
 		err = c.Get(t.Context(), "/v1/"+path, values, &v)
 		var e *Error
 		switch {
-		case want != "" && (err != nil || len(f.asked) != 1 || f.asked[0] != want):
-			t.Errorf("%s: %q, %v", query, f.asked, err)
-		case want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.asked) > 0):
-			t.Errorf("%s: %q, %v", query, f.asked, err)
+		case want != "" && (err != nil || len(f.calls) != 1 || f.calls[0] != want):
+			t.Errorf("%s: %q, %v", query, f.calls, err)
+		case want == "" && (!errors.As(err, &e) || e.Status != http.StatusBadRequest || len(f.calls) > 0):
+			t.Errorf("%s: %q, %v", query, f.calls, err)
 		}
 	}
 }
 
-// serve starts a server on a socket of its own.
-func serve(t *testing.T, a Agent) (path string) {
+// startServer starts a server on a temporary socket and returns the socket's path.
+func startServer(t *testing.T, a Agent) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "run", "sock")
 	l, err := Listen(path)
@@ -177,9 +177,9 @@ func serve(t *testing.T, a Agent) (path string) {
 	return path
 }
 
-func TestClientAndServer(t *testing.T) {
-	f := &fake{}
-	path := serve(t, f)
+func TestClientServerRoundTrip(t *testing.T) {
+	f := &fakeAgent{}
+	path := startServer(t, f)
 	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o660 {
 		t.Errorf("mode %v, %v", fi.Mode(), err)
 	}
@@ -189,8 +189,8 @@ func TestClientAndServer(t *testing.T) {
 	if err := c.Post(ctx, "/v1/block", BlockRequest{Prefix: "::ffff:192.0.2.7", For: "3d", Reason: "x"}, &d); err != nil {
 		t.Fatal(err)
 	}
-	if f.asked[0] != "block 192.0.2.7/32 72h0m0s x" || !strings.Contains(f.who, "uid ") {
-		t.Errorf("asked %q by %q", f.asked, f.who)
+	if f.calls[0] != "block 192.0.2.7/32 72h0m0s x" || !strings.Contains(f.actor, "uid ") {
+		t.Errorf("agent calls are %q, by %q", f.calls, f.actor)
 	}
 	var l List
 	if err := c.Get(ctx, "/v1/list", url.Values{"limit": {"7"}}, &l); err != nil || l.Total != 7 {
@@ -210,9 +210,10 @@ func TestClientAndServer(t *testing.T) {
 	}
 }
 
-// TestGarbage: whatever comes in, the answer is an error with words, nothing is done, and the server goes on.
-func TestGarbage(t *testing.T) {
-	f := &fake{}
+// TestMalformedRequestsReturnClientErrors checks that each malformed request gets a short 4xx error and never reaches
+// the agent.
+func TestMalformedRequestsReturnClientErrors(t *testing.T) {
+	f := &fakeAgent{}
 	h := NewServer(f, slog.New(slog.DiscardHandler)).Handler()
 	long := strings.Repeat("x", 100_000)
 	for _, c := range []struct{ method, path, body string }{
@@ -239,8 +240,8 @@ func TestGarbage(t *testing.T) {
 			t.Errorf("%s %.60s %.60q: %d %.300q", c.method, c.path, c.body, w.status, w.body.String())
 		}
 	}
-	if len(f.asked) != 0 {
-		t.Errorf("garbage led to %q", f.asked)
+	if len(f.calls) != 0 {
+		t.Errorf("malformed requests reached the agent: %q", f.calls)
 	}
 }
 
@@ -259,9 +260,8 @@ func (r *recorder) Write(b []byte) (int, error) {
 	return r.body.Write(b)
 }
 
-// TestNoise: bytes that are no HTTP, and connections that are opened and left, do not stop the server.
-func TestNoise(t *testing.T) {
-	path := serve(t, &fake{})
+func TestServerSurvivesNonHTTPAndIdleConnections(t *testing.T) {
+	path := startServer(t, &fakeAgent{})
 	var idle []net.Conn
 	for i := range 40 {
 		c, err := net.Dial("unix", path)
@@ -271,7 +271,7 @@ func TestNoise(t *testing.T) {
 		idle = append(idle, c)
 		if i%2 == 0 {
 			if _, err := c.Write([]byte(strings.Repeat("\x00\xff garbage\r\n", 50))); err != nil {
-				t.Log(err) // the server may have hung up already
+				t.Log(err) // the server may already have closed the connection
 			}
 		}
 	}
@@ -284,8 +284,8 @@ func TestNoise(t *testing.T) {
 	}
 }
 
-func TestListen(t *testing.T) {
-	path := serve(t, &fake{})
+func TestListenReplacesOnlyStaleSocket(t *testing.T) {
+	path := startServer(t, &fakeAgent{})
 	if _, err := Listen(path); !errors.Is(err, ErrRunning) {
 		t.Errorf("second agent: %v", err)
 	}
@@ -309,11 +309,11 @@ func TestListen(t *testing.T) {
 		t.Error("listening replaced a file that is no socket")
 	}
 	if b, _ := os.ReadFile(file); string(b) != "keep" {
-		t.Error("the file is gone")
+		t.Error("the file was removed or overwritten")
 	}
 }
 
-func TestMarker(t *testing.T) {
+func TestOffMarkerWriteReadAndRemove(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	if m, err := ReadMarker(dir); m != nil || err != nil {
 		t.Errorf("%v, %v", m, err)
@@ -339,8 +339,9 @@ func TestMarker(t *testing.T) {
 	}
 }
 
-// TestMarkerOnFullDisk: who is locked out because a disk is full can switch the shield off, and it stays off.
-func TestMarkerOnFullDisk(t *testing.T) {
+// TestOffMarkerCanBeWrittenOnFullDisk checks that an operator can disable the shield persistently even when the disk is
+// full.
+func TestOffMarkerCanBeWrittenOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("small", dir, "tmpfs", 0, "size=8k"); err != nil {
 		t.Skip("skipped: cannot mount here:", err)
@@ -361,7 +362,7 @@ func TestMarkerOnFullDisk(t *testing.T) {
 	}
 }
 
-func TestPrintError(t *testing.T) {
+func TestPrintErrorPrintsEachHint(t *testing.T) {
 	var b bytes.Buffer
 	PrintError(&b, errors.Join(&Error{Text: "one", Hint: "h1"}, &Error{Text: "two", Hint: "h2"}))
 	if want := "error: one\nhint: h1\nerror: two\nhint: h2\n"; b.String() != want {

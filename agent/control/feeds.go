@@ -13,57 +13,58 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A FeedAgent is an Agent that takes feeds.
+// A FeedAgent is an Agent that manages feeds, which are external blocklists.
 type FeedAgent interface {
 	Feeds() []Feed
-	SetFeed(who string, r FeedRequest, list block.Prefixes) (FeedDone, error)
-	RemoveFeed(who, name string) error
-	AcceptFeed(who, name string) (Done, error)
+	SetFeed(actor string, r FeedRequest, list block.Prefixes) (FeedDone, error)
+	RemoveFeed(actor, name string) error
+	AcceptFeed(actor, name string) (Done, error)
 }
 
-// Feed is a feed, and how it fares. One that the agent gets from somewhere may not be in force yet: then it has no Since.
+// Feed is the status of a feed. Since is zero for a feed that the agent downloads but has not activated yet.
 type Feed struct {
 	block.FeedInfo
-	From    string         `json:"from,omitempty"`    // where the agent gets it from; empty: somebody made it by hand
-	Senders []netip.Prefix `json:"senders,omitempty"` // the first of the known senders on it
-	Checked time.Time      `json:"checked,omitzero"`  // when it was last known to be the present list
-	Next    time.Time      `json:"next,omitzero"`     // when the agent asks again; absent if it does so all the time
-	Problem string         `json:"problem,omitempty"` // of the last try
+	From    string         `json:"from,omitempty"`    // download source; empty for a manual feed
+	Senders []netip.Prefix `json:"senders,omitempty"` // the first few known senders that the feed lists
+	Checked time.Time      `json:"checked,omitzero"`  // when the list was last confirmed to be current
+	Next    time.Time      `json:"next,omitzero"`     // time of the next download; zero if the agent polls continuously
+	Problem string         `json:"problem,omitempty"` // error of the last download attempt
 	Waiting *FeedWaiting   `json:"waiting,omitempty"`
 }
 
-// FeedWaiting is a new list of a feed that does not come into force before somebody agrees.
+// FeedWaiting is a new version of a feed that takes effect only after an operator approves it.
 type FeedWaiting struct {
 	Since    time.Time      `json:"since"`
 	Why      string         `json:"why"`
 	Prefixes int            `json:"prefixes"`
 	Known    int            `json:"known_senders"`
-	Senders  []netip.Prefix `json:"senders,omitempty"` // the first of them
+	Senders  []netip.Prefix `json:"senders,omitempty"` // the first few known senders that the new version lists
 }
 
-// FeedRequest puts a list in force, in place of the one of the same name. The list is the body of the request, a prefix on each line.
+// FeedRequest activates a feed, replacing any feed with the same name. The request body is the list, with one prefix
+// per line.
 type FeedRequest struct {
 	Name   string
-	For    time.Duration // 0: no end
+	For    time.Duration // lifetime of the feed; 0 means no expiry
 	Reason string
-	DryRun bool // only say what it would do
+	DryRun bool // report the effect without applying the feed
 }
 
-// FeedDone is the answer.
+// FeedDone is the response to PUT /v1/feeds/{name}.
 type FeedDone struct {
 	Feed  block.FeedInfo `json:"feed"`
-	Known []netip.Prefix `json:"known,omitempty"` // senders whose mail was accepted before, at most 100: they are not blocked
-	Words string         `json:"words,omitempty"` // of a dry run
+	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed known senders, which are not blocked
+	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
 }
 
 const (
-	maxFeed     = 256 << 20          // bytes of a list
-	maxFeedLine = 1 << 10            // bytes
-	feedFor     = 7 * 24 * time.Hour // unless it is replaced before
+	maxFeedSize    = 256 << 20          // maximum size of an uploaded feed in bytes
+	maxFeedLineLen = 1 << 10            // maximum length of a feed line in bytes
+	defaultFeedTTL = 7 * 24 * time.Hour // lifetime of a feed that is not replaced earlier
 )
 
-// feeds adds the routes.
-func (s *Server) feeds(mux *http.ServeMux) {
+// registerFeedRoutes adds the feed routes if the agent implements FeedAgent.
+func (s *Server) registerFeedRoutes(mux *http.ServeMux) {
 	agent, ok := s.agent.(FeedAgent)
 	if !ok {
 		return
@@ -72,36 +73,36 @@ func (s *Server) feeds(mux *http.ServeMux) {
 		s.reply(w, agent.Feeds(), nil)
 	})
 	mux.HandleFunc("PUT /v1/feeds/{name}", func(w http.ResponseWriter, r *http.Request) {
-		s.long(w, r, func() (any, error) {
+		s.serveBulk(w, r, func() (any, error) {
 			req, list, err := readFeed(w, r)
 			if err != nil {
 				return nil, err
 			}
-			if gone(r.Context()) {
-				return nil, errGone
+			if clientDisconnected(r.Context()) {
+				return nil, errClientDisconnected
 			}
-			return agent.SetFeed(peerIn(r.Context()).String(), req, list)
+			return agent.SetFeed(credsFromContext(r.Context()).String(), req, list)
 		})
 	})
 	mux.HandleFunc("DELETE /v1/feeds/{name}", func(w http.ResponseWriter, r *http.Request) {
 		name := r.PathValue("name")
-		err := agent.RemoveFeed(peerIn(r.Context()).String(), name)
+		err := agent.RemoveFeed(credsFromContext(r.Context()).String(), name)
 		s.reply(w, Done{Words: "the feed " + name + " is removed"}, err)
 	})
 	mux.HandleFunc("POST /v1/feeds/{name}/accept", func(w http.ResponseWriter, r *http.Request) {
-		done, err := agent.AcceptFeed(peerIn(r.Context()).String(), r.PathValue("name"))
+		done, err := agent.AcceptFeed(credsFromContext(r.Context()).String(), r.PathValue("name"))
 		s.reply(w, done, err)
 	})
 }
 
 func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list block.Prefixes, err error) {
 	q := r.URL.Query()
-	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: feedFor}
+	req = FeedRequest{Name: r.PathValue("name"), Reason: q.Get("reason"), DryRun: q.Get("dry_run") == "1", For: defaultFeedTTL}
 	if !block.IsFeedName(req.Name) {
-		return req, list, bad(fmt.Sprintf("%.80q is no name of a feed", req.Name), block.FeedNameHint)
+		return req, list, badRequest(fmt.Sprintf("%.80q is no name of a feed", req.Name), block.FeedNameHint)
 	}
-	if len(req.Reason) > maxReason {
-		return req, list, bad(reasonTooLong, "")
+	if len(req.Reason) > maxReasonLen {
+		return req, list, badRequest(reasonTooLong, "")
 	}
 	switch t := q.Get("for"); t {
 	case "":
@@ -109,20 +110,21 @@ func readFeed(w http.ResponseWriter, r *http.Request) (req FeedRequest, list blo
 		req.For = 0
 	default:
 		if req.For, err = block.ParseDuration(t); err != nil || req.For == 0 {
-			return req, list, bad(fmt.Sprintf("%.40q is no duration", t), "for example 3d, 2w or forever")
+			return req, list, badRequest(fmt.Sprintf("%.40q is no duration", t), "for example 3d, 2w or forever")
 		}
 	}
-	list, err = ReadPrefixes(http.MaxBytesReader(w, r.Body, maxFeed))
-	if err == nil && list.Len() == 0 { // a download that failed must not end the blocks of yesterday's list
-		err = bad("the list is empty, so the feed stays as it was", "was the list downloaded? `mxshieldctl feed remove` ends a feed")
+	list, err = ReadPrefixes(http.MaxBytesReader(w, r.Body, maxFeedSize))
+	// A failed download must not remove the blocks of the previous list.
+	if err == nil && list.Len() == 0 {
+		err = badRequest("the list is empty, so the feed stays as it was", "was the list downloaded? `mxshieldctl feed remove` ends a feed")
 	}
 	return req, list, err
 }
 
-// ReadPrefixes reads a prefix from each line.
+// ReadPrefixes parses one prefix per line from r, skipping blank lines.
 func ReadPrefixes(r io.Reader) (list block.Prefixes, err error) {
 	in := bufio.NewScanner(r)
-	in.Buffer(make([]byte, 64<<10), maxFeedLine)
+	in.Buffer(make([]byte, 64<<10), maxFeedLineLen)
 	n := 0
 	for in.Scan() {
 		n++
@@ -135,15 +137,15 @@ func ReadPrefixes(r io.Reader) (list block.Prefixes, err error) {
 			err = list.Add(p)
 		}
 		if err != nil {
-			return list, bad(fmt.Sprintf("line %d: %s", n, err), fmt.Sprintf("a feed may hold prefixes up to /%d in IPv4 and /%d in IPv6", block.MinFeedBits4, block.MinFeedBits6))
+			return list, badRequest(fmt.Sprintf("line %d: %s", n, err), fmt.Sprintf("a feed may hold prefixes up to /%d in IPv4 and /%d in IPv6", block.MinFeedBits4, block.MinFeedBits6))
 		}
 	}
 	if err := in.Err(); err != nil {
 		var long *http.MaxBytesError
 		if errors.As(err, &long) {
-			return list, bad(fmt.Sprintf("the list is larger than %d MB", maxFeed>>20), "")
+			return list, badRequest(fmt.Sprintf("the list is larger than %d MB", maxFeedSize>>20), "")
 		}
-		return list, bad(fmt.Sprintf("line %d: %s", n+1, quoteErr(err)), "")
+		return list, badRequest(fmt.Sprintf("line %d: %s", n+1, truncateError(err)), "")
 	}
 	return list, nil
 }

@@ -10,11 +10,11 @@ import (
 // Health is the state of an agent for monitoring. Its values are the exit codes of a Nagios plugin.
 type Health int
 
-// The states.
+// These are the health states, in the order of their exit codes.
 const (
 	HealthOK       Health = iota
 	HealthWarning         // the status has warnings
-	HealthCritical        // packets of blocked sources pass, or no agent answers
+	HealthCritical        // packets from blocked sources pass, or the agent does not respond
 	HealthUnknown         // the state could not be determined
 )
 
@@ -25,7 +25,8 @@ func (h Health) String() string {
 	return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[h]
 }
 
-// Health returns the state and a short summary that contains no names or addresses. A dry run is a setting, and so is healthy.
+// Health returns the state and a short summary that contains no names or addresses. A dry run is a setting, and so is
+// healthy.
 func (s *Status) Health() (Health, string) {
 	health, parts := HealthOK, []string{hint.Count(s.Blocks.Blocks, "block", "blocks")}
 	if n := len(s.Warnings); n > 0 {

@@ -5,28 +5,28 @@ import (
 	"time"
 )
 
-// A HistoryAgent is an [Agent] that remembers how much it dropped and blocked.
+// A HistoryAgent is an [Agent] that keeps time series of dropped packets and blocks.
 type HistoryAgent interface {
 	History() History
 }
 
-// History is the answer to history. Moments in which no agent ran are missing.
+// History is the response to GET /v1/history. Intervals in which no agent was running are omitted.
 type History struct {
 	Now   time.Time `json:"now"`
-	Day   []Moment  `json:"day"`   // the minutes of the last day, the oldest first
-	Month []Moment  `json:"month"` // the hours of the last 31 days
+	Day   []Moment  `json:"day"`   // per-minute samples for the last day, oldest first
+	Month []Moment  `json:"month"` // hourly samples for the last 31 days
 }
 
-// Moment is a minute or an hour. The last one is not over yet.
+// HistorySample holds the statistics for one minute or hour. The last sample in a series is incomplete.
 type Moment struct {
-	Time   time.Time `json:"time"` // when it began
+	Time   time.Time `json:"time"` // start of the interval
 	Drops  uint64    `json:"drops"`
-	Made   uint64    `json:"blocks_made"` // by this agent
-	Blocks int       `json:"blocks"`      // how many held at its end
+	Made   uint64    `json:"blocks_made"` // blocks created by this agent
+	Blocks int       `json:"blocks"`      // active blocks at the end of the interval
 }
 
-// history adds the route.
-func (s *Server) history(mux *http.ServeMux) {
+// registerHistoryRoute adds GET /v1/history.
+func (s *Server) registerHistoryRoute(mux *http.ServeMux) {
 	mux.HandleFunc("GET /v1/history", func(w http.ResponseWriter, _ *http.Request) {
 		if a, ok := s.agent.(HistoryAgent); ok {
 			s.reply(w, a.History(), nil)

@@ -6,40 +6,40 @@ import (
 	"time"
 )
 
-// A NotifyAgent is an [Agent] that sends messages to people.
+// A NotifyAgent is an [Agent] that sends notifications to operators.
 type NotifyAgent interface {
-	// TestNotify sends a message to everybody whom the config names.
+	// TestNotify sends a test notification to every configured recipient.
 	TestNotify(ctx context.Context) (NotifyTest, error)
 }
 
-// NotifyWay is one way by which people get messages, and how it fares.
+// NotifyChannel is the delivery status of one notification channel.
 type NotifyWay struct {
-	Way     string    `json:"way"`     // mail, webhook, command, own_hook, account_hook, unlock_hook
-	To      string    `json:"to"`      // an address, a path, or the host of a URL
-	Sent    uint64    `json:"sent"`    // since the agent started
-	Failed  uint64    `json:"failed"`  // messages that were given up
-	Waiting int       `json:"waiting"` // messages that are tried again
+	Way     string    `json:"way"`     // channel type: mail, webhook, command, own_hook, account_hook or unlock_hook
+	To      string    `json:"to"`      // destination: an email address, a path, or the host of a URL
+	Sent    uint64    `json:"sent"`    // notifications sent since the agent started
+	Failed  uint64    `json:"failed"`  // notifications abandoned after failures
+	Waiting int       `json:"waiting"` // notifications queued for a retry
 	Problem string    `json:"problem,omitempty"`
-	Since   time.Time `json:"since,omitzero"` // when the problem began
-	Next    time.Time `json:"next,omitzero"`  // when it is tried again
+	Since   time.Time `json:"since,omitzero"` // when the problem started
+	Next    time.Time `json:"next,omitzero"`  // time of the next retry
 }
 
-// NotifyTest is the answer to notify test.
+// NotifyTest is the response to POST /v1/notify/test.
 type NotifyTest struct {
 	Answers []NotifyAnswer `json:"answers"`
 }
 
-// NotifyAnswer is what one way answered to a test message.
+// NotifyAnswer is the result of sending a test notification on one channel.
 type NotifyAnswer struct {
 	Way   string `json:"way"`
 	To    string `json:"to"`
 	Says  string `json:"says,omitempty"`
-	Shows string `json:"shows,omitempty"` // what people should see there
-	Error string `json:"error,omitempty"` // set: the message was not taken
+	Shows string `json:"shows,omitempty"` // what the recipient should see
+	Error string `json:"error,omitempty"` // set if the notification was not accepted
 }
 
-// notify adds the route.
-func (s *Server) notify(mux *http.ServeMux) {
+// registerNotifyRoute adds POST /v1/notify/test if the agent implements NotifyAgent.
+func (s *Server) registerNotifyRoute(mux *http.ServeMux) {
 	if agent, ok := s.agent.(NotifyAgent); ok {
 		mux.HandleFunc("POST /v1/notify/test", func(w http.ResponseWriter, r *http.Request) {
 			v, err := agent.TestNotify(r.Context())

@@ -9,38 +9,40 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the sentences about blocked senders that the agent, mxshieldctl and the web page have in common.
+// This file contains the descriptions of blocks that the agent, mxshieldctl and the web page share.
 
-// offences say what a blocked source did. Whoever hides among the senders of single messages must not learn which address is a trap, so a
-// trap has the same words as a complaint and a filter for spam.
-var offences = map[block.Cause]string{
+// offenceDescriptions describes what a source did for each cause. A spammer that sends single messages must not learn
+// which address is a spamtrap, so spamtrap hits have the same text as complaints and spam filter hits.
+var offenceDescriptions = map[block.Cause]string{
 	block.Dictionary: "it wrote to addresses that do not exist", block.DNSBL: "public lists name it as a source of spam",
 	block.RelayProbe: "it tried to send mail to others through this server", block.AuthBrute: "it tried wrong passwords again and again",
-	block.Trap: unwanted, block.Complaint: unwanted, block.ProtocolAbuse: "it does not behave as mail servers do",
+	block.Trap: unwantedMailText, block.Complaint: unwantedMailText, block.ProtocolAbuse: "it does not behave as mail servers do",
 	block.Flood: "it opened too many connections", block.Feed: "a list of attackers names it", block.Manual: "somebody here blocked it by hand",
 }
 
-// GuessedAccount is what [Grounds].Reason has of a source that failed to log in to an account whose password is guessed from many addresses.
+// GuessedAccount is the value of [Grounds].Reason for a source that failed to log in to an account under distributed
+// brute force attack.
 const GuessedAccount = "guessed-account"
 
-const unwanted = "it sent unwanted mail"
+const unwantedMailText = "it sent unwanted mail"
 
-// Offence says why there is a block, as a clause that the blocked sender may hear. rules are those behind the block, as in
-// [Grounds].Reason; they may be empty.
+// Offence returns the reason for a block as a clause that is safe to show to the blocked sender. rules lists the rules
+// that led to the block, as in [Grounds].Reason, and may be empty.
 func Offence(c block.Cause, rules string) string {
 	switch {
 	case c == block.AuthBrute && rules == GuessedAccount:
-		return "it tried a wrong password for an account that is being attacked" // perhaps once: its owner in a hotel
+		// This may have been a single attempt, for example by the account's owner in a hotel.
+		return "it tried a wrong password for an account that is being attacked"
 	case c == block.ProtocolAbuse && strings.HasPrefix(rules, "spam "):
-		return unwanted
+		return unwantedMailText
 	}
-	if words := offences[c]; words != "" {
-		return words
+	if message := offenceDescriptions[c]; message != "" {
+		return message
 	}
-	return "it behaves as senders of spam do" // a cause of a later release
+	return "it behaves as senders of spam do" // fallback for causes added in a later release
 }
 
-// Because says why a source is blocked, as [Offence] does. It is "" if it is not.
+// BlockReason returns the reason for the block as a clause, like [Offence]. It returns "" if the source is not blocked.
 func (w *Why) Because() string {
 	by := w.Decision.By
 	if by == nil || by.Kind != block.Block {
@@ -69,7 +71,8 @@ func (w *Why) Because() string {
 	return Offence(by.Cause, w.Rules())
 }
 
-// Blocked is the sentence about a blocked source: "192.0.2.7 is BLOCKED at port 25 until 10:30 on 2026-12-26 (71h left), because it ...".
+// DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED at port 25 until 10:30 on
+// 2026-12-26 (71h left), because it ...".
 func (w *Why) Blocked(now time.Time) string {
 	d, in, end := &w.Decision, "", "without end"
 	if d.By.Prefix != w.Prefix {
@@ -81,7 +84,7 @@ func (w *Why) Blocked(now time.Time) string {
 	return fmt.Sprintf("%s is BLOCKED%s at %s %s, because %s", ShortPrefix(w.Prefix), in, cmp.Or(PortList(w.Ports), PortWords(d.Scope)), end, w.Because())
 }
 
-// Rules names the rules that led to the block: "unknown-recipient 12x, trap 1x". It is "" if they are not known.
+// Rules returns the rules that led to the block, such as "unknown-recipient 12x, trap 1x", or "" if they are unknown.
 func (w *Why) Rules() string {
 	switch {
 	case w.Grounds != nil:
@@ -92,10 +95,11 @@ func (w *Why) Rules() string {
 	return ""
 }
 
-// letInLately is how long mail may still wait elsewhere after its sender was let in.
-const letInLately = 12 * time.Hour
+// recentUnblockWindow is how long after an unblock the sender's mail may still be waiting in a remote queue.
+const recentUnblockWindow = 12 * time.Hour
 
-// LetIn returns when somebody let a source in, if that was lately. Mail that was refused before is still to come.
+// RecentUnblockTime returns when the source was unblocked or allowed, or the zero time if that was not in the last 12
+// hours. Mail that was blocked before may still be on its way.
 func LetIn(d *block.Decision, now time.Time) (at time.Time) {
 	switch e := d.By; {
 	case d.Drop:
@@ -104,11 +108,12 @@ func LetIn(d *block.Decision, now time.Time) (at time.Time) {
 	case d.Rule == block.RuleManualAllow:
 		at = e.Since
 	}
-	if now.Sub(at) > letInLately {
+	if now.Sub(at) > recentUnblockWindow {
 		return time.Time{}
 	}
 	return at
 }
 
-// NextTry says when the mail of a sender comes who was let in. RFC 5321 4.5.4.1 has servers try again for days, at first every half hour.
+// NextTry explains when mail from an unblocked sender will arrive. Under RFC 5321, section 4.5.4.1, servers retry for
+// days, initially every half hour.
 const NextTry = "Its mail arrives when its server tries again, mostly within an hour."

@@ -9,26 +9,26 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// TestOffence: every cause has words, they fit what was done, and a trap has those of a complaint.
-func TestOffence(t *testing.T) {
+func TestOffenceDescribesEveryCauseAndHidesSpamtraps(t *testing.T) {
 	for _, c := range block.Causes() {
-		if words := Offence(c, ""); words == Offence(block.NoCause, "") || strings.Contains(words, "trap") {
-			t.Errorf("%s: %s", c, words)
+		if message := Offence(c, ""); message == Offence(block.NoCause, "") || strings.Contains(message, "trap") {
+			t.Errorf("%s: %s", c, message)
 		}
 	}
 	if Offence(block.Trap, "trap 1x") != Offence(block.Complaint, "complaint 20x") {
-		t.Error("a trap shows")
+		t.Error("the description reveals a spamtrap hit")
 	}
-	if words := Offence(block.AuthBrute, GuessedAccount); !strings.Contains(words, "a wrong password for an account that is being attacked") {
-		t.Error(words)
+	if message := Offence(block.AuthBrute, GuessedAccount); !strings.Contains(message, "a wrong password for an account that is being attacked") {
+		t.Error(message)
 	}
-	if words := Offence(block.ProtocolAbuse, "spam 10x"); words != unwanted {
-		t.Error(words)
+	if message := Offence(block.ProtocolAbuse, "spam 10x"); message != unwantedMailText {
+		t.Error(message)
 	}
 }
 
-// TestBlockedNamesPorts: whoever cannot read his mail is told that its ports are closed too.
-func TestBlockedNamesPorts(t *testing.T) {
+// TestBlockDescriptionListsClosedPorts checks that the description includes the mailbox ports, which explains why a
+// user cannot read mail.
+func TestBlockDescriptionListsClosedPorts(t *testing.T) {
 	now := time.Date(2026, 12, 24, 10, 0, 0, 0, time.Local)
 	w := Why{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Ports: []uint16{25, 465, 587, 143, 993}}
 	w.Decision = block.Decision{Drop: true, Scope: block.ScopeAll, Until: now.Add(time.Hour), By: &block.Entry{Kind: block.Block, Prefix: w.Prefix, Cause: block.AuthBrute}}

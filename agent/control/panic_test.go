@@ -12,7 +12,7 @@ import (
 )
 
 // panickingAgent panics in every request that holds a slot.
-type panickingAgent struct{ fake }
+type panickingAgent struct{ fakeAgent }
 
 func (*panickingAgent) Watch(string) (Watched, <-chan struct{})            { panic("test") }
 func (*panickingAgent) List(block.Query) List                              { panic("test") }
@@ -27,7 +27,7 @@ func TestPanicReleasesSlot(t *testing.T) {
 		if w.Code != http.StatusInternalServerError {
 			t.Errorf("%s: status %d, want 500: %s", target, w.Code, w.Body)
 		}
-		if n := len(s.turns.taken) + len(s.lookups); n != 0 {
+		if n := len(s.limiter.slots) + len(s.lookupSlots); n != 0 {
 			t.Errorf("%s: %d slots still held after the panic", target, n)
 		}
 	}

@@ -6,86 +6,89 @@ import (
 	"net/netip"
 )
 
-// This file has what the front of the page for blocked senders may ask the agent for. ownblock.go has the pages behind their links.
+// This file defines the requests that the public start page for blocked senders may send to the agent. delist.go has
+// those of the per-token pages.
 
-// Policy is what everybody may know about what this host refuses. It names nobody here but Contact and Spam, which are the config's.
+// Policy is the public description of this host's blocking policy. Its only contact details are Contact and Spam, which
+// come from the config.
 type Policy struct {
-	Page    string       `json:"page"`              // the URL of the page
-	Contact string       `json:"contact,omitempty"` // how to reach the people here
-	Passes  bool         `json:"passes,omitempty"`  // nothing is dropped at the moment
-	Lists   []PublicList `json:"lists,omitempty"`   // whoever is on one may be blocked
+	Page    string       `json:"page"`              // URL of the public page
+	Contact string       `json:"contact,omitempty"` // the operator's contact details
+	Passes  bool         `json:"passes,omitempty"`  // whether dropping is currently disabled
+	Lists   []PublicList `json:"lists,omitempty"`   // lists on which a listing may cause a block
 	OwnList bool         `json:"own_list,omitempty"`
-	First   int          `json:"first"`            // hours that a first block lasts
-	Longest int          `json:"longest"`          // hours that an automatic block lasts at most
-	Longer  bool         `json:"longer,omitempty"` // one because of a list may last longer
+	First   int          `json:"first"`            // duration of a first block in hours
+	Longest int          `json:"longest"`          // maximum duration of an automatic block in hours
+	Longer  bool         `json:"longer,omitempty"` // whether a block based on a list may exceed Longest
 	Reports bool         `json:"reports,omitempty"`
-	Spam    string       `json:"spam,omitempty"` // who wants to know of spam that our users send
+	Spam    string       `json:"spam,omitempty"` // contact for reporting spam sent by local users
 }
 
-// PublicList is a DNS list or a feed, by the name of who publishes it.
+// PublicList identifies a DNSBL or feed by the name of its publisher.
 type PublicList struct {
 	Name string `json:"name"`
 	URL  string `json:"url"`
 }
 
-// Verdict says who refused a mail, as far as a text tells.
+// Verdict classifies which server rejected a message, as far as the error text shows.
 type Verdict string
 
-// The verdicts. A client should treat others like VerdictUnclear.
+// These are the values of Verdict. Clients should treat unknown values like VerdictUnclear.
 const (
-	VerdictLink      Verdict = "link"      // the text has a link of ours, which says the rest
-	VerdictSilent    Verdict = "silent"    // our mail server did not answer, as it does not answer blocked sources
-	VerdictElsewhere Verdict = "elsewhere" // somebody else
-	VerdictNobody    Verdict = "nobody"    // we did, because there is no such recipient
-	VerdictReply     Verdict = "reply"     // we did, for the reason in Reply
+	VerdictLink      Verdict = "link"      // the text contains a delisting link from this host, which has the details
+	VerdictSilent    Verdict = "silent"    // the local MTA did not respond, which is what a blocked source sees
+	VerdictElsewhere Verdict = "elsewhere" // another server rejected the message
+	VerdictNobody    Verdict = "nobody"    // the local MTA rejected an unknown recipient
+	VerdictReply     Verdict = "reply"     // the local MTA rejected the message for the reason in Reply
 	VerdictUnclear   Verdict = "unclear"
 )
 
-// Message asks who refused a mail. Text is an error message, as somebody has pasted it.
+// Message is the body of POST /v1/policy/message. Text is a bounce or error message pasted by a visitor.
 type Message struct {
 	Text string `json:"text"`
 }
 
-// MessageAnswer is the answer to it. All of it but Link is from the text.
+// MessageAnswer is the response to POST /v1/policy/message. All fields except Link are derived from the text.
 type MessageAnswer struct {
 	Verdict Verdict `json:"verdict"`
-	Link    string  `json:"link,omitempty"`   // the last part of the URL, with VerdictLink
-	Domain  string  `json:"domain,omitempty"` // of the sender
-	By      string  `json:"by,omitempty"`     // who refused, with VerdictElsewhere
-	Reply   string  `json:"reply,omitempty"`  // what he answered
+	Link    string  `json:"link,omitempty"`   // token of the delisting URL, for VerdictLink
+	Domain  string  `json:"domain,omitempty"` // the sender's domain
+	By      string  `json:"by,omitempty"`     // the rejecting host, for VerdictElsewhere
+	Reply   string  `json:"reply,omitempty"`  // SMTP reply of the rejecting host
 }
 
-// Visitor asks about the address of who reads the page.
+// Visitor is the body of POST /v1/policy/visitor. It holds the IP address of the page's visitor.
 type Visitor struct {
 	Address netip.Addr `json:"address"`
 }
 
-// VisitorAnswer says whether it is blocked. Link is the last part of the URL that says more.
+// VisitorAnswer reports whether the visitor's address is blocked. Link is the token of the URL that has the details.
 type VisitorAnswer struct {
 	OwnBlock
 	Link string `json:"link,omitempty"`
 }
 
-// CheckRequest asks what others see of the server that a token names. Domain is that of a mail that it sent; it may be empty.
+// CheckRequest requests a check of the mail server that Token identifies. Domain is an optional sender domain for the
+// SPF check.
 type CheckRequest struct {
 	Token  string `json:"token"`
 	Domain string `json:"domain,omitempty"`
 }
 
-// SenderCheck says what others see of a mail server. What is not known is empty.
+// SenderCheck describes how a mail server appears to other servers. Unknown values are empty.
 type SenderCheck struct {
-	Asked  bool         `json:"asked"`            // the lists have answered
-	Lists  []PublicList `json:"lists,omitempty"`  // that name it; the URL is where its owner asks for removal
-	RDNS   string       `json:"rdns,omitempty"`   // verified, none, mismatch
-	Name   string       `json:"name,omitempty"`   // the reverse name
-	Helo   string       `json:"helo,omitempty"`   // the name that it said, as a log line has it
-	Domain string       `json:"domain,omitempty"` // that of the request
-	SPF    string       `json:"spf,omitempty"`    // of Domain: a word of RFC 7208, section 2.6
-	Tries  bool         `json:"tries,omitempty"`  // it has tried again since it was blocked
-	Ended  bool         `json:"ended,omitempty"`  // a list had led to the block, and does not name it any more: the block is over
+	Asked  bool         `json:"asked"`            // whether the DNSBLs responded
+	Lists  []PublicList `json:"lists,omitempty"`  // DNSBLs that list the server, with their delisting URLs
+	RDNS   string       `json:"rdns,omitempty"`   // reverse DNS result: verified, none or mismatch
+	Name   string       `json:"name,omitempty"`   // name in the PTR record
+	Helo   string       `json:"helo,omitempty"`   // HELO name, as found in the log
+	Domain string       `json:"domain,omitempty"` // domain from the request
+	SPF    string       `json:"spf,omitempty"`    // SPF result for Domain (RFC 7208, section 2.6)
+	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
+	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended
 }
 
-// A PageAgent is an [Agent] with a page for everybody.
+// A PageAgent is an [Agent] that supplies the data for the public policy page.
 type PageAgent interface {
 	Policy() (Policy, error)
 	ReadMessage(text string) (MessageAnswer, error)
@@ -93,10 +96,10 @@ type PageAgent interface {
 	CheckSender(ctx context.Context, token, domain string) (SenderCheck, error)
 }
 
-// maxMessage is how much of a pasted text is read, in bytes.
-const maxMessage = 16 << 10
+// maxMessageSize is the number of bytes of a pasted text that are analyzed.
+const maxMessageSize = 16 << 10
 
-func (s *Server) publicPage(mux *http.ServeMux) {
+func (s *Server) registerPublicPageRoutes(mux *http.ServeMux) {
 	a, ok := s.agent.(PageAgent)
 	if !ok {
 		return
@@ -105,16 +108,16 @@ func (s *Server) publicPage(mux *http.ServeMux) {
 		p, err := a.Policy()
 		s.reply(w, p, err)
 	})
-	post(mux, s, "/v1/policy/message", func(_ string, r Message) (any, error) {
-		return a.ReadMessage(r.Text[:min(len(r.Text), maxMessage)])
+	handlePost(mux, s, "/v1/policy/message", func(_ string, r Message) (any, error) {
+		return a.ReadMessage(r.Text[:min(len(r.Text), maxMessageSize)])
 	})
-	post(mux, s, "/v1/policy/visitor", func(_ string, r Visitor) (any, error) {
+	handlePost(mux, s, "/v1/policy/visitor", func(_ string, r Visitor) (any, error) {
 		if !r.Address.IsValid() {
-			return nil, bad("there is no address", "")
+			return nil, badRequest("there is no address", "")
 		}
 		return a.AboutVisitor(r.Address.Unmap().WithZone(""))
 	})
-	postBy(mux, s, "/v1/own-block/check", func(ctx context.Context, _ peer, r CheckRequest) (any, error) {
+	handlePostWithCreds(mux, s, "/v1/own-block/check", func(ctx context.Context, _ clientCreds, r CheckRequest) (any, error) {
 		return a.CheckSender(ctx, r.Token, r.Domain)
 	})
 }

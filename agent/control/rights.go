@@ -11,108 +11,110 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Socket is a socket on which the agent answers, with the rights that it gives.
+// Socket describes a Unix socket on which the agent listens, and the rights that it grants.
 type Socket struct {
 	Path   string
-	Group  string // its members may connect, and root
+	Group  string // group whose members may connect, in addition to root
 	Rights *Rights
 }
 
-// ControlSocket is where everything may be asked for.
+// ControlSocket returns the main control socket, which grants full rights.
 func ControlSocket(path string) Socket { return Socket{path, "mxshield", nil} }
 
-// DeskSocket is that of the helpdesk, beside the control socket.
+// HelpdeskSocket returns the socket for helpdesk staff, in the same directory as the control socket.
 func DeskSocket(control string) Socket {
-	return Socket{filepath.Join(filepath.Dir(control), "desk.sock"), "mxshield-desk", &helpdesk}
+	return Socket{filepath.Join(filepath.Dir(control), "desk.sock"), "mxshield-desk", &helpdeskRights}
 }
 
-// Rights are what may be asked for on a socket. The nil Rights are all there are.
+// Rights restricts the requests that a socket accepts. A nil *Rights permits everything.
 type Rights struct {
-	requests []string                      // the patterns of their routes
-	unblock  func(r *UnblockRequest) error // says what is wrong with an unblock for these rights
-	refusal  Error
-	// anonymous hides who did something by hand, and what he wrote.
-	anonymous bool
+	routes       []string                      // ServeMux patterns of the permitted routes
+	checkUnblock func(r *UnblockRequest) error // returns an error for a forbidden unblock
+	deniedErr    Error
+	// hideOperators redacts the author and reason of manual entries.
+	hideOperators bool
 }
 
-// helpdesk may ask, and let one address in.
-var helpdesk = Rights{
-	requests: []string{
+// helpdeskRights permits read-only queries and unblocking a single source.
+var helpdeskRights = Rights{
+	routes: []string{
 		"GET /v1/status", "GET /v1/list", "GET /v1/why", "POST /v1/ask", "GET /v1/top", "GET /v1/lookup", "GET /v1/reputation",
 		"GET /v1/history", "GET /v1/watch", "GET /v1/peers", "GET /v1/accounts", "POST /v1/unblock", "GET /v1/groups", "GET /v1/writers",
 	},
-	unblock: letsOneIn,
-	refusal: Error{
+	checkUnblock: checkHelpdeskUnblock,
+	deniedErr: Error{
 		Status: http.StatusForbidden, Text: "the helpdesk may not do this",
 		Hint: "it may ask, and let one address in with a ticket; all else takes root or a member of the group mxshield",
 	},
 }
 
-// limit refuses what the rights do not have.
-func (r *Rights) limit(mux *http.ServeMux, s *Server) http.Handler {
+// restrictRoutes returns a handler that rejects requests for routes that r does not permit.
+func (r *Rights) restrictRoutes(mux *http.ServeMux, s *Server) http.Handler {
 	if r == nil {
 		return mux
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		if _, route := mux.Handler(req); !slices.Contains(r.requests, route) {
-			s.reply(w, nil, &r.refusal)
+		if _, route := mux.Handler(req); !slices.Contains(r.routes, route) {
+			s.reply(w, nil, &r.deniedErr)
 			return
 		}
 		mux.ServeHTTP(w, req)
 	})
 }
 
-// mayUnblock says what is wrong with an unblock, if anything is.
-func (r *Rights) mayUnblock(u *UnblockRequest) error {
-	if r == nil || r.unblock == nil {
+// authorizeUnblock returns an error if r does not permit the unblock request.
+func (r *Rights) authorizeUnblock(u *UnblockRequest) error {
+	if r == nil || r.checkUnblock == nil {
 		return nil
 	}
-	return r.unblock(u)
+	return r.checkUnblock(u)
 }
 
-// longestLetIn is how long the helpdesk may keep an address allowed.
-const longestLetIn = 30 * 24 * time.Hour
+// maxHelpdeskAllowDuration is the longest time for which the helpdesk may allow an address.
+const maxHelpdeskAllowDuration = 30 * 24 * time.Hour
 
-// letsOneIn lets one source in: a customer's IPv6 address is another one tomorrow, and his /64 stays.
-func letsOneIn(u *UnblockRequest) error {
-	refuse := func(text, hint string) error { return &Error{Status: http.StatusForbidden, Text: text, Hint: hint} }
-	if u.selects() || len(u.Prefixes) != 1 {
-		return refuse("the helpdesk may let in one address at a time", "a member of the group mxshield may let in more")
+// checkHelpdeskUnblock permits unblocking a single source, with a ticket. For IPv6 that may be a whole /64, because a
+// customer's address changes daily within it.
+func checkHelpdeskUnblock(u *UnblockRequest) error {
+	forbidden := func(text, hint string) error { return &Error{Status: http.StatusForbidden, Text: text, Hint: hint} }
+	if u.isBulk() || len(u.Prefixes) != 1 {
+		return forbidden("the helpdesk may let in one address at a time", "a member of the group mxshield may let in more")
 	}
 	p, err := parsePrefix(u.Prefixes[0])
 	if err != nil {
 		return err
 	}
 	if p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits() {
-		return refuse(fmt.Sprintf("%s is a network, and the helpdesk may let in one address", p), "give the address of the sender, or his /64 in IPv6")
+		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk may let in one address", p), "give the address of the sender, or his /64 in IPv6")
 	}
 	if strings.TrimSpace(u.Ticket) == "" {
-		return refuse("the helpdesk needs a ticket number to let an address in", "`mxshieldctl unblock ADDRESS --ticket NUMBER`")
+		return forbidden("the helpdesk needs a ticket number to let an address in", "`mxshieldctl unblock ADDRESS --ticket NUMBER`")
 	}
 	if u.Allow == "" {
 		return nil
 	}
-	if d, err := block.ParseDuration(u.Allow); u.Allow == "forever" || err == nil && d > longestLetIn {
-		return refuse("the helpdesk may let an address in for 30 days at most", "`mxshieldctl allow add` has no end; it takes root or a member of the group mxshield")
+	if d, err := block.ParseDuration(u.Allow); u.Allow == "forever" || err == nil && d > maxHelpdeskAllowDuration {
+		return forbidden("the helpdesk may let an address in for 30 days at most", "`mxshieldctl allow add` has no end; it takes root or a member of the group mxshield")
 	}
 	return nil
 }
 
-// maxSigned bounds a ticket and a name, in bytes.
-const maxSigned = 100
+// maxAuditFieldLen is the maximum length in bytes of a ticket number or an operator's name.
+const maxAuditFieldLen = 100
 
-// sign puts the ticket into the reason, and the person behind who: what the kernel knows of the caller stands first.
-func (u *UnblockRequest) sign(who string) (string, error) {
+// applyAuditFields prepends the ticket to the reason, and returns actor with the Person field appended. The
+// kernel-verified identity of the caller always comes first.
+func (u *UnblockRequest) applyAuditFields(actor string) (string, error) {
 	for _, t := range []string{u.Ticket, u.Person} {
-		if len(t) > maxSigned || Printable(t) != t {
-			return "", bad(fmt.Sprintf("%.40q is too long or has control characters", t), fmt.Sprintf("tickets and names have at most %d bytes", maxSigned))
+		if len(t) > maxAuditFieldLen || Printable(t) != t {
+			return "", badRequest(fmt.Sprintf("%.40q is too long or has control characters", t), fmt.Sprintf("tickets and names have at most %d bytes", maxAuditFieldLen))
 		}
 	}
 	if t := strings.TrimSpace(u.Ticket); t != "" {
 		u.Reason = strings.TrimSuffix("ticket "+t+": "+u.Reason, ": ")
 	}
 	if t := strings.TrimSpace(u.Person); t != "" {
-		who += fmt.Sprintf(" for %q", t)
+		actor += fmt.Sprintf(" for %q", t)
 	}
-	return who, nil
+	return actor, nil
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// serveDesk returns a client at the helpdesk's socket.
-func serveDesk(t *testing.T, a Agent) *Client {
+// serveHelpdesk starts a server on the helpdesk socket and returns a client for it.
+func serveHelpdesk(t *testing.T, a Agent) *Client {
 	t.Helper()
 	return serveAt(t, a, DeskSocket, "desk.sock")
 }
@@ -46,10 +46,10 @@ func serveAt(t *testing.T, a Agent, at func(string) Socket, name string) *Client
 	return NewClient(socket.Path, 5*time.Second)
 }
 
-// TestHelpdeskAsks: the helpdesk gets answers, and no request that changes more than one address reaches the agent.
-func TestHelpdeskAsks(t *testing.T) {
-	f := &fake{}
-	c := serveDesk(t, f)
+// TestHelpdeskCanQueryButNotAdminister checks that forbidden requests never reach the agent.
+func TestHelpdeskCanQueryButNotAdminister(t *testing.T) {
+	f := &fakeAgent{}
+	c := serveHelpdesk(t, f)
 	for _, path := range []string{"/v1/status", "/v1/list", "/v1/why?prefix=192.0.2.7", "/v1/top", "/v1/lookup?address=192.0.2.7", "/v1/reputation", "/v1/peers", "/v1/accounts?login=anna"} {
 		path, query, _ := strings.Cut(path, "?")
 		q := map[string][]string{}
@@ -60,12 +60,12 @@ func TestHelpdeskAsks(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	f.asked = nil
+	f.calls = nil
 	refused := func(what string, err error) {
 		t.Helper()
 		var e *Error
-		if !errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "" || len(f.asked) > 0 {
-			t.Errorf("%s: %v, the agent was asked for %q", what, err, f.asked)
+		if !errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "" || len(f.calls) > 0 {
+			t.Errorf("%s: %v, agent calls %q", what, err, f.calls)
 		}
 	}
 	for path, req := range map[string]any{
@@ -79,14 +79,14 @@ func TestHelpdeskAsks(t *testing.T) {
 	refused("a feed", c.Send(t.Context(), http.MethodPut, "/v1/feeds/drop", nil, strings.NewReader("192.0.2.7\n"), new(any)))
 }
 
-// TestHelpdeskLetsIn: one address, for 30 days, with a ticket.
-func TestHelpdeskLetsIn(t *testing.T) {
-	f := &fake{}
-	c := serveDesk(t, f)
+// TestHelpdeskUnblockRequiresTicketAndSingleSource also checks the 30-day limit on allows.
+func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
+	f := &fakeAgent{}
+	c := serveHelpdesk(t, f)
 	const ticket = "4711"
 	for _, r := range []struct {
 		req  UnblockRequest
-		want []string // nil: refused
+		want []string // expected agent calls; nil if the request is rejected
 	}{
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket}, []string{"unblock 192.0.2.7/32 1h0m0s"}},
 		{UnblockRequest{Prefixes: []string{"192.0.2.7"}, Ticket: ticket, Allow: "30d"}, []string{"unblock 192.0.2.7/32 1h0m0s", "allow 192.0.2.7/32"}},
@@ -102,52 +102,54 @@ func TestHelpdeskLetsIn(t *testing.T) {
 		{UnblockRequest{All: true, Ticket: ticket}, nil},
 		{UnblockRequest{Cause: "dnsbl", Count: true, Ticket: ticket}, nil},
 	} {
-		f.asked = nil
+		f.calls = nil
 		err := c.Post(t.Context(), "/v1/unblock", r.req, new(Done))
 		var e *Error
-		if r.want == nil && (!errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "") || r.want != nil && err != nil || !slices.Equal(f.asked, r.want) {
-			t.Errorf("%+v: %q, %v", r.req, f.asked, err)
+		if r.want == nil && (!errors.As(err, &e) || e.Status != http.StatusForbidden || e.Hint == "") || r.want != nil && err != nil || !slices.Equal(f.calls, r.want) {
+			t.Errorf("%+v: %q, %v", r.req, f.calls, err)
 		}
 	}
 }
 
-// allowing is an agent with allows.
-type allowing struct {
-	fake
+// allowlistAgent is an agent whose List returns a fixed set of allows.
+type allowlistAgent struct {
+	fakeAgent
 	allows []Listed
 }
 
-func (a *allowing) List(q block.Query) List {
+func (a *allowlistAgent) List(q block.Query) List {
 	if !slices.Equal(q.Kinds, []block.Kind{block.Allow}) {
 		return List{}
 	}
 	return List{Entries: a.allows}
 }
 
-// TestLongerAllow: who is let in for a day keeps an allow that lasts longer. Otherwise the helpdesk could take it away.
-func TestLongerAllow(t *testing.T) {
-	a := &allowing{}
+// TestUnblockDoesNotShortenExistingAllow checks that a one-day allow does not replace a longer one, which would let the
+// helpdesk revoke it.
+func TestUnblockDoesNotShortenExistingAllow(t *testing.T) {
+	a := &allowlistAgent{}
 	for p, until := range map[string]time.Time{"192.0.2.1/32": {}, "192.0.2.2/32": time.Now().Add(48 * time.Hour), "192.0.2.3/32": time.Now().Add(time.Hour), "192.0.2.0/24": {}} {
 		a.allows = append(a.allows, Listed{Listed: block.Listed{Entry: block.Entry{Kind: block.Allow, Prefix: netip.MustParsePrefix(p), Until: until}}})
 	}
-	c := serveDesk(t, a)
+	c := serveHelpdesk(t, a)
 	for host, changed := range map[string]bool{"192.0.2.1": false, "192.0.2.2": false, "192.0.2.3": true, "192.0.2.4": true} {
-		a.asked = nil
+		a.calls = nil
 		var d Done
 		if err := c.Post(t.Context(), "/v1/unblock", UnblockRequest{Prefixes: []string{host}, Ticket: "1", Allow: "1d"}, &d); err != nil {
 			t.Fatal(err)
 		}
-		if slices.Contains(a.asked, "allow "+host+"/32") != changed || len(d.Results) != 1 || d.Results[0].Already == changed {
-			t.Errorf("%s: the agent was asked for %q and answered %+v", host, a.asked, d.Results)
+		if slices.Contains(a.calls, "allow "+host+"/32") != changed || len(d.Results) != 1 || d.Results[0].Already == changed {
+			t.Errorf("%s: agent calls %q, results %+v", host, a.calls, d.Results)
 		}
 	}
 }
 
-// TestTicketInAudit: the ticket and the person's name stand in the audit trail, behind the user whom the kernel knows.
-func TestTicketInAudit(t *testing.T) {
+// TestAuditTrailRecordsTicketAndOperator checks that the operator's name comes after the kernel-verified user and
+// cannot forge it.
+func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
 	for _, r := range []struct {
-		req         UnblockRequest
-		who, reason string // empty: refused
+		req           UnblockRequest
+		actor, reason string // empty if the request is rejected
 	}{
 		{UnblockRequest{Reason: "printer"}, "web (uid 998)", "printer"},
 		{UnblockRequest{Ticket: "4711"}, "web (uid 998)", "ticket 4711"},
@@ -156,9 +158,9 @@ func TestTicketInAudit(t *testing.T) {
 		{UnblockRequest{Ticket: "4711\n", Person: "alice"}, "", ""},
 		{UnblockRequest{Ticket: "4711", Person: strings.Repeat("a", 101)}, "", ""},
 	} {
-		who, err := r.req.sign("web (uid 998)")
-		if who != r.who || (err != nil) != (r.who == "") || err == nil && r.req.Reason != r.reason {
-			t.Errorf("%q, %q, %v; want %q, %q", who, r.req.Reason, err, r.who, r.reason)
+		actor, err := r.req.applyAuditFields("web (uid 998)")
+		if actor != r.actor || (err != nil) != (r.actor == "") || err == nil && r.req.Reason != r.reason {
+			t.Errorf("%q, %q, %v; want %q, %q", actor, r.req.Reason, err, r.actor, r.reason)
 		}
 	}
 }

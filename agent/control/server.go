@@ -26,44 +26,45 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Bounds on requests.
+// These constants limit the size and duration of requests.
 const (
-	maxBody     = 64 << 10
-	maxPrefixes = 1000
-	maxRows     = 100_000 // of one answer to list
-	maxTop      = 1000    // of top
-	maxEvents   = 20_000  // of reputation
-	maxLookups  = 4       // at once
-	lookupTime  = 15 * time.Second
+	maxBodySize   = 64 << 10
+	maxPrefixes   = 1000
+	maxRows       = 100_000 // maximum rows in a /v1/list response
+	maxTop        = 1000    // maximum rows in a /v1/top response
+	maxEvents     = 20_000  // maximum events in a /v1/reputation response
+	maxLookups    = 4       // maximum number of concurrent lookups
+	lookupTimeout = 15 * time.Second
 )
 
-// An Agent carries out the requests. who is the user who asked, for the audit trail. A change is on disk and in the kernel
-// when its method returns.
+// An Agent executes API requests. The actor parameter identifies the calling user for the audit trail. When a method
+// returns, its change has been persisted and applied to the kernel.
 type Agent interface {
 	Status() Status
 	List(block.Query) List
 	Why(netip.Prefix) (Why, error)
 	Top(limit int) (Top, error)
 	Lookup(ctx context.Context, a netip.Addr) (Lookup, error)
-	Reputation(a netip.Addr, limit int) (Reputation, error) // a not valid: all
-	Block(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
-	Unblock(who string, p []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error)
-	Allow(who string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
-	Disallow(who string, p netip.Prefix) (block.Result, error)
-	Off(who, reason string) (string, error)
-	On(who string) (string, error)
+	Reputation(a netip.Addr, limit int) (Reputation, error) // an invalid a selects all addresses
+	Block(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
+	Unblock(actor string, p []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error)
+	Allow(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
+	Disallow(actor string, p netip.Prefix) (block.Result, error)
+	Off(actor, reason string) (string, error)
+	On(actor string) (string, error)
 	ClusterAgent
 }
 
-// ErrRunning says that another agent answers on the socket.
+// ErrRunning is returned by Listen if another agent is already listening on the socket.
 var ErrRunning = errors.New("another agent is running")
 
-// umask is the process's: two listeners at one time would leave each other's behind.
-var umask sync.Mutex
+// umaskMu serializes changes to the process-wide umask. Otherwise, concurrent callers could restore each other's
+// temporary value.
+var umaskMu sync.Mutex
 
 func withUmask(mask int, f func()) {
-	umask.Lock()
-	defer umask.Unlock()
+	umaskMu.Lock()
+	defer umaskMu.Unlock()
 	defer syscall.Umask(syscall.Umask(mask))
 	f()
 }
@@ -71,11 +72,13 @@ func withUmask(mask int, f func()) {
 // Listen opens the control socket.
 func Listen(path string) (net.Listener, error) { return ControlSocket(path).Listen() }
 
-// Listen opens the socket with mode 0660, for its group if there is one. It replaces the socket of an agent that was killed.
+// Listen creates the socket with mode 0660, owned by its group if that group exists. It replaces a stale socket left by
+// a killed agent.
 func (s Socket) Listen() (net.Listener, error) {
 	path := s.Path
 	var err error
-	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(path), 0o755) }) // systemd's forbids everything, and the group must get to the socket
+	// The umask set by systemd denies all access, but the group must be able to reach the socket.
+	withUmask(0o022, func() { err = os.MkdirAll(filepath.Dir(path), 0o755) })
 	if err != nil {
 		return nil, fmt.Errorf("make the folder of the control socket: %w", err)
 	}
@@ -96,7 +99,7 @@ func (s Socket) Listen() (net.Listener, error) {
 	}
 	if g, err := user.LookupGroup(s.Group); err == nil {
 		if gid, err := strconv.Atoi(g.Gid); err == nil {
-			_ = os.Chown(path, -1, gid) // without it the socket is root's alone, which is safe
+			_ = os.Chown(path, -1, gid) // on failure only root has access, which is safe
 		}
 	}
 	if err := os.Chmod(path, 0o660); err != nil {
@@ -106,8 +109,9 @@ func (s Socket) Listen() (net.Listener, error) {
 	return l, nil
 }
 
-// listenPrivate makes a socket that only this user can reach: it must at no time be open to all. bind gives the file the mode that the
-// socket has (unix_bind_bsd in net/unix/af_unix.c). The umask would do it too, and change what others make in this moment.
+// listenPrivate creates a socket that only the current user can reach, so that it is never world-accessible, even
+// briefly. bind gives the file the mode of the socket's descriptor (unix_bind_bsd in net/unix/af_unix.c). Changing the
+// umask would also work, but would affect files created concurrently.
 func listenPrivate(path string) (net.Listener, error) {
 	private := func(_, _ string, c syscall.RawConn) error {
 		var err error
@@ -117,7 +121,7 @@ func listenPrivate(path string) (net.Listener, error) {
 	return (&net.ListenConfig{Control: private}).Listen(context.Background(), "unix", path)
 }
 
-// Answers reports whether an agent accepts connections on the socket.
+// IsListening reports whether an agent accepts connections on the socket at path.
 func Answers(path string) bool {
 	c, err := net.DialTimeout("unix", path, time.Second)
 	if err != nil {
@@ -127,31 +131,32 @@ func Answers(path string) bool {
 	return true
 }
 
-// Server answers requests on a listener.
+// Server serves the control API on a listener.
 type Server struct {
-	mishap  *Mishap
-	agent   Agent
-	rights  *Rights
-	log     *slog.Logger
-	turns   *turns
-	lookups chan struct{}
+	onPanic     *Mishap
+	agent       Agent
+	rights      *Rights
+	log         *slog.Logger
+	limiter     *responseLimiter
+	lookupSlots chan struct{}
 }
 
-// NewServer returns a server; Run serves.
+// NewServer returns a server for the given agent. Call Run to start it.
 func NewServer(a Agent, log *slog.Logger) *Server {
-	return &Server{agent: a, log: log, turns: newTurns(), lookups: make(chan struct{}, maxLookups)}
+	return &Server{agent: a, log: log, limiter: newResponseLimiter(), lookupSlots: make(chan struct{}, maxLookups)}
 }
 
-// A Mishap is called after a request made the agent panic. The panic is in the log already.
+// A PanicHandler is called after a request handler has panicked. The panic has already been logged.
 type Mishap func(what string, value any, stack []byte)
 
-// OnMishap sets the function that is called after a panic. Call it before Run.
-func (s *Server) OnMishap(f Mishap) { s.mishap = &f }
+// OnPanic sets the function that is called after a recovered panic. Call it before Run.
+func (s *Server) OnMishap(f Mishap) { s.onPanic = &f }
 
-// Limit sets what may be asked for. Call it before Run. Without it, that is everything.
+// Limit restricts the server to the requests that r permits. Call it before Run. By default, all requests are
+// permitted.
 func (s *Server) Limit(r *Rights) { s.rights = r }
 
-// Run serves until ctx ends, and closes l.
+// Run serves requests until ctx is done, and then closes l.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
 		Handler:           s.Handler(),
@@ -163,13 +168,14 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			d := c.(*door.Conn)
-			return context.WithValue(context.WithValue(ctx, connKey{}, d), peerKey{}, peerOf(d.Conn))
+			return context.WithValue(context.WithValue(ctx, connKey{}, d), credsKey{}, connCreds(d.Conn))
 		},
 	}
-	// A connection serves one request: idle ones would keep others, `off` among them, waiting for a place.
+	// Each connection serves one request, because idle connections would occupy slots that other commands, such as
+	// `off`, need.
 	srv.SetKeepAlivesEnabled(false)
 	done := make(chan error, 1)
-	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), callerOf)) }()
+	go func() { done <- door.Serve(srv, door.Listen(l, door.New(maxConns), identifyCaller)) }()
 	select {
 	case err := <-done:
 		return err
@@ -196,18 +202,18 @@ func (s *Server) Handler() http.Handler {
 	}
 	long := func(path string, f func(q url.Values) (any, error)) {
 		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) {
-			give, err := s.turns.take(r.Context())
+			release, err := s.limiter.acquire(r.Context())
 			if err != nil {
 				s.reply(w, nil, err)
 				return
 			}
-			defer give()
+			defer release()
 			v, err := f(r.URL.Query())
 			s.reply(w, v, err)
 		})
 	}
 	get("/v1/status", func(url.Values) (any, error) { return s.agent.Status(), nil })
-	long("/v1/list", s.list)
+	long("/v1/list", s.handleList)
 	get("/v1/why", func(q url.Values) (any, error) {
 		p, err := parsePrefix(q.Get("prefix"))
 		if err != nil {
@@ -215,132 +221,134 @@ func (s *Server) Handler() http.Handler {
 		}
 		return s.agent.Why(p)
 	})
-	get("/v1/top", s.top)
-	mux.HandleFunc("GET /v1/reputation", s.reputation)
+	get("/v1/top", s.handleTop)
+	mux.HandleFunc("GET /v1/reputation", s.handleReputation)
 	mux.HandleFunc("GET /v1/lookup", func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.lookup(r)
+		v, err := s.handleLookup(r)
 		s.reply(w, v, err)
 	})
-	s.byHand(mux)
-	s.cluster(mux, get)
-	s.feeds(mux)
-	s.orders(mux)
-	s.history(mux)
-	s.watch(mux)
-	s.watchFailure(mux)
-	s.ask(mux)
-	s.notify(mux)
-	s.abuseReport(mux)
-	s.ownBlock(mux)
-	s.publicPage(mux)
-	s.networks(mux)
-	s.complain(mux)
-	s.accounts(mux, get)
-	s.clearAccounts(mux)
+	s.registerManualRoutes(mux)
+	s.registerClusterRoutes(mux, get)
+	s.registerFeedRoutes(mux)
+	s.registerOrderRoute(mux)
+	s.registerHistoryRoute(mux)
+	s.registerWatchRoute(mux)
+	s.registerWatchFailureRoute(mux)
+	s.registerAskRoute(mux)
+	s.registerNotifyRoute(mux)
+	s.registerReportRoutes(mux)
+	s.registerDelistRoutes(mux)
+	s.registerPublicPageRoutes(mux)
+	s.registerNetworkRoutes(mux)
+	s.registerComplaintRoute(mux)
+	s.registerAccountRoutes(mux, get)
+	s.registerAccountClearRoute(mux)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		s.reply(w, nil, &Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no such request: %.20s %.100q", r.Method, r.URL.Path), Hint: "mxshieldctl and the agent may be of different versions"})
 	})
-	return s.survive(s.rights.limit(mux, s))
+	return s.recoverPanics(s.rights.restrictRoutes(mux, s))
 }
 
-// byHand registers the requests by which people change what is dropped.
-func (s *Server) byHand(mux *http.ServeMux) {
-	post(mux, s, "/v1/block", func(who string, r BlockRequest) (any, error) {
+// registerManualRoutes adds the routes with which operators change what is dropped.
+func (s *Server) registerManualRoutes(mux *http.ServeMux) {
+	handlePost(mux, s, "/v1/block", func(actor string, r BlockRequest) (any, error) {
 		p, d, forever, err := r.parse()
 		if err != nil {
 			return nil, err
 		}
-		return one(s.agent.Block(who, p, d, forever, r.Reason))
+		return singleResult(s.agent.Block(actor, p, d, forever, r.Reason))
 	})
-	postBy(mux, s, "/v1/allow", func(ctx context.Context, by peer, r BlockRequest) (any, error) {
-		who := by.String()
+	handlePostWithCreds(mux, s, "/v1/allow", func(ctx context.Context, by clientCreds, r BlockRequest) (any, error) {
+		actor := by.String()
 		if IsName(r.Prefix) {
-			return s.allowName(ctx, who, r)
+			return s.allowName(ctx, actor, r)
 		}
 		p, d, forever, err := r.parse()
 		if err != nil {
 			return nil, err
 		}
-		return one(s.agent.Allow(who, p, d, forever || r.For == "", r.Reason))
+		return singleResult(s.agent.Allow(actor, p, d, forever || r.For == "", r.Reason))
 	})
-	post(mux, s, "/v1/disallow", func(who string, r BlockRequest) (any, error) {
+	handlePost(mux, s, "/v1/disallow", func(actor string, r BlockRequest) (any, error) {
 		if IsName(r.Prefix) {
-			return s.disallowName(who, r)
+			return s.disallowName(actor, r)
 		}
 		p, err := parsePrefix(r.Prefix)
 		if err != nil {
 			return nil, err
 		}
-		return one(s.agent.Disallow(who, p))
+		return singleResult(s.agent.Disallow(actor, p))
 	})
-	postBy(mux, s, "/v1/unblock", func(ctx context.Context, by peer, r UnblockRequest) (any, error) {
+	handlePostWithCreds(mux, s, "/v1/unblock", func(ctx context.Context, by clientCreds, r UnblockRequest) (any, error) {
 		if r.Count {
-			return s.unblock(by.String(), r)
+			return s.handleUnblock(by.String(), r)
 		}
 		var done Done
-		confirmation, err := s.confirm(ctx, func() (err error) {
-			done, err = s.unblock(by.String(), r)
+		confirmation, err := s.applyAndConfirm(ctx, func() (err error) {
+			done, err = s.handleUnblock(by.String(), r)
 			return err
 		})
 		done.Cluster = confirmation
 		return done, err
 	})
-	post(mux, s, "/v1/off", func(who string, r OffRequest) (any, error) {
-		words, err := s.agent.Off(who, r.Reason)
-		return Done{Words: words}, err
+	handlePost(mux, s, "/v1/off", func(actor string, r OffRequest) (any, error) {
+		message, err := s.agent.Off(actor, r.Reason)
+		return Done{Words: message}, err
 	})
-	post(mux, s, "/v1/on", func(who string, _ struct{}) (any, error) {
-		words, err := s.agent.On(who)
-		return Done{Words: words}, err
+	handlePost(mux, s, "/v1/on", func(actor string, _ struct{}) (any, error) {
+		message, err := s.agent.On(actor)
+		return Done{Words: message}, err
 	})
 }
 
-func (s *Server) top(q url.Values) (any, error) {
+func (s *Server) handleTop(q url.Values) (any, error) {
 	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), "20"))
 	if err != nil || limit < 1 || limit > maxTop {
-		return nil, bad(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("1 to %d", maxTop))
+		return nil, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("1 to %d", maxTop))
 	}
 	t, err := s.agent.Top(limit)
 	if err != nil {
 		return nil, err
 	}
-	err = s.live(&t, q)
+	err = s.addLiveData(&t, q)
 	return t, err
 }
 
-// lookup asks others, which takes time: few at once.
-func (s *Server) lookup(r *http.Request) (any, error) {
+// handleLookup serves GET /v1/lookup. Lookups query external services and are slow, so their concurrency is limited.
+func (s *Server) handleLookup(r *http.Request) (any, error) {
 	p, err := block.ParsePrefix(r.URL.Query().Get("address"))
 	if err != nil {
-		return nil, bad(err.Error(), "lookup takes one address; those of a name are what `dig +short NAME` says")
+		return nil, badRequest(err.Error(), "lookup takes one address; those of a name are what `dig +short NAME` says")
 	}
 	if !p.IsSingleIP() {
-		return nil, bad(p.String()+" is no single address", "look up one address of it")
+		return nil, badRequest(p.String()+" is no single address", "look up one address of it")
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), lookupTime)
+	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
 	defer cancel()
-	give, err := s.lookupSlot(ctx)
+	release, err := s.acquireLookupSlot(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer give()
+	defer release()
 	return s.agent.Lookup(ctx, p.Addr())
 }
 
-// lookupSlot waits until there is room for one more lookup.
-func (s *Server) lookupSlot(ctx context.Context) (give func(), err error) {
+// acquireLookupSlot waits until fewer than maxLookups lookups are running.
+func (s *Server) acquireLookupSlot(ctx context.Context) (release func(), err error) {
 	select {
-	case s.lookups <- struct{}{}:
-		return func() { <-s.lookups }, nil
+	case s.lookupSlots <- struct{}{}:
+		return func() { <-s.lookupSlots }, nil
 	case <-ctx.Done():
 		return nil, &Error{Status: http.StatusServiceUnavailable, Text: "too many lookups at once", Hint: "try again in a moment"}
 	}
 }
 
-func one(r block.Result, err error) (any, error) { return Done{Results: []block.Result{r}}, err }
+func singleResult(r block.Result, err error) (any, error) {
+	return Done{Results: []block.Result{r}}, err
+}
 
-func (s *Server) list(q url.Values) (any, error) {
-	bq, err := listQuery(q)
+func (s *Server) handleList(q url.Values) (any, error) {
+	bq, err := parseListQuery(q)
 	if err != nil {
 		return nil, err
 	}
@@ -355,7 +363,7 @@ func (s *Server) list(q url.Values) (any, error) {
 	return l, nil
 }
 
-func listQuery(q url.Values) (bq block.Query, err error) {
+func parseListQuery(q url.Values) (bq block.Query, err error) {
 	if t := q.Get("within"); t != "" {
 		if bq.Within, err = parsePrefix(t); err != nil {
 			return bq, err
@@ -363,60 +371,61 @@ func listQuery(q url.Values) (bq block.Query, err error) {
 	}
 	if t := q.Get("cause"); t != "" {
 		if err := bq.Cause.UnmarshalText([]byte(t)); err != nil {
-			return bq, bad(err.Error(), "")
+			return bq, badRequest(err.Error(), "")
 		}
 	}
 	if t := q.Get("kind"); t != "" {
 		var k block.Kind
 		if err := k.UnmarshalText([]byte(t)); err != nil {
-			return bq, bad(err.Error(), "")
+			return bq, badRequest(err.Error(), "")
 		}
 		bq.Kinds = []block.Kind{k}
 	}
 	bq.All, bq.Origin = q.Get("all") == "1", q.Get("origin")
 	if t := q.Get("limit"); t != "" {
 		if bq.Limit, err = strconv.Atoi(t); err != nil || bq.Limit < 0 {
-			return bq, bad(fmt.Sprintf("limit %.20q is out of range", t), "0 gives as many as one answer can have")
+			return bq, badRequest(fmt.Sprintf("limit %.20q is out of range", t), "0 gives as many as one answer can have")
 		}
 	}
 	if bq.Limit == 0 || bq.Limit > maxRows {
 		bq.Limit = maxRows
 	}
 	if err := bq.After.UnmarshalText([]byte(q.Get("after"))); err != nil {
-		return bq, bad(err.Error(), `it is the "next" of an earlier answer`)
+		return bq, badRequest(err.Error(), `it is the "next" of an earlier answer`)
 	}
 	return bq, nil
 }
 
-func post[R any](mux *http.ServeMux, s *Server, path string, f func(who string, r R) (any, error)) {
-	postBy(mux, s, path, func(_ context.Context, p peer, r R) (any, error) { return f(p.String(), r) })
+func handlePost[R any](mux *http.ServeMux, s *Server, path string, f func(actor string, r R) (any, error)) {
+	handlePostWithCreds(mux, s, path, func(_ context.Context, p clientCreds, r R) (any, error) { return f(p.String(), r) })
 }
 
-// postBy is post for what not everybody may do who may connect, and for what takes time.
-func postBy[R any](mux *http.ServeMux, s *Server, path string, f func(ctx context.Context, p peer, r R) (any, error)) {
+// handlePostWithCreds registers a JSON POST route, like handlePost. It also passes the client's credentials and the
+// request context to f, for handlers that check permissions or take a long time.
+func handlePostWithCreds[R any](mux *http.ServeMux, s *Server, path string, f func(ctx context.Context, p clientCreds, r R) (any, error)) {
 	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
 		var req R
-		d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody))
+		d := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBodySize))
 		d.DisallowUnknownFields()
 		if err := d.Decode(&req); err != nil {
-			s.reply(w, nil, bad("read the request: "+quoteErr(err), "mxshieldctl and the agent may be of different versions; https://pkg.go.dev/github.com/mxshield/mxshield/agent/control shows the requests"))
+			s.reply(w, nil, badRequest("read the request: "+truncateError(err), "mxshieldctl and the agent may be of different versions; https://pkg.go.dev/github.com/mxshield/mxshield/agent/control shows the requests"))
 			return
 		}
 		if _, err := d.Token(); !errors.Is(err, io.EOF) {
-			s.reply(w, nil, bad("read the request: there is more than one JSON value", ""))
+			s.reply(w, nil, badRequest("read the request: there is more than one JSON value", ""))
 			return
 		}
-		if gone(r.Context()) {
-			s.reply(w, nil, errGone)
+		if clientDisconnected(r.Context()) {
+			s.reply(w, nil, errClientDisconnected)
 			return
 		}
-		v, err := f(r.Context(), peerIn(r.Context()), req)
+		v, err := f(r.Context(), credsFromContext(r.Context()), req)
 		s.reply(w, v, err)
 	})
 }
 
-// quoteErr caps errors of the JSON decoder, which repeat what the client sent.
-func quoteErr(err error) string {
+// truncateError returns the text of err, cut to 200 bytes, because JSON decoder errors can echo the client's input.
+func truncateError(err error) string {
 	t := err.Error()
 	if len(t) > 200 {
 		t = t[:200] + "..."
@@ -424,7 +433,7 @@ func quoteErr(err error) string {
 	return strings.ToValidUTF8(t, "?")
 }
 
-func asError(err error) *Error {
+func toAPIError(err error) *Error {
 	var e *Error
 	if errors.As(err, &e) {
 		if e.Status == 0 {
@@ -447,12 +456,12 @@ func asError(err error) *Error {
 	return e
 }
 
-func bad(text, hint string) error {
+func badRequest(text, hint string) error {
 	return &Error{Status: http.StatusBadRequest, Text: text, Hint: hint}
 }
 
 const (
-	maxReason     = 500 // bytes
+	maxReasonLen  = 500 // maximum length of a reason in bytes
 	reasonTooLong = "the reason is longer than 500 bytes"
 )
 
@@ -466,24 +475,24 @@ func minBits(p netip.Prefix) int {
 func parsePrefix(s string) (netip.Prefix, error) {
 	p, err := block.ParsePrefix(s)
 	if err != nil {
-		return p, bad(err.Error(), "an address or CIDR such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64")
+		return p, badRequest(err.Error(), "an address or CIDR such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64")
 	}
 	return p, nil
 }
 
-// parse reads the request; without For, d is 0 and the agent's default holds.
+// parse returns the prefix and duration of the request. If For is empty, d is 0 and the agent's default applies.
 func (r *BlockRequest) parse() (p netip.Prefix, d time.Duration, forever bool, err error) {
 	if p, err = parsePrefix(r.Prefix); err != nil {
 		return
 	}
-	d, forever, err = r.terms()
+	d, forever, err = r.parseDuration()
 	return
 }
 
-// terms reads how long it is asked for, and checks the reason.
-func (r *BlockRequest) terms() (d time.Duration, forever bool, err error) {
-	if len(r.Reason) > maxReason {
-		return 0, false, bad(reasonTooLong, "")
+// parseDuration parses For, and also validates the length of Reason.
+func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error) {
+	if len(r.Reason) > maxReasonLen {
+		return 0, false, badRequest(reasonTooLong, "")
 	}
 	switch r.For {
 	case "":
@@ -491,10 +500,10 @@ func (r *BlockRequest) terms() (d time.Duration, forever bool, err error) {
 		forever = true
 	default:
 		if d, err = block.ParseDuration(r.For); err != nil || d == 0 {
-			return 0, false, bad(fmt.Sprintf("%.40q is no duration", r.For), "for example 90m, 72h, 3d or forever")
+			return 0, false, badRequest(fmt.Sprintf("%.40q is no duration", r.For), "for example 90m, 72h, 3d or forever")
 		}
 		if d > 10*365*24*time.Hour {
-			return 0, false, bad(fmt.Sprintf("%.40q is longer than ten years", r.For), "forever has no end")
+			return 0, false, badRequest(fmt.Sprintf("%.40q is longer than ten years", r.For), "forever has no end")
 		}
 	}
 	return

@@ -12,11 +12,11 @@ import (
 type Settings struct {
 	Threshold       float64 `json:"threshold"`
 	HalfLifeSeconds float64 `json:"half_life_seconds"`
-	ForSeconds      float64 `json:"for_seconds"` // of a first block
-	MaxSeconds      float64 `json:"max_seconds"` // of a repeated block
+	ForSeconds      float64 `json:"for_seconds"` // duration of a first block
+	MaxSeconds      float64 `json:"max_seconds"` // maximum duration of a repeated block
 	IPv6Prefix      int     `json:"ipv6_prefix"`
-	// Points has the points of each rule; of a rule that changes several scores, the largest change. Kinds of events that have no rule are
-	// listed with their weight.
+	// Points maps each rule to its points. For a rule that changes several scores, it has the largest change. Event
+	// kinds without a rule are listed with their weight.
 	Points  map[string]float64 `json:"points"`
 	Changed []string           `json:"changed,omitempty"` // the keys of Points that differ from the default
 
@@ -29,12 +29,12 @@ type NewInstallation struct {
 	Until      time.Time `json:"until"`
 }
 
-func briefSeconds(s float64) string { return Brief(time.Duration(s * float64(time.Second))) }
+func formatSeconds(s float64) string { return Brief(time.Duration(s * float64(time.Second))) }
 
 // String describes when and for how long a source is blocked.
 func (s *Settings) String() string {
 	return fmt.Sprintf("at a score of %g (half-life %s) for %s, repeat offenders up to %s; IPv6 by /%d",
-		s.Threshold, briefSeconds(s.HalfLifeSeconds), briefSeconds(s.ForSeconds), briefSeconds(s.MaxSeconds), s.IPv6Prefix)
+		s.Threshold, formatSeconds(s.HalfLifeSeconds), formatSeconds(s.ForSeconds), formatSeconds(s.MaxSeconds), s.IPv6Prefix)
 }
 
 // PointList formats the points of the named rules, or of all rules if names is nil.
@@ -52,5 +52,5 @@ func (s *Settings) PointList(names []string) string {
 // String explains the limit.
 func (n *NewInstallation) String() string {
 	return fmt.Sprintf("this is a new installation: until %s its automatic blocks last at most %s, whatever block.for is, and cover no networks",
-		LocalTime(n.Until), briefSeconds(n.ForSeconds))
+		LocalTime(n.Until), formatSeconds(n.ForSeconds))
 }

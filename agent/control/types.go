@@ -1,4 +1,5 @@
-// Package control is the agent's control API, with its types, server and client. It speaks HTTP with JSON over a unix socket.
+// Package control defines the agent's control API and implements its server and client. The API uses HTTP with JSON
+// over Unix sockets.
 //
 //	GET  /v1/status
 //	GET  /v1/list?within=192.0.2.0/24&cause=dictionary&kind=block&origin=mx1&all=1&limit=100&after=...
@@ -14,8 +15,9 @@
 //	GET  /v1/watch?after=...&wait=50&program=/etc/mxshield/hooks/nft.sh
 //	POST /v1/watch/failure {"program": "/etc/mxshield/hooks/nft.sh", "error": "exit status 1"}
 //	POST /v1/block     {"prefix": "192.0.2.7", "for": "72h", "reason": "..."}
-//	POST /v1/unblock   {"prefixes": ["192.0.2.7"], "hold": "1h", "allow": "30d"}, or {"cause": "dnsbl", "since": "...", "count": true}
-//	POST /v1/allow     {"prefix": "192.0.2.0/24", "for": "", "reason": "..."}, or "prefix": "spf:example.org" and the like
+//	POST /v1/unblock   {"prefixes": ["192.0.2.7"], "hold": "1h", "allow": "30d"},
+//	                   or {"cause": "dnsbl", "since": "...", "count": true}
+//	POST /v1/allow     {"prefix": "192.0.2.0/24", "for": "", "reason": "..."}, or "prefix": "spf:example.org" etc.
 //	POST /v1/disallow  {"prefix": "192.0.2.0/24"}
 //	GET  /v1/peers
 //	GET  /v1/cluster/keys
@@ -24,14 +26,19 @@
 //	POST /v1/off       {"reason": "..."}
 //	POST /v1/on        {}
 //	POST /v1/notify/test {}
-//	POST /v1/complain?reporter=anna with a mail as its body, or ?address=192.0.2.7
+//	POST /v1/complain?reporter=anna with a message as its body, or ?address=192.0.2.7
 //
-// Everybody who can open control.sock may do all of this: root, and the group mxshield. Only root may change the cluster's keys.
-// On desk.sock root and the group mxshield-desk may ask, and let one address in with a ticket. On complain.sock
-// root and the group mxshield-complain may complain, and on watch.sock root and the group mxshield-watch may watch. What somebody may not do is
-// answered with 403. The audit trail names the user. Fields may be added, and existing ones keep their names and meaning.
-// mxshieldctl -o json prints the same JSON. Times are RFC 3339 in UTC. Errors are {"error": "...", "hint": "..."} with a 4xx or
-// 5xx status.
+// Access is controlled by the socket on which a request arrives. Root can use every socket.
+//
+//   - control.sock (group mxshield) permits all requests, except that only root may change the cluster keys.
+//   - desk.sock (group mxshield-desk) permits queries, and unblocking a single source with a ticket number.
+//   - complain.sock (group mxshield-complain) permits submitting complaints.
+//   - watch.sock (group mxshield-watch) permits watching the block table.
+//
+// Forbidden requests get status 403. The audit trail records the calling user.
+//
+// Fields may be added, but existing ones keep their names and meaning. mxshieldctl -o json prints the same JSON. Times
+// are RFC 3339 in UTC. Errors are {"error": "...", "hint": "..."} with a 4xx or 5xx status.
 package control
 
 import (
@@ -43,10 +50,10 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// DefaultSocket is where the agent listens.
+// DefaultSocket is the default path of the agent's control socket.
 const DefaultSocket = "/run/mxshield/control.sock"
 
-// Status is the answer to status.
+// Status is the response to GET /v1/status.
 type Status struct {
 	Version string    `json:"version"`
 	Node    string    `json:"node"`
@@ -54,145 +61,145 @@ type Status struct {
 	Started time.Time `json:"started"`
 	Now     time.Time `json:"now"`
 	DryRun  bool      `json:"dry_run"`
-	Off     *Off      `json:"off,omitempty"` // set: nothing is dropped until `on`
+	Off     *Off      `json:"off,omitempty"` // set while `off` has disabled dropping
 
 	Interfaces []Interface       `json:"interfaces"`
 	Ports      Ports             `json:"ports"`
 	Blocks     block.Counts      `json:"blocks"`
 	Accepted   int               `json:"blocked_with_accepted_mail"` // blocked sources that also had mail accepted
-	Packets    map[string]uint64 `json:"packets"`                    // by reason, since the maps were made
-	Ended      uint64            `json:"sessions_ended"`             // live sessions of blocked sources, since the agent started
+	Packets    map[string]uint64 `json:"packets"`                    // packet counts by reason, since the BPF maps were created
+	Ended      uint64            `json:"sessions_ended"`             // open sessions of blocked sources closed since startup
 	Inputs     []Input           `json:"inputs"`
 	Kernel     []KernelTable     `json:"kernel,omitempty"`
-	Events     map[string]uint64 `json:"events"`      // by kind, since the agent started
-	Made       map[string]uint64 `json:"blocks_made"` // by cause, by this agent since it started
+	Events     map[string]uint64 `json:"events"`      // event counts by kind, since the agent started
+	Made       map[string]uint64 `json:"blocks_made"` // blocks created by this agent since it started, by cause
 	Sources    int               `json:"sources"`
-	// KnownSenders is how many of the sources have accepted mail to their credit.
+	// KnownSenders is the number of sources whose mail has been accepted.
 	KnownSenders int `json:"known_senders"`
 
-	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // the same events
-	SamplesLost uint64                       `json:"samples_lost"`  // of dropped packets, for which the agent was too busy
+	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // Events, broken down by MTA
+	SamplesLost uint64                       `json:"samples_lost"`  // drop samples lost because the agent was busy
 
 	State   State             `json:"state"`
-	Never   []block.Never     `json:"never"`                // without those of the allows by name
-	Uses    map[string]uint64 `json:"allow_uses,omitempty"` // of the config's allows, by prefix: how many blocks each kept away
+	Never   []block.Never     `json:"never"`                // never-block rules, excluding DNS-based ones
+	Uses    map[string]uint64 `json:"allow_uses,omitempty"` // blocks prevented by each allowlist entry in the config
 	Senders []Sender          `json:"senders,omitempty"`
-	DNS     *DNS              `json:"dns,omitempty"`     // set: lists are asked, or names
-	Own     *OwnCount         `json:"own,omitempty"`     // set: own addresses are watched
-	Publish *Publish          `json:"publish,omitempty"` // set: the table is served as a DNS list
-	Hold    *Hold             `json:"hold,omitempty"`    // set: dns.before_accept
-	Limits  *Limits           `json:"limits,omitempty"`  // absent: new connections are not limited
-	Flood   *Flood            `json:"flood,omitempty"`   // set: limits.flood
-	Told    *Told             `json:"told,omitempty"`    // set: tell_blocked
+	DNS     *DNS              `json:"dns,omitempty"`     // set if DNSBL or name lookups are enabled
+	Own     *OwnCount         `json:"own,omitempty"`     // set if the site's own addresses are monitored
+	Publish *Publish          `json:"publish,omitempty"` // set if the table is published as a DNSBL
+	Hold    *Hold             `json:"hold,omitempty"`    // set if dns.before_accept is enabled
+	Limits  *Limits           `json:"limits,omitempty"`  // nil if new connections are not rate-limited
+	Flood   *Flood            `json:"flood,omitempty"`   // set if limits.flood is enabled
+	Told    *Told             `json:"told,omitempty"`    // set if tell_blocked is enabled
 	Cluster *ClusterStatus    `json:"cluster,omitempty"`
-	Metrics string            `json:"metrics,omitempty"` // where the Prometheus endpoint listens
-	Notify  []NotifyWay       `json:"notify,omitempty"`  // how people and hooks get messages
+	Metrics string            `json:"metrics,omitempty"` // listen address of the Prometheus endpoint
+	Notify  []NotifyWay       `json:"notify,omitempty"`  // status of notification channels and hooks
 	Feeds   []Feed            `json:"feeds,omitempty"`
-	// AbuseIPDB is set if sources are reported there.
+	// AbuseIPDB is set if reporting to AbuseIPDB is enabled.
 	AbuseIPDB *Reported `json:"abuseipdb,omitempty"`
-	// Skipped counts what the agent stumbled over, by a fault of its own, and went on after.
+	// Skipped counts the work that the agent skipped after recovering from an internal error.
 	Skipped  map[string]uint64 `json:"skipped,omitempty"`
 	Warnings []string          `json:"warnings,omitempty"`
-	Notes    []string          `json:"notes,omitempty"` // good to know, and no reason to do anything
+	Notes    []string          `json:"notes,omitempty"` // informational messages that need no action
 
-	Complaints *Complaints `json:"complaints,omitempty"` // set: somebody complained
+	Complaints *Complaints `json:"complaints,omitempty"` // set if complaints have been received
 	Watchers   []Watcher   `json:"watchers,omitempty"`
 	Settings   *Settings   `json:"settings,omitempty"`
 
-	FloodSubmission *Flood `json:"flood_submission,omitempty"` // what Flood tells of the mx ports, of the submission ports
+	FloodSubmission *Flood `json:"flood_submission,omitempty"` // like Flood, but for the submission ports
 }
 
-// KernelTable is how full a table in the kernel is. exact_v4 and exact_v6 have single addresses and /64s, cidr_v4 and cidr_v6
-// the other prefixes.
+// KernelTable is the fill level of a BPF map. exact_v4 and exact_v6 hold single addresses and /64s; cidr_v4 and cidr_v6
+// hold all other prefixes.
 type KernelTable struct {
 	Table    string `json:"table"`
 	Entries  int    `json:"entries"`
-	Capacity int    `json:"capacity"` // an exact table grows before it is full
+	Capacity int    `json:"capacity"` // the exact maps grow before they reach this capacity
 }
 
-// Off is who switched the shield off, when and why.
+// Off records when, why and by which user the shield was switched off.
 type Off struct {
 	Since  time.Time `json:"since"`
 	By     string    `json:"by"`
 	Reason string    `json:"reason,omitempty"`
 }
 
-// Interface is a network interface with the program attached.
+// Interface is a network interface to which the eBPF program is attached.
 type Interface struct {
 	Name string `json:"name"`
-	Mode string `json:"mode"` // native, tcx, clsact, generic
+	Mode string `json:"mode"` // attach mode: native, tcx, clsact or generic
 }
 
-// Ports are the protected ports by group.
+// Ports lists the protected ports by group.
 type Ports struct {
 	MX         []uint16 `json:"mx"`
 	Submission []uint16 `json:"submission"`
-	Mailbox    []uint16 `json:"mailbox,omitempty"` // IMAP, POP3, ManageSieve: of a server that was found on this host
+	Mailbox    []uint16 `json:"mailbox,omitempty"` // IMAP, POP3 and ManageSieve ports detected on this host
 }
 
-// Input is one log that is read.
+// Input is the status of one log input.
 type Input struct {
 	ID         string    `json:"id"`
-	Of         string    `json:"of,omitempty"` // the glob that it is a file of
+	Of         string    `json:"of,omitempty"` // the glob pattern that matched this file
 	State      string    `json:"state"`
 	Detail     string    `json:"detail,omitempty"`
 	Lag        int64     `json:"lag_bytes"`
-	LagSeconds float64   `json:"lag_seconds"` // how old the newest event is that was read, while there is more to read
+	LagSeconds float64   `json:"lag_seconds"` // age of the last event read, while there is a backlog
 	Lines      uint64    `json:"lines"`
 	Truncated  uint64    `json:"truncated_lines,omitempty"`
 	Suppressed uint64    `json:"suppressed_messages,omitempty"`
-	Untrusted  uint64    `json:"untrusted_messages,omitempty"` // written by users who are not the MTA's, and ignored
+	Untrusted  uint64    `json:"untrusted_messages,omitempty"` // messages ignored because they did not come from an MTA user
 	Dropped    uint64    `json:"dropped_datagrams,omitempty"`
 	LastLine   time.Time `json:"last_line,omitzero"`
 	LastError  string    `json:"last_error,omitempty"`
 }
 
-// Sender is an allow by name: spf:NAME, domain:NAME or host:NAME.
+// Sender is a DNS-based allowlist entry: spf:NAME, domain:NAME or host:NAME.
 type Sender struct {
 	Rule      string    `json:"rule"`
-	Preset    bool      `json:"preset,omitempty"` // from the shipped list
-	Ranges    int       `json:"ranges"`           // known now; of a domain: addresses proved to belong to it
+	Preset    bool      `json:"preset,omitempty"` // whether the entry is from the built-in list
+	Ranges    int       `json:"ranges"`           // ranges currently resolved; for domain:, the verified addresses
 	Refreshed time.Time `json:"refreshed,omitzero"`
 	Next      time.Time `json:"next,omitzero"`
 	Error     string    `json:"error,omitempty"`
-	Notes     []string  `json:"notes,omitempty"` // what of an SPF record is not taken over, and why
+	Notes     []string  `json:"notes,omitempty"` // parts of the SPF record that were skipped, and why
 
-	// Of those that people allowed at run time. They hold on this host alone.
+	// By, Reason, Since and Until are set for entries added at run time. Such entries apply only to this host.
 	By     string    `json:"by,omitempty"`
 	Reason string    `json:"reason,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
 	Until  time.Time `json:"until,omitzero"`
 
-	Used     uint64    `json:"used,omitempty"` // how many blocks it kept away, counted once an hour for each source
+	Used     uint64    `json:"used,omitempty"` // blocks prevented, counted at most once per hour and source
 	LastUsed time.Time `json:"last_used,omitzero"`
 }
 
-// OwnCount counts your own addresses that are looked up, and those that are listed.
+// OwnCount counts the site's own addresses that are monitored on DNSBLs, and those that are listed.
 type OwnCount struct {
 	Watched int            `json:"watched"`
-	Unknown int            `json:"unknown,omitempty"` // of so many a list has not said lately whether they are on it
+	Unknown int            `json:"unknown,omitempty"` // addresses for which some DNSBL has no recent result
 	Listed  int            `json:"listed"`
-	Lists   map[string]int `json:"lists"` // how many of them each list lists
+	Lists   map[string]int `json:"lists"` // number of listed addresses per DNSBL
 }
 
-// Publish is the part of status about dns.publish, which serves the block table as a DNS list.
+// Publish is the status of dns.publish, which serves the block table as a DNSBL.
 type Publish struct {
 	Zone    string `json:"zone"`
-	Known   string `json:"known,omitempty"` // the zone of those who are known here
+	Known   string `json:"known,omitempty"` // zone that lists the known senders
 	Listen  string `json:"listen"`
 	Queries uint64 `json:"queries"`
-	Listed  uint64 `json:"listed"`  // answers that list an address
-	Refused uint64 `json:"refused"` // of others than dns.publish.clients
+	Listed  uint64 `json:"listed"`  // responses that reported a listing
+	Refused uint64 `json:"refused"` // queries refused because the client is not in dns.publish.clients
 }
 
-// State is the state file.
+// State is the status of the state file.
 type State struct {
 	Path  string `json:"path"`
 	Bytes int64  `json:"bytes"`
 	Error string `json:"error,omitempty"` // why the last write failed
 }
 
-// Limits are the most new connections a second, and how many may come at once after a pause. 0 means no limit.
+// Limits holds the rate limits for new connections per second, and their burst sizes. 0 means no limit.
 type Limits struct {
 	SYNPerSource int `json:"syn_per_source"`
 	SourceBurst  int `json:"source_burst"`
@@ -200,76 +207,80 @@ type Limits struct {
 	TotalBurst   int `json:"total_burst"`
 }
 
-// Told tells about tell_blocked: blocked senders hear why they are blocked. The numbers count since the agent started.
+// ResponderStatus is the status of tell_blocked, the responder that sends blocked senders an SMTP rejection with the
+// reason. The counters start when the agent starts.
 type Told struct {
-	Why     string `json:"why,omitempty"` // nobody hears anything now; absent: they do
-	Knocks  uint64 `json:"knocks"`        // connections of blocked sources that the agent was asked about
-	Invited uint64 `json:"invited"`       // of these, those that may be answered
-	Begun   uint64 `json:"begun"`         // conversations
-	Heard   uint64 `json:"heard"`         // of these, those in which the sender heard why
+	Why     string `json:"why,omitempty"` // reason why the responder is inactive; empty if it is active
+	Knocks  uint64 `json:"knocks"`        // connection attempts by blocked sources reported to the agent
+	Invited uint64 `json:"invited"`       // attempts that were admitted to the responder
+	Begun   uint64 `json:"begun"`         // SMTP sessions started
+	Heard   uint64 `json:"heard"`         // sessions in which the rejection was delivered
 }
 
-// Flood tells about limits.flood: strangers wait while the mail server is full of them.
+// Flood is the status of limits.flood, the admission control that delays unknown clients while they saturate the MTA.
 type Flood struct {
-	Since     time.Time `json:"since,omitzero"`        // absent: there is no flood
-	Share     float64   `json:"share,omitempty"`       // of the strangers is let in, in each second
-	Room      int       `json:"room,omitempty"`        // sessions that the mail server can have at a time, as far as was seen
-	Served    int       `json:"served"`                // sessions, when they were counted last
-	Waiting   int       `json:"waiting"`               // connections that waited for a process of the mail server then
-	Strangers int       `json:"strangers"`             // of both, those of strangers
-	Few       bool      `json:"few_sources,omitempty"` // most strangers' sessions are from a handful of addresses: that is no flood
-	Known     int       `json:"known"`                 // known senders, who never wait
-	Floods    uint64    `json:"floods"`                // since the agent started
-	Ended     uint64    `json:"ended"`                 // sessions that were too many for one source, or silent while strangers had all places
-	KeptOut   int       `json:"kept_out,omitempty"`    // strangers who have offended, and networks that had too many sessions: they are not let in now
+	Since     time.Time `json:"since,omitzero"`        // start of the current flood; zero if there is none
+	Share     float64   `json:"share,omitempty"`       // fraction of unknown clients admitted each second
+	Room      int       `json:"room,omitempty"`        // observed maximum of concurrent MTA sessions
+	Served    int       `json:"served"`                // sessions being served at the last count
+	Waiting   int       `json:"waiting"`               // connections waiting for an MTA process at the last count
+	Strangers int       `json:"strangers"`             // served and waiting connections from unknown clients
+	Few       bool      `json:"few_sources,omitempty"` // set if a few addresses cause most of the load, which is not a flood
+	Known     int       `json:"known"`                 // number of known senders, which are never delayed
+	Floods    uint64    `json:"floods"`                // floods detected since the agent started
+	Ended     uint64    `json:"ended"`                 // sessions closed for exceeding the per-source limit or idling in a flood
+	KeptOut   int       `json:"kept_out,omitempty"`    // penalized clients and over-limit networks not currently admitted
 }
 
-// Top is the answer to top: whose packets are dropped now. Rates are packets per second: counted for blocks, and estimated from samples for all else.
+// Top is the response to GET /v1/top, which lists the sources whose packets are currently dropped. Rates are in packets
+// per second. They are counted for blocks, and estimated from samples otherwise.
 type Top struct {
 	Now         time.Time          `json:"now"`
-	SampleEvery int                `json:"sample_every"`   // one dropped packet of so many is a sample
-	Window      string             `json:"window"`         // rates are averages of about this time
-	Lost        uint64             `json:"samples_lost"`   // for which the agent was too busy, since it started
-	Reasons     map[string]float64 `json:"reasons"`        // rates of all sources
-	Talkers     []Talker           `json:"talkers"`        // the loudest first
-	Live        *Live              `json:"live,omitempty"` // with "newest"
+	SampleEvery int                `json:"sample_every"`   // one in this many dropped packets is sampled
+	Window      string             `json:"window"`         // approximate averaging window of the rates
+	Lost        uint64             `json:"samples_lost"`   // samples lost since startup because the agent was busy
+	Reasons     map[string]float64 `json:"reasons"`        // total drop rate by reason
+	Talkers     []Talker           `json:"talkers"`        // top talkers, highest rate first
+	Live        *Live              `json:"live,omitempty"` // set if the query has "newest"
 }
 
 // Talker is a source or blocked network whose packets are dropped.
 type Talker struct {
-	Source  netip.Prefix       `json:"source"`          // IPv4 /32, IPv6 /64, or a blocked network of which no single source is known
-	Rate    float64            `json:"rate"`            // at least
-	Error   float64            `json:"error,omitempty"` // how much more it may be
+	Source  netip.Prefix       `json:"source"`          // IPv4 /32, IPv6 /64, or a blocked network with no identified source
+	Rate    float64            `json:"rate"`            // lower bound of the drop rate
+	Error   float64            `json:"error,omitempty"` // maximum amount by which Rate is underestimated
 	Reasons map[string]float64 `json:"reasons"`
-	Ports   []uint16           `json:"ports"` // 0: out of reach
+	Ports   []uint16           `json:"ports"` // destination ports; 0 if the port could not be read
 	Last    time.Time          `json:"last"`
-	Block   netip.Prefix       `json:"block,omitzero"` // the entry that decides about it, if one does
+	Block   netip.Prefix       `json:"block,omitzero"` // prefix of the deciding entry, if any
 	Cause   string             `json:"cause,omitempty"`
-	Drops   uint64             `json:"drops,omitempty"` // packets dropped because of that entry, exactly
+	Drops   uint64             `json:"drops,omitempty"` // exact number of packets dropped by the deciding entry
 }
 
-// Listed is one row of list.
+// Listed is one row of a /v1/list response.
 type Listed struct {
 	block.Listed
-	Drops uint64 `json:"drops"` // packets dropped by this prefix since the kernel has it
+	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
 
-	// Of allows. What was made on another host, or by an older agent, has no By.
+	// By, Used and LastUsed are set only for allows. By is empty for an allow created on another host or by an older
+	// agent.
 	By       string    `json:"by,omitempty"`
-	Used     uint64    `json:"used,omitempty"` // how many blocks it kept away or overruled, counted once an hour for each source
+	Used     uint64    `json:"used,omitempty"` // blocks prevented or overridden, counted once per hour and source
 	LastUsed time.Time `json:"last_used,omitzero"`
 }
 
-// List is the answer to list. Total counts all matching entries, and Entries has the newest of them. One answer has at most 100,000. To
-// get more, ask again with the Next of the answer before as "after". Total and LeftOut then only say whether there are more.
+// List is the response to GET /v1/list. Total counts all matching entries, and Entries holds the newest of them, at
+// most 100,000. To get the next page, pass Next as the "after" parameter. On later pages, Total and LeftOut only
+// indicate whether more entries follow.
 type List struct {
 	Entries []Listed `json:"entries"`
 	Total   int      `json:"total"`
-	LeftOut int      `json:"left_out,omitempty"` // how many matching entries are not in Entries
-	Next    string   `json:"next,omitempty"`     // set: there are more
+	LeftOut int      `json:"left_out,omitempty"` // number of matching entries omitted from Entries
+	Next    string   `json:"next,omitempty"`     // cursor for the next page; empty on the last page
 }
 
-// Lookup is the answer to lookup: everything that is known about an address, for a support ticket. It never has the key of a
-// list.
+// Lookup is the response to GET /v1/lookup. It collects everything known about an address, for a support ticket. It
+// never contains the access key of a DNSBL.
 type Lookup struct {
 	Address   netip.Addr     `json:"address"`
 	Node      string         `json:"node"`
@@ -277,102 +288,102 @@ type Lookup struct {
 	Decision  block.Decision `json:"decision"`
 	Words     string         `json:"words"` // the decision as a sentence
 	Lists     []ListAnswer   `json:"lists"`
-	Sum       float64        `json:"sum"` // of all points
+	Sum       float64        `json:"sum"` // total points from all lists
 	Threshold float64        `json:"threshold"`
-	RDNS      string         `json:"rdns"`              // verified, none, mismatch, temporary
-	Names     []Name         `json:"names,omitempty"`   // claimed by PTR records, at most 8
-	Allowed   string         `json:"allowed,omitempty"` // the rule by which it is never blocked automatically
-	Owner     *Owner         `json:"owner,omitempty"`   // of its network
+	RDNS      string         `json:"rdns"`              // reverse DNS result: verified, none, mismatch or temporary
+	Names     []Name         `json:"names,omitempty"`   // up to 8 names from PTR records
+	Allowed   string         `json:"allowed,omitempty"` // rule that exempts the address from automatic blocks
+	Owner     *Owner         `json:"owner,omitempty"`   // AS and country of the address
 	AbuseIPDB *AbuseIPDB     `json:"abuseipdb,omitempty"`
 	Warnings  []string       `json:"warnings,omitempty"`
 }
 
-// Reputation is the answer to reputation: what DNS lists say about your own addresses, the changes of the last year, and the listings of all
-// years.
+// Reputation is the response to GET /v1/reputation. It holds the DNSBL status of the site's own addresses, the changes
+// in the last year, and all past listings.
 type Reputation struct {
 	Now      time.Time         `json:"now"`
-	Own      []OwnAddress      `json:"own"`             // those that are listed first
-	Events   []ReputationEvent `json:"events"`          // the newest first
-	Listings []OwnListing      `json:"listings"`        // the newest first
-	About    *AboutOwn         `json:"about,omitempty"` // if one address was asked for
+	Own      []OwnAddress      `json:"own"`             // monitored addresses, listed ones first
+	Events   []ReputationEvent `json:"events"`          // listing changes, newest first
+	Listings []OwnListing      `json:"listings"`        // listing periods, newest first
+	About    *AboutOwn         `json:"about,omitempty"` // set if a single address was queried
 }
 
-// OwnAddress is one of your own addresses, which the agent looks up on the DNS lists.
+// OwnAddress is one of the site's own addresses, which the agent monitors on DNSBLs.
 type OwnAddress struct {
 	Address netip.Addr    `json:"address"`
 	Asked   time.Time     `json:"asked,omitzero"`
 	Next    time.Time     `json:"next,omitzero"`
 	Lists   []OwnStanding `json:"lists"`
-	Fit     string        `json:"fit,omitempty"`   // to be given to a customer: yes, wait, no, unknown
-	Words   string        `json:"words,omitempty"` // the same as a sentence, with the listings of the past
+	Fit     string        `json:"fit,omitempty"`   // suitability for a customer: yes, wait, no or unknown
+	Words   string        `json:"words,omitempty"` // Fit as a sentence, including past listings
 }
 
-// OwnStanding is the last known answer of a list. If the list could not be asked the last time, Why has the reason.
+// OwnListStatus is the last known result of one DNSBL for an address. If the latest query failed, Why holds the reason.
 type OwnStanding struct {
 	ListAnswer
 	Since   time.Time `json:"since,omitzero"`
 	Checked time.Time `json:"checked,omitzero"`
 }
 
-// ReputationEvent is a change of what a list says about one of your own addresses.
+// ReputationEvent is a change in the DNSBL listing of one of the site's own addresses.
 type ReputationEvent struct {
 	Time    time.Time    `json:"time"`
 	Address netip.Addr   `json:"address"`
 	List    string       `json:"list"`
-	What    string       `json:"what"` // listed, delisted, changed
+	What    string       `json:"what"` // one of listed, delisted, changed
 	Codes   []netip.Addr `json:"codes,omitempty"`
 	Words   string       `json:"words,omitempty"`
 	TXT     string       `json:"txt,omitempty"`
 }
 
-// Name is a reverse name of an address. It is only a claim unless the name leads back to the address.
+// Name is a name from the PTR record of an address. It is trustworthy only if it is forward-confirmed (Verified).
 type Name struct {
 	Name     string `json:"name"`
 	Verified bool   `json:"verified"`
 }
 
-// ListAnswer is the answer of one DNS list about an address.
+// ListAnswer is the result of looking up an address on one DNSBL or DNSWL.
 type ListAnswer struct {
 	Zone   string       `json:"zone"`
-	Says   string       `json:"says"` // listed, welcome, neutral, clean, unknown, no_ipv6
+	Says   string       `json:"says"` // result: listed, welcome, neutral, clean, unknown or no_ipv6
 	Codes  []netip.Addr `json:"codes,omitempty"`
 	Points float64      `json:"points"`
 	Words  string       `json:"words,omitempty"`
-	TXT    string       `json:"txt,omitempty"`  // the list's own text
-	Page   string       `json:"page,omitempty"` // where its owner looks it up and asks for removal
-	Why    string       `json:"why,omitempty"`  // it is unknown
+	TXT    string       `json:"txt,omitempty"`  // TXT record returned by the list
+	Page   string       `json:"page,omitempty"` // URL of the list's lookup and delisting page
+	Why    string       `json:"why,omitempty"`  // reason why the result is unknown
 }
 
-// Why is the answer to why.
+// Why is the response to GET /v1/why, which explains the decision for a prefix.
 type Why struct {
 	Prefix   netip.Prefix   `json:"prefix"`
 	Decision block.Decision `json:"decision"`
 	Words    string         `json:"words"`           // the decision as a sentence
-	Drops    uint64         `json:"drops"`           // packets dropped, of the entry that decides
-	Owner    *Owner         `json:"owner,omitempty"` // of its network
+	Drops    uint64         `json:"drops"`           // packets dropped by the deciding entry
+	Owner    *Owner         `json:"owner,omitempty"` // AS and country of the prefix
 	Now      time.Time      `json:"now"`
-	Entries  []block.Entry  `json:"entries,omitempty"` // that cover it, whether they hold or not
-	// Evidence is what the log said about the source up to the block; Known what is known of it now.
+	Entries  []block.Entry  `json:"entries,omitempty"` // entries that cover the prefix, whether in effect or not
+	// Evidence is what the logs showed about the source up to the block. Known is the current evidence.
 	Evidence *Evidence `json:"evidence,omitempty"`
 	Known    *Evidence `json:"known,omitempty"`
-	// Grounds are why the automatic block that decides was made, as all hosts of the cluster know it. Blocks that a release before them made
-	// or passed on have none.
+	// Grounds is the replicated evidence summary of the deciding automatic block. It is nil for blocks created or
+	// relayed by a release without evidence summaries.
 	Grounds  *Grounds `json:"grounds,omitempty"`
-	Lists    string   `json:"lists,omitempty"`   // what DNS lists said of the source lately
-	Before   string   `json:"before,omitempty"`  // what they said before its connection was accepted
-	Ports    []uint16 `json:"ports,omitempty"`   // that the block closes
-	Waits    string   `json:"waits,omitempty"`   // "has to wait until ...", "may have to wait: ..."
-	NoWait   string   `json:"no_wait,omitempty"` // why they never wait in a flood
+	Lists    string   `json:"lists,omitempty"`   // recent DNSBL results for the source
+	Before   string   `json:"before,omitempty"`  // DNSBL results of the pre-accept check
+	Ports    []uint16 `json:"ports,omitempty"`   // ports that the block closes
+	Waits    string   `json:"waits,omitempty"`   // admission control status, such as "has to wait until ..."
+	NoWait   string   `json:"no_wait,omitempty"` // reason why the source is never delayed in a flood
 	History  []Audit  `json:"history,omitempty"`
-	Unblock  string   `json:"unblock,omitempty"` // what an unblock would do
-	Parole   string   `json:"parole,omitempty"`  // how a known sender can prove that his block is a mistake
-	Page     string   `json:"page,omitempty"`    // URL at which a blocked sender reads why he is blocked
+	Unblock  string   `json:"unblock,omitempty"` // description of what an unblock would do
+	Parole   string   `json:"parole,omitempty"`  // how a known sender can prove a false positive (probation)
+	Page     string   `json:"page,omitempty"`    // URL of the page that explains the block to the sender
 	Warnings []string `json:"warnings,omitempty"`
 
 	Shortened string `json:"shortened,omitempty"` // why the block is shorter than block.for
 }
 
-// Evidence is why a source has its score: counts of what it did, and a few log lines without personal data.
+// Evidence explains the score of a source, with event counts and a few log lines without personal data.
 type Evidence struct {
 	Prefix    netip.Prefix      `json:"prefix"`
 	Words     string            `json:"words"`
@@ -383,26 +394,26 @@ type Evidence struct {
 	First     time.Time         `json:"first,omitzero"`
 	Last      time.Time         `json:"last,omitzero"`
 	Samples   []string          `json:"samples,omitempty"`
-	Reason    string            `json:"reason,omitempty"` // the rules that gave the most points
-	Sums      []Sum             `json:"sums,omitempty"`   // how the score comes about, the highest first
+	Reason    string            `json:"reason,omitempty"` // the rules that contributed the most points
+	Sums      []Sum             `json:"sums,omitempty"`   // score breakdown by category, highest first
 }
 
-// Grounds are why an automatic block was made. They have no log lines.
+// Grounds is the decoded evidence summary of an automatic block. It contains no log lines.
 type Grounds struct {
 	Words  string      `json:"words"`
-	Reason string      `json:"reason,omitempty"` // the rules that gave the most points
-	Sum    *Sum        `json:"sum,omitempty"`    // how the points come about
-	Lists  []BlockList `json:"lists,omitempty"`  // the DNS lists that led to it
+	Reason string      `json:"reason,omitempty"` // the rules that contributed the most points
+	Sum    *Sum        `json:"sum,omitempty"`    // breakdown of the score
+	Lists  []BlockList `json:"lists,omitempty"`  // DNSBLs that contributed to the block
 }
 
-// BlockList is a DNS list that names a blocked source.
+// BlockList is a DNSBL that lists a blocked source.
 type BlockList struct {
 	Number uint16 `json:"number"`
-	Name   string `json:"name,omitempty"` // absent: this host does not know the list
-	Page   string `json:"page,omitempty"` // where the owner of the address asks the list to remove it
+	Name   string `json:"name,omitempty"` // empty if this host does not know the list
+	Page   string `json:"page,omitempty"` // URL of the list's delisting page
 }
 
-// Words names the list.
+// Words returns the name of the list, or a placeholder with its number if the name is unknown.
 func (l *BlockList) Words() string {
 	if l.Name == "" {
 		return fmt.Sprintf("list %d, whose name is not known here", l.Number)
@@ -410,8 +421,8 @@ func (l *BlockList) Words() string {
 	return l.Name
 }
 
-// Sum explains one balance of a source: the points by rule, the balance before its first offence (Before), and what time has
-// taken away (Faded).
+// Sum breaks down a source's score in one category: the points by rule, the score before the first offence (Before),
+// and the points lost to decay (Faded).
 type Sum struct {
 	Charge string  `json:"charge"`
 	Points float64 `json:"points"`
@@ -421,14 +432,14 @@ type Sum struct {
 	Words  string  `json:"words"`
 }
 
-// Rule is what one rule of the score made of a balance.
+// Rule is the contribution of one scoring rule to a Sum.
 type Rule struct {
 	Rule   string  `json:"rule"`
 	Times  uint32  `json:"times"`
 	Points float64 `json:"points"`
 }
 
-// Audit is one line of an address's history.
+// Audit is one record in the audit trail of an address.
 type Audit struct {
 	Time   time.Time    `json:"time"`
 	Who    string       `json:"who"`
@@ -437,7 +448,7 @@ type Audit struct {
 	Detail string       `json:"detail,omitempty"`
 }
 
-// By says who it was, in words for people: in JSON another host of the cluster is a "node".
+// By returns Who for display. It replaces the prefix "node", which JSON uses for a peer, with "host".
 func (a *Audit) By() string {
 	if name, ok := strings.CutPrefix(a.Who, "node "); ok {
 		return "host " + name
@@ -445,29 +456,31 @@ func (a *Audit) By() string {
 	return a.Who
 }
 
-// BlockRequest asks for a block or an allow. An empty For means the default: the configured time for a block, and no end for
-// an allow. "forever" means no end. An allow may name spf:NAME, domain:NAME or host:NAME instead of a prefix.
+// BlockRequest requests a block or an allow. An empty For selects the default: the configured duration for a block, and
+// no expiry for an allow. "forever" means no expiry. For an allow, Prefix may also be spf:NAME, domain:NAME or
+// host:NAME.
 type BlockRequest struct {
 	Prefix string `json:"prefix"`
 	For    string `json:"for,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }
 
-// UnblockRequest ends the blocks of prefixes, or all blocks that Cause and Since select, or All. Hold is how long no automatic
-// block is made afterwards: one hour if empty, "0s" for not at all.
+// UnblockRequest lifts the blocks of Prefixes, or all blocks selected by Cause, Since or All. Hold is the grace period,
+// during which no automatic block is created: one hour if empty, and none if "0s".
 type UnblockRequest struct {
 	Prefixes []string `json:"prefixes"`
 	Hold     string   `json:"hold,omitempty"`
 	Reason   string   `json:"reason,omitempty"`
-	Allow    string   `json:"allow,omitempty"` // also allow the prefixes, for this time; "forever" has no end
-	// Ticket and Person are the number of a case and who works on it. They stand in the audit trail.
+	Allow    string   `json:"allow,omitempty"` // duration for which to also allow the prefixes, or "forever"
+	// Ticket is a helpdesk ticket number, and Person is the name of the staff member. Both are recorded in the audit
+	// trail.
 	Ticket string `json:"ticket,omitempty"`
 	Person string `json:"person,omitempty"`
 
 	Cause string    `json:"cause,omitempty"`
-	Since time.Time `json:"since,omitzero"`  // blocks that began then or later
-	All   bool      `json:"all,omitempty"`   // every block, those by hand too
-	Count bool      `json:"count,omitempty"` // only say how many these are
+	Since time.Time `json:"since,omitzero"`  // select blocks that started at or after this time
+	All   bool      `json:"all,omitempty"`   // select all blocks, including manual ones
+	Count bool      `json:"count,omitempty"` // count the selected blocks without lifting them
 }
 
 // OffRequest switches the shield off.
@@ -475,17 +488,17 @@ type OffRequest struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Done is the answer to a request that changed something.
+// Done is the response to a request that changes state.
 type Done struct {
 	Words   string         `json:"words"`
 	Results []block.Result `json:"results,omitempty"`
-	Senders []Sender       `json:"senders,omitempty"` // allows by name that were made or taken back
-	Total   int            `json:"total,omitempty"`   // how many blocks an unblock by cause, since or all has ended, or would end
+	Senders []Sender       `json:"senders,omitempty"` // DNS-based allowlist entries that were added or removed
+	Total   int            `json:"total,omitempty"`   // number of blocks that a bulk unblock lifted or would lift
 
-	Cluster *Confirmation `json:"cluster,omitempty"` // of an unblock in a cluster
+	Cluster *Confirmation `json:"cluster,omitempty"` // peer confirmations of an unblock in a cluster
 }
 
-// Error is an error of the agent as the API sends it.
+// Error is an error response of the API.
 type Error struct {
 	Status int    `json:"-"`
 	Text   string `json:"error"`
@@ -494,5 +507,5 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-// HintText tells what to do about it.
+// HintText returns advice on how to resolve the error.
 func (e *Error) HintText() string { return e.Hint }

@@ -2,7 +2,7 @@ package control
 
 import "runtime/debug"
 
-// built is set by the Makefile.
+// built is the version string, which the Makefile sets through the linker's -X flag.
 var built string
 
 // Version returns the version of the agent and mxshieldctl, which are built together.

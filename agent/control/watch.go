@@ -11,20 +11,20 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A WatchAgent is an [Agent] that tells what changes in the block table.
+// A WatchAgent is an [Agent] that reports changes to the block table.
 type WatchAgent interface {
-	// Watch does what [block.Table.Watch] does.
+	// Watch returns the changes that follow a cursor, like [block.Table.Watch].
 	Watch(after string) (w Watched, more <-chan struct{})
 }
 
-// Watched is the answer to GET /v1/watch. Pass Place as "after" to go on.
+// WatchResponse is the response to GET /v1/watch. To continue, pass Place as the "after" parameter.
 type Watched struct {
 	Changes []Change  `json:"changes"`
 	Place   string    `json:"place"`
 	Now     time.Time `json:"now"`
 }
 
-// Change is a [block.Change]. The entry has the fields that list gives it.
+// Change is the JSON form of a [block.Change]. Its entry has the same fields as in a /v1/list response.
 type Change struct {
 	What  block.What `json:"what"`
 	Place string     `json:"place"`
@@ -33,39 +33,40 @@ type Change struct {
 	Feed *block.FeedInfo `json:"feed,omitempty"`
 }
 
-// WatchSocket is that of programs that want to know who is blocked, beside the control socket. They need no rights for that.
+// WatchSocket returns the socket for unprivileged programs that follow the block table. It is in the same directory as
+// the control socket.
 func WatchSocket(control string) Socket {
-	return Socket{filepath.Join(filepath.Dir(control), "watch.sock"), "mxshield-watch", &watcher}
+	return Socket{filepath.Join(filepath.Dir(control), "watch.sock"), "mxshield-watch", &watcherRights}
 }
 
-// watcher may watch, and does not learn what people wrote, nor who they are.
-var watcher = Rights{
-	requests:  []string{"GET /v1/watch", "POST /v1/watch/failure"},
-	anonymous: true,
-	refusal:   Error{Status: http.StatusForbidden, Text: "on this socket you may only watch", Hint: "all else takes root or a member of the group mxshield"},
+// watcherRights permits only watching, and hides the names and comments of operators.
+var watcherRights = Rights{
+	routes:        []string{"GET /v1/watch", "POST /v1/watch/failure"},
+	hideOperators: true,
+	deniedErr:     Error{Status: http.StatusForbidden, Text: "on this socket you may only watch", Hint: "all else takes root or a member of the group mxshield"},
 }
 
 const (
-	maxWatch  = 50 * time.Second      // how long an answer to watch may wait for a change; WriteTimeout is longer
-	watchRest = 20 * time.Millisecond // changes in this time share an answer
+	maxWatchWait    = 50 * time.Second      // longest long-poll wait; less than the server's WriteTimeout
+	watchBatchDelay = 20 * time.Millisecond // changes within this delay are sent in one response
 )
 
-// watch answers when something has changed, or when the time is up.
-func (s *Server) watch(mux *http.ServeMux) {
+// registerWatchRoute adds GET /v1/watch, a long poll that returns when something changes or the wait time elapses.
+func (s *Server) registerWatchRoute(mux *http.ServeMux) {
 	agent, ok := s.agent.(WatchAgent)
 	if !ok {
 		return
 	}
 	mux.HandleFunc("GET /v1/watch", func(w http.ResponseWriter, r *http.Request) {
 		seconds, err := strconv.Atoi("0" + r.URL.Query().Get("wait"))
-		if err != nil || time.Duration(seconds)*time.Second > maxWatch {
-			s.reply(w, nil, bad(fmt.Sprintf("wait %.20q is out of range", r.URL.Query().Get("wait")), fmt.Sprintf("0 to %d seconds", maxWatch/time.Second)))
+		if err != nil || time.Duration(seconds)*time.Second > maxWatchWait {
+			s.reply(w, nil, badRequest(fmt.Sprintf("wait %.20q is out of range", r.URL.Query().Get("wait")), fmt.Sprintf("0 to %d seconds", maxWatchWait/time.Second)))
 			return
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), time.Duration(seconds)*time.Second)
 		defer cancel()
 		if registry, ok := agent.(WatcherRegistry); ok {
-			defer registry.WatchStarted(peerIn(ctx).watcher(r.URL.Query().Get("program")))()
+			defer registry.WatchStarted(credsFromContext(ctx).newWatcher(r.URL.Query().Get("program")))()
 		}
 		for {
 			more := s.pollWatch(ctx, w, r, agent)
@@ -74,7 +75,7 @@ func (s *Server) watch(mux *http.ServeMux) {
 			}
 			select {
 			case <-more:
-				time.Sleep(watchRest)
+				time.Sleep(watchBatchDelay)
 			case <-ctx.Done():
 			}
 		}
@@ -82,9 +83,10 @@ func (s *Server) watch(mux *http.ServeMux) {
 }
 
 // pollWatch replies and returns nil if there are changes, ctx has expired or the server is busy. Otherwise it returns a
-// channel that signals the next change. It holds a slot for long responses only while it runs, even if the agent panics.
+// channel that signals the next change. It holds a slot for long responses only while it runs, even if the agent
+// panics.
 func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.Request, agent WatchAgent) <-chan struct{} {
-	release, err := s.turns.take(r.Context())
+	release, err := s.limiter.acquire(r.Context())
 	if err != nil {
 		s.reply(w, nil, err)
 		return nil
@@ -94,15 +96,15 @@ func (s *Server) pollWatch(ctx context.Context, w http.ResponseWriter, r *http.R
 	if len(v.Changes) == 0 && more != nil && ctx.Err() == nil {
 		return more
 	}
-	if s.rights != nil && s.rights.anonymous {
-		v.hidePeople()
+	if s.rights != nil && s.rights.hideOperators {
+		v.redactOperators()
 	}
 	s.reply(w, v, nil)
 	return nil
 }
 
-// hidePeople removes who did something by hand, and what he wrote.
-func (w *Watched) hidePeople() {
+// redactOperators removes the author and reason from manual entries, and the reason from feeds.
+func (w *Watched) redactOperators() {
 	for i := range w.Changes {
 		if e := w.Changes[i].Listed; e != nil && !e.Automatic() {
 			e.By, e.Reason = "", ""

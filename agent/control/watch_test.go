@@ -13,13 +13,13 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// watchedAgent is an agent with a real table.
-type watchedAgent struct {
-	fake
+// fakeWatchAgent is a WatchAgent backed by a real block table.
+type fakeWatchAgent struct {
+	fakeAgent
 	table *block.Table
 }
 
-func (a *watchedAgent) Watch(after string) (w Watched, more <-chan struct{}) {
+func (a *fakeWatchAgent) Watch(after string) (w Watched, more <-chan struct{}) {
 	list, place, more := a.table.Watch(after, 10, time.Now())
 	w.Place = place
 	for _, c := range list {
@@ -32,10 +32,10 @@ func (a *watchedAgent) Watch(after string) (w Watched, more <-chan struct{}) {
 	return w, more
 }
 
-// TestWatchers: a program of the group mxshield-watch hears of a block at once. It does not hear who made it by hand, and why, and it can
-// do nothing else.
-func TestWatchers(t *testing.T) {
-	a := &watchedAgent{table: block.New(block.Options{Origin: "mx1"})}
+// TestWatchSocketIsReadOnlyAndHidesOperators checks that a watcher is notified of a manual block at once, without its
+// author or reason, and that all other requests are forbidden.
+func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
+	a := &fakeWatchAgent{table: block.New(block.Options{Origin: "mx1"})}
 	c := serveAt(t, a, WatchSocket, "watch.sock")
 	var w Watched
 	what := func(after, wait string) (list []block.What) {
@@ -74,8 +74,8 @@ func TestWatchers(t *testing.T) {
 	forbidden := func(what string, err error) {
 		t.Helper()
 		var e *Error
-		if !errors.As(err, &e) || e.Status != http.StatusForbidden || len(a.asked) > 0 {
-			t.Errorf("%s: %v, the agent was asked for %q", what, err, a.asked)
+		if !errors.As(err, &e) || e.Status != http.StatusForbidden || len(a.calls) > 0 {
+			t.Errorf("%s: %v, agent calls %q", what, err, a.calls)
 		}
 	}
 	for _, path := range []string{"/v1/status", "/v1/list", "/v1/why", "/v1/accounts", "/v1/history", "/v1/watch/", "/v1/nothing"} {

@@ -8,9 +8,9 @@ import (
 
 // A Watcher is a process that follows the block table with GET /v1/watch.
 type Watcher struct {
-	PID     int       `json:"pid,omitempty"` // 0: it is in another PID namespace
+	PID     int       `json:"pid,omitempty"` // 0 if the process is in another PID namespace
 	User    string    `json:"user"`
-	Program string    `json:"program,omitempty"` // the hook that it runs, as it reports it
+	Program string    `json:"program,omitempty"` // the hook that the watcher runs, as reported by the watcher
 	Since   time.Time `json:"since"`
 }
 
@@ -22,29 +22,29 @@ type WatcherRegistry interface {
 	WatchFailed(w Watcher, reason string)
 }
 
-// WatchFailure is the request of POST /v1/watch/failure.
+// WatchFailure is the body of POST /v1/watch/failure.
 type WatchFailure struct {
 	Program string `json:"program"`
 	Error   string `json:"error"`
 }
 
-// maxWatcherText limits, in bytes, each text that a watcher reports about itself.
-const maxWatcherText = 200
+// maxWatcherTextLen limits, in bytes, each text that a watcher reports about itself.
+const maxWatcherTextLen = 200
 
-func watcherText(s string) string { return Printable(s[:min(len(s), maxWatcherText)]) }
+func sanitizeWatcherText(s string) string { return Printable(s[:min(len(s), maxWatcherTextLen)]) }
 
-func (p peer) watcher(program string) Watcher {
-	return Watcher{PID: p.pid, User: p.String(), Program: watcherText(program)}
+func (c clientCreds) newWatcher(program string) Watcher {
+	return Watcher{PID: c.pid, User: c.String(), Program: sanitizeWatcherText(program)}
 }
 
-// watchFailure registers the route by which a watcher reports a failed hook.
-func (s *Server) watchFailure(mux *http.ServeMux) {
+// registerWatchFailureRoute registers the route by which a watcher reports a failed hook.
+func (s *Server) registerWatchFailureRoute(mux *http.ServeMux) {
 	registry, ok := s.agent.(WatcherRegistry)
 	if !ok {
 		return
 	}
-	postBy(mux, s, "/v1/watch/failure", func(_ context.Context, p peer, r WatchFailure) (any, error) {
-		registry.WatchFailed(p.watcher(r.Program), watcherText(r.Error))
+	handlePostWithCreds(mux, s, "/v1/watch/failure", func(_ context.Context, p clientCreds, r WatchFailure) (any, error) {
+		registry.WatchFailed(p.newWatcher(r.Program), sanitizeWatcherText(r.Error))
 		return Done{}, nil
 	})
 }

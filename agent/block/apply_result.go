@@ -1,0 +1,121 @@
+package block
+
+import (
+	"slices"
+	"time"
+)
+
+// Result describes what Apply changed. Each list is truncated to 100 entries; the totals are not truncated.
+type Result struct {
+	Entry Entry `json:"entry"`
+	// Already is set if the block already existed and only its expiry, scope or hits changed. For an allow that
+	// accompanies an unblock, it means that an existing longer allow was kept.
+	Already bool `json:"already,omitempty"`
+	// Cancelled lists the blocks that an unblock cancelled. A block that is wider than the unblock is cancelled only
+	// for the unblocked addresses.
+	Cancelled      []Entry `json:"cancelled,omitempty"`
+	CancelledTotal int     `json:"cancelled_total,omitempty"`
+	// Overridden lists the blocks that an allow makes ineffective. They drop packets again when the allow expires or is
+	// revoked.
+	Overridden      []Entry `json:"overridden,omitempty"`
+	OverriddenTotal int     `json:"overridden_total,omitempty"`
+	// Remaining lists the blocks that overlap the prefix of an unblock or allow and still drop packets. For an allow,
+	// these are more specific manual blocks.
+	Remaining      []Entry `json:"remaining,omitempty"`
+	RemainingTotal int     `json:"remaining_total,omitempty"`
+	// Held is set for an unblock. It is the end of the prefix's grace period, which may come from a wider unblock
+	// record. An unblock never shortens an earlier grace period, unless its own Until is zero.
+	Held time.Time `json:"held,omitzero"`
+	// Open lists the never-block prefixes inside a blocked CIDR. Their packets still pass.
+	Open []Never `json:"open,omitempty"`
+	// Then is the block that will continue to drop packets after a manual block expires.
+	Then *Entry `json:"then,omitempty"`
+	// Unenforced is the error with which the kernel rejected the entry. The entry remains in the table, which retries
+	// the update.
+	Unenforced string `json:"unenforced,omitempty"`
+}
+
+// maxResultEntries is the maximum length of each list in a Result.
+const maxResultEntries = 100
+
+// overlappingBlock is a block that was active when an overlapping unblock or allow was added.
+type overlappingBlock struct {
+	recordID    uint32 // 0 if the block is from a feed
+	feed        *activeFeed
+	feedPrefix  prefixKey
+	overlap     prefixKey // the narrower of the block's prefix and the new entry's prefix
+	wasDropping bool
+}
+
+// overlappingBlocks returns the active blocks that cover k or lie inside it.
+func (d *decider) overlappingBlocks(k prefixKey, at uint32) (list []overlappingBlock) {
+	add := func(i uint32) {
+		if d.records.at(i).kind != Block || !d.isActiveBlock(i, at) {
+			return
+		}
+		region := d.records.at(i).key()
+		if region.bits < k.bits {
+			region = k
+		}
+		list = append(list, overlappingBlock{recordID: i, overlap: region, wasDropping: d.decide(region, at).drop})
+	}
+	if f, part := d.feeds.findBlocking(k, at); f != nil {
+		list = append(list, overlappingBlock{feed: f, feedPrefix: part, overlap: k, wasDropping: d.decide(k, at).drop})
+	}
+	for _, f := range d.feeds {
+		f.List.eachInside(k, func(o prefixKey) bool {
+			if o != k && !f.isExpired(at) {
+				list = append(list, overlappingBlock{feed: f, feedPrefix: o, overlap: o, wasDropping: d.decide(o, at).drop})
+			}
+			return true
+		})
+	}
+	// The slice is cloned, because add also calls covering, which reuses its buffer.
+	for _, i := range slices.Clone(d.records.covering(k)) {
+		add(i)
+	}
+	d.records.eachInside(k, func(o prefixKey) bool {
+		for i := d.records.firstRecord(o); i != 0; i = d.records.at(i).next {
+			add(i)
+		}
+		return true
+	})
+	return list
+}
+
+// describeEffects records in r how the new entry with prefix k affected the overlapping blocks, and sets Held or Then.
+func (r *Result) describeEffects(d *decider, k prefixKey, touched []overlappingBlock, at uint32) {
+	appendTo := func(to *[]Entry, total *int, b *overlappingBlock) {
+		if *total++; *total > maxResultEntries {
+			return
+		}
+		if b.feed != nil {
+			*to = append(*to, b.feed.entry(r.Entry.Origin, b.feedPrefix))
+		} else {
+			*to = append(*to, d.records.entry(b.recordID))
+		}
+	}
+	for i := range touched {
+		b := &touched[i]
+		switch o := d.decide(b.overlap, at); {
+		case o.drop && o.recordID == b.recordID && o.feed == b.feed:
+			appendTo(&r.Remaining, &r.RemainingTotal, b)
+		case r.Entry.Kind == Clear:
+			appendTo(&r.Cancelled, &r.CancelledTotal, b)
+		case b.wasDropping && !o.drop:
+			appendTo(&r.Overridden, &r.OverriddenTotal, b)
+		}
+	}
+	switch e := &r.Entry; {
+	case e.Kind == Clear:
+		for _, i := range d.records.covering(k) {
+			if c := d.records.at(i); c.kind == Clear && fromUnix32(c.until).After(r.Held) {
+				r.Held = fromUnix32(c.until)
+			}
+		}
+	case e.Kind == Block && e.Cause == Manual && !e.Until.IsZero():
+		if o := d.toDecision(d.decide(k, ceilUnix32(e.Until))); o.Drop {
+			r.Then = o.By
+		}
+	}
+}

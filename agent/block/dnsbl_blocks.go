@@ -1,0 +1,55 @@
+package block
+
+import (
+	"maps"
+	"time"
+)
+
+// SetRejectingLists sets the DNSBLs for which this host's MTA rejects every listed client, and reports whether the set
+// changed. A DNSBL-only block from any node is enforced only if its list is in this set.
+//
+// No DNSBL-only block is enforced before the first call. After loading the state file, the agent calls it with the
+// lists from its previous run, so that a restart changes nothing in the kernel.
+func (t *Table) SetRefusing(lists []uint16, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	rejecting := make(map[uint16]bool, len(lists))
+	for _, l := range lists {
+		rejecting[l] = true
+	}
+	if maps.Equal(rejecting, t.store.rejectingLists) {
+		return false
+	}
+	t.store.rejectingLists = rejecting
+	var changed []prefixKey
+	for i := uint32(1); i <= t.records.maxID; i++ {
+		n := t.records.at(i)
+		if list := n.dnsblID(); list != 0 && n.flags&flagUnusedDNSBL != t.store.unusedListFlag(list) {
+			n.flags ^= flagUnusedDNSBL
+			changed = append(changed, n.key())
+		}
+	}
+	if !t.trust.initialized { // as after Load, the next ResyncEach updates the Sink
+		t.counter.stale = true
+		return true
+	}
+	_ = t.enforcer.refresh(ceilUnix32(now), changed...) // the enforcer retries failed Sink updates
+	return true
+}
+
+// RejectsByList reports whether this host's MTA rejects clients on the given DNSBL, so that blocks based on that list
+// are enforced here. It returns true for 0, which means no list.
+func (t *Table) RefusesBy(list uint16) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.store.unusedListFlag(list) == 0
+}
+
+// unusedListFlag returns flagUnusedDNSBL if blocks based only on the given DNSBL are ignored on this node, and 0
+// otherwise.
+func (l *entryStore) unusedListFlag(list uint16) recordFlags {
+	if list == 0 || l.rejectingLists[list] {
+		return 0
+	}
+	return flagUnusedDNSBL
+}

@@ -1,0 +1,91 @@
+package block
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// An Allower is a Sink that also rate-limits new connections and therefore needs the list of exempt addresses. The
+// table is locked while SetAllowed runs.
+type Allower interface {
+	// SetAllowed replaces the list of exempt prefixes, which consists of the never-block rules and the active allows.
+	// Each prefix exempts all of its addresses. The list does not reflect blocks.
+	SetAllowed(list []netip.Prefix) error
+}
+
+// allowlistSync pushes the allowlist to an Allower. It tracks the IDs of allow records, so that it does not have to
+// search for them among a million blocks.
+type allowlistSync struct {
+	decider    *decider
+	sink       Allower // nil if the Sink does not implement Allower
+	recordIDs  map[uint32]struct{}
+	stale      bool   // whether the Allower's copy of the list is out of date
+	nextExpiry uint32 // earliest expiry in the pushed list; 0 means never
+	lastPushed uint32 // when the list was last pushed, in Unix seconds
+}
+
+// allowlistThrottleSize is the list length above which the allowlist is pushed at most once per second. Otherwise a
+// bulk request with 50,000 allows would push it 50,000 times.
+const allowlistThrottleSize = 1000
+
+func newAllowlistSync(d *decider, sink Sink) allowlistSync {
+	to, _ := sink.(Allower)
+	return allowlistSync{decider: d, sink: to, recordIDs: map[uint32]struct{}{}, stale: true}
+}
+
+// trackRecord updates the set of allow records. It must be called for every record that is added or removed.
+func (a *allowlistSync) trackRecord(i uint32, kind Kind, added bool) {
+	if kind != Allow && kind != Disallow {
+		return
+	}
+	a.stale = true
+	if kind == Allow && added {
+		a.recordIDs[i] = struct{}{}
+	} else {
+		delete(a.recordIDs, i)
+	}
+}
+
+// pushIfChanged sends the allowlist to the Allower if it has changed. Expire retries pushes that failed or were
+// throttled.
+func (a *allowlistSync) pushIfChanged(at uint32) error {
+	ended := a.nextExpiry != 0 && at >= a.nextExpiry // an expired entry may remain in the table for a while
+	if a.sink == nil || !a.stale && !ended || len(a.recordIDs) > allowlistThrottleSize && a.lastPushed == at {
+		return nil
+	}
+	a.lastPushed = at
+	err := a.sink.SetAllowed(a.allowedPrefixes(at))
+	a.stale = err != nil
+	return err
+}
+
+// allowedPrefixes returns the allowlisted prefixes in sorted order.
+func (a *allowlistSync) allowedPrefixes(at uint32) []netip.Prefix {
+	rules := a.decider.never.rules
+	list := make([]netip.Prefix, 0, len(rules)+len(a.recordIDs))
+	for k := range rules {
+		list = append(list, k.prefix())
+	}
+	a.nextExpiry = 0
+	for i := range a.recordIDs {
+		if n := a.decider.records.at(i); !n.isExpired(at) && !a.isRevoked(n) && !a.decider.records.origins.isIgnored(n) {
+			list = append(list, n.key().prefix())
+			if n.until != 0 && (a.nextExpiry == 0 || n.until < a.nextExpiry) {
+				a.nextExpiry = n.until
+			}
+		}
+	}
+	slices.SortFunc(list, netip.Prefix.Compare)
+	return slices.Compact(list)
+}
+
+// isRevoked reports whether a Disallow entry cancels the allow record n.
+func (a *allowlistSync) isRevoked(n *record) bool {
+	records := a.decider.records
+	for i := records.firstRecord(n.key()); i != 0; i = records.at(i).next {
+		if records.at(i).cancels(n) {
+			return true
+		}
+	}
+	return false
+}

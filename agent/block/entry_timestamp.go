@@ -1,0 +1,68 @@
+package block
+
+import "time"
+
+// A Stamp is a hybrid logical clock (HLC) timestamp (Kulkarni et al. 2014) that orders the entries of all nodes. It
+// consists of 48 bits of Unix milliseconds and a 16-bit counter. A new timestamp is later than every timestamp seen
+// before, and close to the wall clock.
+type Stamp uint64
+
+// StampAt returns the first HLC timestamp in the millisecond of t.
+func StampAt(t time.Time) Stamp {
+	ms := t.UnixMilli()
+	if ms < 0 {
+		ms = 0
+	}
+	return Stamp(ms) << 16
+}
+
+// Time returns the wall-clock part of the timestamp, in UTC.
+func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s >> 16)).UTC() }
+
+// addUnix32 returns s plus d in Unix seconds, rounded up.
+func (s Stamp) addUnix32(d time.Duration) uint32 {
+	ms := uint64(s>>16) + uint64(d/time.Millisecond)
+	return uint32(min((ms+999)/1000, 1<<32-1))
+}
+
+// stampAtUnix32 returns the first HLC timestamp in the Unix second s.
+func stampAtUnix32(s uint32) Stamp { return Stamp(s) * 1000 << 16 }
+
+// MaxAhead is how far a peer's timestamp may be ahead of the local clock. An entry that is further in the future is
+// deferred, and its timestamp does not advance the clock.
+const MaxAhead = time.Minute
+
+// hybridClock issues HLC timestamps. They never decrease, even if the wall clock is set back.
+type hybridClock struct{ last Stamp }
+
+func (c *hybridClock) next(now time.Time) Stamp {
+	if s := StampAt(now); s > c.last {
+		c.last = s
+	} else {
+		c.last++ // a counter overflow carries into the milliseconds, which preserves the order
+	}
+	return c.last
+}
+
+func (c *hybridClock) observe(s Stamp) {
+	if s > c.last {
+		c.last = s
+	}
+}
+
+// NewEpoch returns the ID of an epoch that starts now. The ID is an HLC timestamp whose counter is taken from r, which
+// should be random.
+func NewEpoch(now time.Time, r uint64) uint64 { return uint64(StampAt(now)) | r&0xffff }
+
+// EpochTime returns the start time of an epoch.
+func EpochTime(epoch uint64) time.Time { return Stamp(epoch &^ listEpochBit).Time() }
+
+// listEpochBit marks an epoch that holds DNSBL-only blocks. No timestamp of a realistic time has this bit set.
+const listEpochBit = 1 << 63
+
+// ListEpoch returns the epoch in which a node numbers its DNSBL-only blocks while it numbers its other entries in
+// epoch. Releases 0.1.0 and 0.2.0 do not understand these blocks and do not receive them. With a shared sequence, those
+// releases would see many gaps and request the missing entries forever.
+func ListEpoch(epoch uint64) uint64 { return epoch | listEpochBit }
+
+func isListEpoch(epoch uint64) bool { return epoch&listEpochBit != 0 }

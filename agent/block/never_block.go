@@ -1,0 +1,118 @@
+package block
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Never is a never-block rule: a prefix that is exempt from blocking, and the reason for the exemption.
+type Never struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Rule   string       `json:"rule"` // description, such as "own address", "gateway" or "allow in config line 12"
+	// Config marks an allowlist entry from the config file. `allow list` shows it, but `allow remove` cannot remove it.
+	Config bool `json:"config,omitempty"`
+	// Sender marks a DNS-based allowlist entry (spf:, domain:). It prevents only automatic blocks, so that an operator
+	// can still block one abusive host of a large sender.
+	Sender bool `json:"sender,omitempty"`
+	// Ports limits a DNS-based allowlist entry to these ports; automatic blocks still close the others. Zero means all
+	// ports.
+	Ports Scope `json:"ports,omitzero"`
+	// Own marks an address of this host or of a gateway. A peer's automatic block that covers such an address is
+	// ignored on this node, because it would also block hosts on the local network, which the peer knows nothing about.
+	Own bool `json:"own,omitempty"`
+}
+
+// ruleLocalNetwork is the rule description shown when a peer's block is ignored because it covers the local network.
+const ruleLocalNetwork = "being in our own network, where only blocks of this host count"
+
+// BuiltinNever returns the ranges that never belong to a remote mail server: loopback, link-local, multicast, the
+// unspecified address and the NAT64 ranges. If private is false, it also returns the private ranges: RFC 1918, CGNAT
+// (RFC 6598) and ULA (RFC 4193). It omits the documentation and benchmarking ranges, because test labs use them for
+// attackers.
+func BuiltinNever(private bool) []Never {
+	list := []Never{
+		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "this network"},
+		{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"},
+		{Prefix: netip.MustParsePrefix("169.254.0.0/16"), Rule: "link-local"},
+		{Prefix: netip.MustParsePrefix("224.0.0.0/4"), Rule: "multicast"},
+		{Prefix: netip.MustParsePrefix("255.255.255.255/32"), Rule: "broadcast"},
+		{Prefix: netip.MustParsePrefix("::/127"), Rule: "loopback"},
+		{Prefix: netip.MustParsePrefix("fe80::/10"), Rule: "link-local"},
+		{Prefix: netip.MustParsePrefix("ff00::/8"), Rule: "multicast"},
+		// In each NAT64 range, a single /64 maps all IPv4 addresses (RFC 6052, RFC 8215), and an IPv6 block covers a
+		// whole /64.
+		{Prefix: netip.MustParsePrefix("64:ff9b::/64"), Rule: "NAT64"},
+		{Prefix: netip.MustParsePrefix("64:ff9b:1::/48"), Rule: "NAT64"},
+	}
+	if private {
+		return list
+	}
+	for _, p := range []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"} {
+		list = append(list, Never{Prefix: netip.MustParsePrefix(p), Rule: rulePrivate})
+	}
+	return list
+}
+
+// SetNever replaces the never-block rules, and updates the Sink.
+func (t *Table) SetNever(list []Never, now time.Time) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	old, rules := t.decider.never, newNeverRuleSet(list)
+	t.decider.never, t.allows.stale = rules, true
+	changed := rules.diff(old)
+	// Peer blocks that cover a local address are ignored, so they must be re-evaluated.
+	if !slices.Equal(old.ownAddrs, rules.ownAddrs) {
+		for _, o := range slices.Concat(old.ownAddrs, rules.ownAddrs) {
+			t.records.eachCovering(o, func(w prefixKey) { changed = append(changed, w) })
+		}
+	}
+	return t.enforcer.refresh(ceilUnix32(now), changed...)
+}
+
+// Never returns the never-block rules, sorted.
+func (t *Table) Never() []Never {
+	rules := t.neverRules().rules
+	list := make([]Never, 0, len(rules))
+	for _, n := range rules {
+		list = append(list, *n)
+	}
+	slices.SortFunc(list, func(a, b Never) int { return a.Prefix.Compare(b.Prefix) })
+	return list
+}
+
+func (t *Table) neverRules() *neverRuleSet {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.decider.never
+}
+
+// A NeverError rejects a block that conflicts with a never-block rule.
+type NeverError struct {
+	Prefix netip.Prefix
+	By     Never
+}
+
+func (e *NeverError) Error() string {
+	if e.By.Sender {
+		return fmt.Sprintf("%s is not blocked automatically: it is allowed by %s (%s)", e.Prefix, e.By.Rule, e.By.Prefix)
+	}
+	return fmt.Sprintf("%s is never blocked: it lies in %s (%s)", e.Prefix, e.By.Prefix, e.By.Rule)
+}
+
+const rulePrivate = "private range"
+
+// HintText returns advice on how to resolve the error.
+func (e *NeverError) HintText() string {
+	if e.By.Sender {
+		return "mxshieldctl block " + e.Prefix.String() + " blocks it all the same"
+	}
+	if e.By.Config {
+		return "take the line out of the config file and reload the agent if this prefix may be blocked"
+	}
+	if e.By.Rule == rulePrivate {
+		return "`block: {private: true}` in the config lets private ranges be blocked"
+	}
+	return "`mxshieldctl allow list --all` shows all rules"
+}

@@ -1,0 +1,236 @@
+package block
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
+
+// entryStore stores the entries. Nodes that have received the same entries store the same state, except for local
+// blocks.
+type entryStore struct {
+	records         *recordSet
+	origins         *originRegistry
+	counter         *entryCounts
+	allows          *allowlistSync
+	originClears    originClearSet
+	clock           hybridClock
+	maxLoadedStamp  Stamp // latest peer timestamp passed to Load
+	maxEntries      int   // capacity of the table
+	manualCount     int   // number of entries other than automatic blocks
+	manualRuleCount int   // number of manual blocks and allows
+	unsaved         journal
+	nextSweep       wakeTime
+	rejectingLists  map[uint16]bool   // DNSBLs whose listed clients the local MTA rejects
+	retainUntil     map[uint32]uint32 // next check time for expired unblock records that are still needed, by ID
+}
+
+// wakeTime is the next time at which an entry becomes active or expires, in Unix seconds. 0 means never.
+type wakeTime uint32
+
+// schedule sets the wake time to s, unless an earlier time is already set.
+func (w *wakeTime) schedule(s uint32) {
+	if s != 0 && (*w == 0 || s < uint32(*w)) {
+		*w = wakeTime(s)
+	}
+}
+
+// isDue reports whether the wake time has been reached.
+func (w wakeTime) isDue(at uint32) bool { return w != 0 && at >= uint32(w) }
+
+// MaxManual is the maximum number of manual blocks and allows in a cluster. Further ones are rejected.
+const MaxManual = 100_000
+
+// merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its log, or 0
+// if it is not newer than the stored entry. latest is the result of maxValidStamp. If latest is 0, originTrust.initOnce
+// checks the timestamp against the clock later.
+func (l *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
+	if e.Local {
+		return 0, fmt.Errorf("%w: it is local to another table", errMalformedEntry)
+	}
+	if err := e.validate(); err != nil {
+		return 0, err
+	}
+	by, err := l.origins.add(e.Origin)
+	if err != nil {
+		return 0, err
+	}
+	flags := l.observeStamp(e.Stamp, by, latest)
+	if e.Kind == OriginClear {
+		return l.originClears.merge(e, by, flags&flagFuture != 0)
+	}
+	n := newRecord(e)
+	k, as := n.key(), entryRole(e, by)
+	old, found := l.records.find(k, as)
+	if found && !l.supersedes(&n, e, old) {
+		return 0, nil // even if e is future-dated, because it would change nothing when activated
+	}
+	if as.future = flags&flagFuture != 0; as.future {
+		if waits, ok := l.records.find(k, as); ok {
+			if found = true; !l.supersedes(&n, e, waits) {
+				return 0, nil
+			}
+		}
+	}
+	if n := l.records.live; !found && (n >= l.maxEntries && e.Automatic() || n >= l.maxEntries+2*MaxManual) {
+		return 0, fmt.Errorf("%w: %d entries", ErrFull, n)
+	}
+	if n.log, err = l.origins.addLog(by, e.Epoch); err != nil {
+		return 0, err
+	}
+	l.origins.observeSeq(n.log, e.Seq)
+	if by != 0 && n.isTooWide() {
+		flags |= flagTooWide
+	}
+	n.flags |= flags | l.unusedListFlag(e.List)
+	return l.put(&n, as, e), nil
+}
+
+// contains implements Table.Contains.
+func (l *entryStore) contains(e *Entry) bool {
+	id, ok := l.origins.find(e.Origin)
+	if !ok || e.Kind == OriginClear {
+		return ok
+	}
+	k, as := newPrefixKey(e.Prefix), entryRole(e, id)
+	_, ok = l.records.find(k, as)
+	as.future = true
+	_, waits := l.records.find(k, as)
+	return ok || waits
+}
+
+// isTooWide reports whether n is an automatic block that covers more than one host. Such blocks from peers are not
+// enforced: a node may block a network for itself, but not for the whole cluster.
+func (n *record) isTooWide() bool {
+	return n.isAutomatic() && n.bits != 128 && (n.bits < 64 || n.key().is4())
+}
+
+// supersedes reports whether e, whose record form is en, replaces record i with the same key. The comparison is a total
+// order, so all nodes keep the same entry regardless of arrival order. Release 0.2.0 relays entries without their
+// evidence summary, so a copy with a summary wins over one without.
+func (l *entryStore) supersedes(en *record, e *Entry, i uint32) bool {
+	n := l.records.at(i)
+	a := l.records.evidenceOf(n)
+	return cmp.Or(
+		cmp.Compare(en.stamp, n.stamp), cmp.Compare(e.Epoch, l.origins.logs[n.log].epoch), cmp.Compare(en.seq, n.seq),
+		cmp.Compare(en.until, n.until), cmp.Compare(en.cause, n.cause), cmp.Compare(en.scope, n.scope),
+		cmp.Compare(en.hits, a.hits), cmp.Compare(en.since, n.since), cmp.Compare(e.Grounds, a.summary),
+	) > 0
+}
+
+// maxValidStamp returns the latest timestamp that is no more than MaxAhead after now.
+func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | 0xffff }
+
+// observeStamp advances the hybrid clock to s. If s is too far in the future, it returns flagFuture instead, and the
+// entry must be deferred.
+func (l *entryStore) observeStamp(s Stamp, by uint16, latest Stamp) recordFlags {
+	switch {
+	case latest == 0 && by != 0:
+		l.maxLoadedStamp = max(l.maxLoadedStamp, s)
+	case latest != 0 && s > latest:
+		return flagFuture
+	default:
+		l.clock.observe(s)
+	}
+	return 0
+}
+
+// activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
+func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
+
+// put stores the record e, which was built from the entry from, and adds it to its log. It replaces any record with the
+// same prefix and role.
+func (l *entryStore) put(e *record, as recordRole, from *Entry) uint32 {
+	i, ok := l.records.find(e.key(), as)
+	if ok {
+		old := l.records.at(i)
+		l.counter.setCounted(old, false)
+		l.removeFromLog(i, old)
+		l.records.releaseEvidence(old)
+		delete(l.records.reasons, i)
+		delete(l.retainUntil, i)
+	} else {
+		i = l.records.add(e.key(), e.kind)
+	}
+	l.allows.trackRecord(i, e.kind, true)
+	n := l.records.at(i)
+	e.next = n.next
+	l.records.evidencePool.attach(e, from.Grounds)
+	*n = *e
+	l.addToLog(i, n)
+	if from.Reason != "" {
+		l.records.reasons[i] = from.Reason
+	}
+	l.nextSweep.schedule(n.until)
+	if as.future {
+		l.nextSweep.schedule(activationTime(n.stamp))
+	}
+	return i
+}
+
+// removeRecord removes record i from the store, its log and the counts.
+func (l *entryStore) removeRecord(i uint32) {
+	n := l.records.at(i)
+	l.allows.trackRecord(i, n.kind, false)
+	l.counter.setCounted(n, false)
+	l.removeFromLog(i, n)
+	l.records.remove(i)
+	delete(l.retainUntil, i)
+}
+
+// addToLog adds record i to its replication log and to its origin's counters.
+func (l *entryStore) addToLog(i uint32, n *record) {
+	log := l.origins.logs[n.log]
+	if log.entryCount++; n.seq != 0 {
+		log.seqs.put(n.seq, i)
+	}
+	l.countManual(n, 1)
+	l.origins.originOf(n).entries.add(n.key(), 1)
+	if q := l.origins.budgetFor(n); q != nil {
+		q.add(n, l.origins.budgetTime)
+	}
+}
+
+// removeFromLog undoes addToLog.
+func (l *entryStore) removeFromLog(i uint32, n *record) {
+	log := l.origins.logs[n.log]
+	if log.entryCount--; n.seq != 0 {
+		log.seqs.remove(n.seq, i)
+	}
+	l.countManual(n, -1)
+	l.origins.originOf(n).entries.add(n.key(), -1)
+	if q := l.origins.budgetFor(n); q != nil {
+		q.remove()
+	}
+}
+
+func (l *entryStore) countManual(n *record, by int) {
+	if n.isAutomatic() {
+		return
+	}
+	l.manualCount += by
+	// Only blocks and allows count towards MaxManual, so that many unblocks do not use up the limit.
+	if n.kind == Block || n.kind == Allow {
+		l.manualRuleCount += by
+	}
+}
+
+// logEntry returns the entry for an ID in a log, which refers to either a record or an OriginClear entry.
+func (l *entryStore) logEntry(i uint32) Entry {
+	if i >= originClearBit {
+		return l.originClears.entry(int(i - originClearBit))
+	}
+	return l.records.entry(i)
+}
+
+// queueForPersist adds the entry with the log ID i to the journal, which the next Drain call returns.
+func (l *entryStore) queueForPersist(i uint32) {
+	if i >= originClearBit || l.records.reasons[i] != "" {
+		e := l.logEntry(i)
+		l.unsaved.addFullEntry(&e)
+		return
+	}
+	n := l.records.at(i)
+	log := l.origins.logs[n.log]
+	l.unsaved.add(n, logKey{log.origin, log.epoch}, l.records.evidenceOf(n))
+}

@@ -1,0 +1,106 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/netip"
+	"time"
+)
+
+// A ReportAgent is an [Agent] that sends abuse reports.
+type ReportAgent interface {
+	// WriteReport drafts an abuse report about an address without sending it. If to is not empty, it is the recipient.
+	WriteReport(ctx context.Context, a netip.Addr, to string) (AbuseReport, error)
+	// SendReport sends a draft created by WriteReport.
+	SendReport(ctx context.Context, actor, draft string) (AbuseReport, error)
+}
+
+// A SpamReporter is a [ReportAgent] that can also report a received spam message.
+type SpamReporter interface {
+	// WriteSpamReport drafts an abuse report about a spam message without sending it. text is the message including its
+	// header.
+	WriteSpamReport(ctx context.Context, text []byte, to string) (AbuseReport, error)
+}
+
+// AbuseReport is an email to the abuse contact of a source's network.
+type AbuseReport struct {
+	Address netip.Addr      `json:"address"`
+	From    string          `json:"from"`
+	To      string          `json:"to"`
+	By      string          `json:"by,omitempty"` // where the abuse contact was found
+	Subject string          `json:"subject"`
+	Lines   []string        `json:"lines"`             // body of the email
+	XARF    json.RawMessage `json:"xarf,omitempty"`    // XARF attachment, if any
+	Draft   string          `json:"draft"`             // draft ID for a SendRequest; valid for ten minutes
+	Earlier string          `json:"earlier,omitempty"` // reason why the report cannot be sent now
+	Sent    time.Time       `json:"sent,omitzero"`
+	Says    string          `json:"says,omitempty"` // the MTA's reply on accepting the email
+}
+
+// SendRequest is the body of POST /v1/report, which sends a previously drafted abuse report.
+type SendRequest struct {
+	Draft string `json:"draft"`
+}
+
+// AbuseIPDB is the result of looking up an address on AbuseIPDB.
+type AbuseIPDB struct {
+	Confidence int       `json:"confidence"` // abuse confidence score in percent
+	Reports    int       `json:"reports"`    // number of reports in the last 90 days
+	Reporters  int       `json:"reporters"`
+	Last       time.Time `json:"last,omitzero"`
+	Problem    string    `json:"problem,omitempty"` // set if the lookup failed
+}
+
+// AbuseIPDBStatus is the status of automatic reporting to AbuseIPDB.
+type Reported struct {
+	Sent    int       `json:"sent"` // reports sent in the last 24 hours
+	Waiting int       `json:"waiting"`
+	Problem string    `json:"problem,omitempty"`
+	Next    time.Time `json:"next,omitzero"` // time of the next retry
+}
+
+// reportTimeout limits the time spent waiting for registries and the MTA. It is shorter than the timeout of
+// mxshieldctl, so that the error can identify the slow server.
+const reportTimeout = 25 * time.Second
+
+// registerReportRoutes adds the abuse report routes if the agent implements ReportAgent.
+func (s *Server) registerReportRoutes(mux *http.ServeMux) {
+	agent, ok := s.agent.(ReportAgent)
+	if !ok {
+		return
+	}
+	mux.HandleFunc("GET /v1/report", func(w http.ResponseWriter, r *http.Request) {
+		p, err := parsePrefix(r.URL.Query().Get("address"))
+		if err == nil && !p.IsSingleIP() {
+			err = badRequest(p.String()+" is no single address", "report one address of it; its network gets one mail a day")
+		}
+		if err != nil {
+			s.reply(w, nil, err)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
+		defer cancel()
+		v, err := agent.WriteReport(ctx, p.Addr(), r.URL.Query().Get("to"))
+		s.reply(w, v, err)
+	})
+	if spam, ok := s.agent.(SpamReporter); ok {
+		mux.HandleFunc("POST /v1/report/spam", func(w http.ResponseWriter, r *http.Request) {
+			c, err := readComplaint(r)
+			if err != nil || c.Address.IsValid() {
+				s.reply(w, nil, cmp.Or(err, badRequest("give the spam with its header", "")))
+				return
+			}
+			ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
+			defer cancel()
+			v, err := spam.WriteSpamReport(ctx, c.Text, r.URL.Query().Get("to"))
+			s.reply(w, v, err)
+		})
+	}
+	handlePostWithCreds(mux, s, "/v1/report", func(ctx context.Context, by clientCreds, r SendRequest) (any, error) {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		return agent.SendReport(ctx, by.String(), r.Draft)
+	})
+}

@@ -1,0 +1,39 @@
+package control
+
+import (
+	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
+)
+
+// AskText converts pasted or saved text into a valid Text for an [AskRequest]: UTF-8 of at most MaxAsk bytes. It
+// decodes UTF-16 with a byte order mark, and treats invalid UTF-8 as Windows-1252, a superset of ISO 8859-1. JSON
+// encoding would corrupt both.
+func AskText(text string) string {
+	if strings.HasPrefix(text, "\xff\xfe") || strings.HasPrefix(text, "\xfe\xff") {
+		if t, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().String(text); err == nil {
+			text = t
+		}
+	}
+	if whole := trimPartialRune(text); utf8.ValidString(whole) {
+		text = whole
+	} else if t, err := charmap.Windows1252.NewDecoder().String(text); err == nil {
+		text = t
+	}
+	return strings.ToValidUTF8(trimPartialRune(text[:min(len(text), MaxAsk)]), "?")
+}
+
+// trimPartialRune removes an incomplete UTF-8 sequence from the end of a truncated text.
+func trimPartialRune(text string) string {
+	for n := 1; n < utf8.UTFMax && n <= len(text); n++ {
+		if last := text[len(text)-n:]; utf8.RuneStart(last[0]) {
+			if !utf8.FullRuneInString(last) {
+				return text[:len(text)-n]
+			}
+			break
+		}
+	}
+	return text
+}

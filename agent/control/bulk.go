@@ -1,0 +1,200 @@
+package control
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// An OrderAgent is an Agent that applies many changes in one request.
+type OrderAgent interface {
+	Orders(actor string, list []Order) (Ordered, error)
+}
+
+// Order is one change in a bulk request. The body of POST /v1/orders is a stream of JSON objects such as:
+//
+//	{"kind":"block","prefix":"192.0.2.7/32","until":"2026-12-30T12:00:00Z","reason":"spam run"}
+type Order struct {
+	Kind   block.Kind   `json:"kind"` // block, allow, clear or disallow
+	Prefix netip.Prefix `json:"prefix"`
+	// For is the duration of a block, an allow or an unblock's grace period; "forever" means no expiry. Until gives the
+	// expiry as a time instead. If neither is set, a block lasts for the configured time, an allow is permanent, and a
+	// grace period lasts an hour.
+	For    string    `json:"for,omitempty"`
+	Until  time.Time `json:"until,omitzero"`
+	Reason string    `json:"reason,omitempty"`
+	// Scope applies to blocks only; "mx" leaves the submission ports open. By default all ports are closed, as for any
+	// manual block.
+	Scope block.Scope `json:"scope,omitzero"`
+	// SkipKnown skips a block that would affect a sender whose mail this host has accepted.
+	SkipKnown bool `json:"skip_known,omitempty"`
+
+	duration time.Duration // parsed value of For
+}
+
+// End returns the expiry of the order, or the zero time if it has none. defaultBlock is the configured duration of a
+// block.
+func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
+	switch {
+	case !o.Until.IsZero():
+		return o.Until
+	case o.For == "forever":
+		return time.Time{}
+	case o.For != "":
+		return now.Add(o.duration)
+	case o.Kind == block.Block:
+		return now.Add(defaultBlock)
+	case o.Kind == block.Clear:
+		return now.Add(time.Hour)
+	}
+	return time.Time{}
+}
+
+// validate returns an error if the order is invalid, and parses For.
+func (o *Order) validate() error {
+	if !o.Prefix.IsValid() || o.Kind == 0 || o.Kind > block.Disallow {
+		return errors.New("it needs a kind and a prefix")
+	}
+	if o.Scope != 0 && (o.Kind != block.Block || o.Scope == block.ScopeSubmission) {
+		return errors.New("only a block has a scope, mx or all")
+	}
+	if len(o.Reason) > maxReasonLen {
+		return errors.New(reasonTooLong)
+	}
+	if o.For == "" || o.For == "forever" {
+		return nil
+	}
+	d, err := block.ParseDuration(o.For)
+	if o.duration = d; err == nil && d == 0 && o.Kind != block.Clear {
+		err = errors.New("0 is no time")
+	}
+	return err
+}
+
+// OrderSummary is the response to POST /v1/orders.
+type Ordered struct {
+	Done      int       `json:"done"`
+	Cancelled int       `json:"cancelled,omitempty"` // blocks cancelled by unblocks
+	Ended     int       `json:"ended,omitempty"`     // orders that had already expired
+	Refused   int       `json:"refused,omitempty"`
+	Why       []Refusal `json:"why,omitempty"` // details of the first 100 rejected orders
+
+	// KnownSenders counts the senders that are now blocked although their mail was accepted before. Known lists up to
+	// 100 of them.
+	KnownSenders int            `json:"known_senders,omitempty"`
+	Known        []netip.Prefix `json:"known,omitempty"`
+
+	// Skipped counts the blocks that were skipped because of SkipKnown. SkippedKnown lists up to 100 of them.
+	Skipped      int            `json:"skipped,omitempty"`
+	SkippedKnown []netip.Prefix `json:"skipped_known,omitempty"`
+	// Unchecked is set if the blocks were not checked against known senders, which requires a running agent.
+	Unchecked bool `json:"unchecked,omitempty"`
+
+	Cluster *Confirmation `json:"cluster,omitempty"` // set in a cluster if the orders included an unblock
+}
+
+// Add accumulates the result of a later request into o.
+func (o *Ordered) Add(more *Ordered) {
+	o.Done, o.Cancelled, o.Ended, o.Refused = o.Done+more.Done, o.Cancelled+more.Cancelled, o.Ended+more.Ended, o.Refused+more.Refused
+	o.KnownSenders, o.Skipped, o.Unchecked = o.KnownSenders+more.KnownSenders, o.Skipped+more.Skipped, o.Unchecked || more.Unchecked
+	o.Why, o.Known, o.SkippedKnown = append(o.Why, more.Why...), append(o.Known, more.Known...), append(o.SkippedKnown, more.SkippedKnown...)
+	if o.Cluster == nil || more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
+		o.Cluster = more.Cluster
+	}
+}
+
+// Refusal describes an order that was rejected.
+type Refusal struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Error  string       `json:"error"`
+	Hint   string       `json:"hint,omitempty"`
+}
+
+const (
+	maxOrders     = 200_000 // twice block.MaxManual, the limit of a cluster
+	maxOrdersSize = 128 << 20
+)
+
+// registerOrderRoute adds POST /v1/orders if the agent implements OrderAgent.
+func (s *Server) registerOrderRoute(mux *http.ServeMux) {
+	agent, ok := s.agent.(OrderAgent)
+	if !ok {
+		return
+	}
+	mux.HandleFunc("POST /v1/orders", func(w http.ResponseWriter, r *http.Request) {
+		s.serveBulk(w, r, func() (any, error) {
+			list, err := readOrders(http.MaxBytesReader(w, r.Body, maxOrdersSize))
+			if err != nil {
+				return nil, err
+			}
+			if clientDisconnected(r.Context()) {
+				return nil, errClientDisconnected
+			}
+			actor := credsFromContext(r.Context()).String()
+			if !slices.ContainsFunc(list, func(o Order) bool { return o.Kind == block.Clear }) {
+				return agent.Orders(actor, list)
+			}
+			var sum Ordered
+			confirmation, err := s.applyAndConfirm(r.Context(), func() (err error) {
+				sum, err = agent.Orders(actor, list)
+				return err
+			})
+			sum.Cluster = confirmation
+			return sum, err
+		})
+	})
+}
+
+// These are the timeouts for bulk requests. The read timeout stops an endless body from holding a slot. The write
+// timeout is longer, so that the client still receives the error.
+const (
+	bulkWriteTimeout = 2 * time.Minute
+	bulkReadTimeout  = 30 * time.Second
+)
+
+// serveBulk handles a request that uploads or processes a large list. It takes a slot from the response limiter and
+// extends the connection's deadlines.
+func (s *Server) serveBulk(w http.ResponseWriter, r *http.Request, answer func() (any, error)) {
+	release, err := s.limiter.acquire(r.Context())
+	if err != nil {
+		s.reply(w, nil, err)
+		return
+	}
+	defer release()
+	c, now := http.NewResponseController(w), time.Now()
+	_, _ = c.SetReadDeadline(now.Add(bulkReadTimeout)), c.SetWriteDeadline(now.Add(bulkWriteTimeout))
+	v, err := answer()
+	s.reply(w, v, err)
+}
+
+func readOrders(body io.Reader) (list []Order, err error) {
+	d := json.NewDecoder(bufio.NewReaderSize(body, 64<<10))
+	d.DisallowUnknownFields()
+	for {
+		var o Order
+		err := d.Decode(&o)
+		switch {
+		case errors.Is(err, io.EOF):
+			if len(list) == 0 {
+				return nil, badRequest("there is no order", "")
+			}
+			return list, nil
+		case err != nil:
+			return nil, badRequest(fmt.Sprintf("order %d: %s", len(list)+1, truncateError(err)), "nothing was done")
+		case len(list) == maxOrders:
+			return nil, badRequest(fmt.Sprintf("there are more than %d orders", maxOrders), "give long lists of addresses as a feed")
+		}
+		if err := o.validate(); err != nil {
+			return nil, badRequest(fmt.Sprintf("order %d: %v", len(list)+1, err), "nothing was done")
+		}
+		list = append(list, o)
+	}
+}

@@ -1,0 +1,113 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// MaxComplaint is the number of bytes of a message that are read for a complaint. Clients can truncate the rest.
+const MaxComplaint = 1 << 20
+
+const (
+	maxReporterLen   = 320              // maximum length of a reporter's name in bytes
+	complaintTimeout = 20 * time.Second // after this time, the complaint is processed in the background
+)
+
+// ComplainSocket returns the socket for scripts that forward users' spam complaints. It is in the same directory as the
+// control socket.
+func ComplainSocket(control string) Socket {
+	return Socket{filepath.Join(filepath.Dir(control), "complain.sock"), "mxshield-complain", &complaintRights}
+}
+
+// complaintRights permits only the submission of complaints.
+var complaintRights = Rights{
+	routes:    []string{"POST /v1/complain"},
+	deniedErr: Error{Status: http.StatusForbidden, Text: "on this socket you may only complain", Hint: "all else takes root or a member of the group mxshield"},
+}
+
+// Complaint is a user's report of unwanted mail from a source. It has either an Address or a Text, which is the message
+// itself, a message with it attached, or a report in the Abuse Reporting Format (RFC 5965).
+//
+// It is sent as POST /v1/complain?reporter=NAME&address=ADDR&not_spam=1&later=1, with the text as the body.
+type Complaint struct {
+	Address  netip.Addr
+	Text     []byte
+	Reporter string // the complaining user; empty means the calling user
+	NotSpam  bool   // withdraws an earlier complaint
+	Later    bool   // respond without waiting for the log search
+}
+
+// ComplaintResult is the response to POST /v1/complain.
+type Complained struct {
+	Words     string       `json:"words"`
+	Source    netip.Prefix `json:"source,omitzero"`
+	Reporters int          `json:"reporters,omitempty"` // users that complained about the source within a day
+	Blocked   bool         `json:"blocked,omitempty"`   // whether the source is blocked
+	Login     string       `json:"login,omitempty"`     // for a feedback loop report, the account that sent the message
+}
+
+// Complaints holds the complaint statistics in a Status.
+type Complaints struct {
+	Counted uint64            `json:"counted"`           // complaints counted since the agent started
+	Sources int               `json:"sources"`           // sources with a complaint within the last day
+	Reports uint64            `json:"reports,omitempty"` // feedback loop reports about local users since the agent started
+	Refused map[string]uint64 `json:"refused,omitempty"` // rejected complaints by reason, since the agent started
+	Waiting int               `json:"waiting,omitempty"` // complaints queued for a log search
+}
+
+// A ComplaintAgent is an [Agent] that accepts spam complaints.
+type ComplaintAgent interface {
+	// Complain processes a complaint. actor is the calling user.
+	Complain(ctx context.Context, actor string, c Complaint) (Complained, error)
+}
+
+// registerComplaintRoute adds POST /v1/complain if the agent implements ComplaintAgent.
+func (s *Server) registerComplaintRoute(mux *http.ServeMux) {
+	agent, ok := s.agent.(ComplaintAgent)
+	if !ok {
+		return
+	}
+	mux.HandleFunc("POST /v1/complain", func(w http.ResponseWriter, r *http.Request) {
+		c, err := readComplaint(r)
+		if err != nil {
+			s.reply(w, nil, err)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), complaintTimeout)
+		defer cancel()
+		v, err := agent.Complain(ctx, credsFromContext(r.Context()).String(), c)
+		s.reply(w, v, err)
+	})
+}
+
+func readComplaint(r *http.Request) (c Complaint, err error) {
+	q := r.URL.Query()
+	c = Complaint{Reporter: strings.TrimSpace(q.Get("reporter")), NotSpam: q.Get("not_spam") == "1", Later: q.Get("later") == "1"}
+	if len(c.Reporter) > maxReporterLen {
+		return c, badRequest("the name of the reporter is too long", fmt.Sprintf("at most %d bytes", maxReporterLen))
+	}
+	if t := q.Get("address"); t != "" {
+		p, err := parsePrefix(t)
+		if err != nil {
+			return c, err
+		}
+		if !p.IsSingleIP() {
+			return c, badRequest(p.String()+" is no single address", "complain about the address that the mail came from")
+		}
+		c.Address = p.Addr()
+		return c, nil
+	}
+	if c.Text, err = io.ReadAll(io.LimitReader(r.Body, MaxComplaint)); err != nil {
+		return c, badRequest("read the complaint: "+truncateError(err), "")
+	}
+	if len(strings.TrimSpace(string(c.Text[:min(len(c.Text), 1000)]))) == 0 {
+		return c, badRequest("the complaint is empty", "an address, or a mail with its header")
+	}
+	return c, nil
+}

@@ -1,0 +1,83 @@
+package control
+
+import (
+	"net/http"
+	"net/netip"
+	"path/filepath"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A blocked sender receives a URL with a token. This file defines the requests that the self-service delisting page at
+// that URL may send to the agent.
+
+// SenderSocket returns the socket for the self-service delisting page, in the same directory as the control socket. A
+// process with access to it can query whether and why any address is blocked, and unblock ten known senders per day.
+func SenderSocket(control string) Socket {
+	return Socket{filepath.Join(filepath.Dir(control), "sender.sock"), "mxshield-sender", &senderPageRights}
+}
+
+// senderPageRights permits querying and delisting the block that a token identifies, and the requests of the public
+// start page.
+var senderPageRights = Rights{
+	routes:    []string{"POST /v1/own-block", "POST /v1/own-block/end", "POST /v1/own-block/check", "GET /v1/policy", "POST /v1/policy/message", "POST /v1/policy/visitor"},
+	deniedErr: Error{Status: http.StatusForbidden, Text: "the page for blocked senders may not do this"},
+}
+
+// TokenRequest carries the token, which is the last path element of a delisting URL.
+type TokenRequest struct {
+	Token string `json:"token"`
+}
+
+// OwnBlock is the information about a block that is disclosed to the blocked sender. It identifies no operator and no
+// recipient.
+type OwnBlock struct {
+	Source  netip.Prefix `json:"source"`
+	Now     time.Time    `json:"now"`
+	Blocked bool         `json:"blocked"`          // if false, the remaining fields are empty
+	Passes  bool         `json:"passes,omitempty"` // whether mail passes anyway, because the shield is off or in a dry run
+	Network netip.Prefix `json:"network,omitzero"` // the blocked network; zero if only the source is blocked
+	Cause   block.Cause  `json:"cause,omitzero"`
+	Since   time.Time    `json:"since,omitzero"`
+	Until   time.Time    `json:"until,omitzero"` // expiry of the block; zero means never
+	Stays   Stays        `json:"stays,omitempty"`
+	Contact string       `json:"contact,omitempty"` // the operator's contact details from the config
+}
+
+// DelistDenial is the reason why a sender cannot lift its own block. It is empty if self-service delisting is possible.
+type Stays string
+
+// These are the values of DelistDenial. Clients should treat unknown values like StaysUnknown.
+const (
+	StaysByHand  Stays = "by_hand" // the block is manual, so only an operator can lift it
+	StaysLogins  Stays = "logins"  // the block is for brute force and also closes the login ports
+	StaysUnknown Stays = "unknown" // no mail from the source was accepted in recent weeks
+	StaysMonth   Stays = "month"   // the network has already been delisted within the last month
+	StaysToday   Stays = "today"   // the daily limit on delistings has been reached
+)
+
+// A SenderAgent is an [Agent] that supports self-service delisting. For an unknown or expired token, its methods return
+// an [Error] with status 404.
+type SenderAgent interface {
+	// OwnBlock returns the block that token identifies.
+	OwnBlock(token string) (OwnBlock, error)
+	// EndOwnBlock lifts the block that token identifies if its Stays field is empty, and otherwise changes nothing. It
+	// returns the resulting state.
+	EndOwnBlock(token string) (OwnBlock, error)
+}
+
+// registerDelistRoutes adds the routes for self-service delisting.
+func (s *Server) registerDelistRoutes(mux *http.ServeMux) {
+	for path, f := range map[string]func(SenderAgent, string) (OwnBlock, error){
+		"/v1/own-block": SenderAgent.OwnBlock, "/v1/own-block/end": SenderAgent.EndOwnBlock,
+	} {
+		handlePost(mux, s, path, func(_ string, r TokenRequest) (any, error) {
+			a, ok := s.agent.(SenderAgent)
+			if !ok {
+				return nil, &Error{Status: http.StatusNotImplemented, Text: "this agent has no page for blocked senders"}
+			}
+			return f(a, r.Token)
+		})
+	}
+}

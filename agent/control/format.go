@@ -1,0 +1,118 @@
+package control
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// This file contains the formatting helpers that the agent and mxshieldctl share.
+
+// ShortPrefix formats a prefix, omitting the length for a single address.
+func ShortPrefix(p netip.Prefix) string {
+	if p.IsSingleIP() {
+		return p.Addr().String()
+	}
+	return p.String()
+}
+
+// LocalTime formats t in the local time zone, to the second, for comparison with log files. The zero time is "never".
+func LocalTime(t time.Time) string {
+	if t.IsZero() {
+		return "never"
+	}
+	return t.Local().Format("2006-01-02 15:04:05 MST")
+}
+
+// FormatDuration formats d without trailing zero units. Durations of an hour or more are rounded to minutes.
+func Brief(d time.Duration) string {
+	if d >= time.Hour {
+		d = d.Round(time.Minute)
+	}
+	s := d.Round(time.Second).String()
+	if strings.HasSuffix(s, "m0s") {
+		s = strings.TrimSuffix(s, "0s")
+	}
+	if strings.HasSuffix(s, "h0m") {
+		s = strings.TrimSuffix(s, "0m")
+	}
+	return s
+}
+
+// FormatClock formats t for use in a sentence: to the minute, and without the date if that is today.
+func Clock(t, now time.Time) string {
+	t, now = t.Local(), now.Local()
+	if t.Format(time.DateOnly) == now.Format(time.DateOnly) {
+		return t.Format("15:04")
+	}
+	return t.Format("15:04 on 2006-01-02")
+}
+
+// DescribeScope describes the ports that a block of scope s closes, for when the port numbers are unknown. See
+// [Ports.ClosedBy].
+func PortWords(s block.Scope) string {
+	if s == block.ScopeAll {
+		return "all shielded ports"
+	}
+	return "the mx ports"
+}
+
+// ClosedBy formats the ports that a block of scope s closes. It falls back to a general description if no ports are
+// known.
+func (p *Ports) ClosedBy(s block.Scope) string {
+	list := p.MX
+	if s == block.ScopeAll {
+		list = slices.Concat(p.MX, p.Submission, p.Mailbox)
+	}
+	return cmp.Or(PortList(list), PortWords(s))
+}
+
+// PortList formats ports as "port 25" or "ports 25, 465 and 587".
+func PortList(ports []uint16) string {
+	if len(ports) == 0 {
+		return ""
+	}
+	var message []string
+	for _, p := range ports {
+		message = append(message, strconv.Itoa(int(p)))
+	}
+	last := len(message) - 1
+	if last == 0 {
+		return "port " + message[0]
+	}
+	return "ports " + strings.Join(message[:last], ", ") + " and " + message[last]
+}
+
+// AddPassWarning rewords the explanation of a block while packets are not being dropped, so that a user reading only
+// the first line does not blame the block.
+func (w *Why) Passes(off, dryRun bool) {
+	if pass := PassWords(off, dryRun); pass != "" {
+		w.Words = strings.Replace(w.Words, " is BLOCKED", " would be BLOCKED", 1) + "; " + pass
+		w.Warnings = append(w.Warnings, pass)
+	}
+}
+
+// PassReason explains why packets from blocked sources currently pass: the shield is off, or this is a dry run. It
+// returns "" if they are dropped.
+func PassWords(off, dryRun bool) string {
+	switch {
+	case off:
+		return "the shield is OFF: its packets pass until `mxshieldctl on`"
+	case dryRun:
+		return "this is a dry run: its packets pass"
+	}
+	return ""
+}
+
+// Parenthesize returns h in parentheses with a leading space, or "" if h is empty.
+func InBrackets(h string) string {
+	if h == "" {
+		return ""
+	}
+	return " (" + h + ")"
+}

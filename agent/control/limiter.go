@@ -1,0 +1,93 @@
+package control
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/door"
+)
+
+// An operator locked out of the mail server must be able to run `off`, however many other clients are connected and
+// stalled. Package door evicts stalled connections, and these constants limit how many large responses are in progress.
+const (
+	maxConns          = 64
+	maxLargeResponses = 2           // large responses that are built and sent concurrently
+	maxQueuedRequests = 40          // requests queued for a large response; less than maxConns
+	slowReaderTimeout = time.Second // how long a large response may stall while others are queued
+)
+
+// identifyCaller groups connections by UID, so that a user who occupies all slots is evicted first.
+func identifyCaller(c net.Conn) (door.Caller, bool) {
+	p, user := connCreds(c), "unknown"
+	if p.known {
+		user = strconv.FormatUint(uint64(p.uid), 10)
+	}
+	return door.Caller{Net: user, Host: user}, true
+}
+
+type connKey struct{}
+
+// responseLimiter is a semaphore that limits concurrent large responses, because each holds about 30 MB until it has
+// been sent completely.
+type responseLimiter struct {
+	slots   chan struct{}
+	waiting atomic.Int32
+
+	mu      sync.Mutex
+	readers map[*door.Conn]struct{} // connections that are receiving a large response
+}
+
+func newResponseLimiter() *responseLimiter {
+	return &responseLimiter{slots: make(chan struct{}, maxLargeResponses), readers: map[*door.Conn]struct{}{}}
+}
+
+// acquire waits for a free slot. The caller must call release once the response has been sent.
+func (l *responseLimiter) acquire(ctx context.Context) (release func(), err error) {
+	busy := &Error{Status: http.StatusServiceUnavailable, Text: "too many long answers are asked for at once", Hint: "try again in a moment; `status`, `why`, `unblock` and `off` are answered meanwhile"}
+	defer l.waiting.Add(-1)
+	if l.waiting.Add(1) > maxQueuedRequests {
+		return nil, busy
+	}
+	for {
+		select {
+		case l.slots <- struct{}{}:
+			return l.trackReader(ctx), nil
+		case <-ctx.Done():
+			return nil, busy
+		case <-time.After(slowReaderTimeout):
+			l.closeSlowReaders()
+		}
+	}
+}
+
+func (l *responseLimiter) trackReader(ctx context.Context) (release func()) {
+	c, ok := ctx.Value(connKey{}).(*door.Conn)
+	if !ok { // requests in tests have no connection
+		return func() { <-l.slots }
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.readers[c] = struct{}{}
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.readers, c)
+		<-l.slots
+	}
+}
+
+// closeSlowReaders closes the connections whose large response has been unread for slowReaderTimeout.
+func (l *responseLimiter) closeSlowReaders() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for c := range l.readers {
+		if c.Unread() >= slowReaderTimeout {
+			c.Close()
+		}
+	}
+}

@@ -1,0 +1,42 @@
+package control
+
+import (
+	"fmt"
+	"net/url"
+	"strconv"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A LiveAgent is an [Agent] with a status summary that is cheap enough to poll every second.
+type LiveAgent interface {
+	Live(newest int) Live
+}
+
+// Live is the status summary that a live display shows along with [Top].
+type Live struct {
+	Node     string   `json:"node"`
+	DryRun   bool     `json:"dry_run"`
+	Off      *Off     `json:"off,omitempty"`      // set while `off` has disabled dropping
+	Dropped  uint64   `json:"dropped"`            // packets dropped since the BPF maps were created
+	Blocks   int      `json:"blocks"`             // number of active blocks
+	Newest   []Listed `json:"newest"`             // the newest blocks, excluding feeds
+	Behind   []Input  `json:"behind,omitempty"`   // log inputs that are unreadable or lagging
+	Warnings []string `json:"warnings,omitempty"` // same as Status.Warnings
+}
+
+// addLiveData sets t.Live if the query has the "newest" parameter. Older agents ignore the parameter and omit Live.
+func (s *Server) addLiveData(t *Top, q url.Values) error {
+	if !q.Has("newest") {
+		return nil
+	}
+	newest, err := strconv.Atoi(q.Get("newest"))
+	if err != nil || newest < 0 || newest > block.MaxLatest {
+		return badRequest(fmt.Sprintf("newest %.20q is out of range", q.Get("newest")), fmt.Sprintf("0 to %d", block.MaxLatest))
+	}
+	if a, ok := s.agent.(LiveAgent); ok {
+		live := a.Live(newest)
+		t.Live = &live
+	}
+	return nil
+}

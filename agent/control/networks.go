@@ -1,0 +1,181 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A NetworkAgent is an [Agent] that aggregates blocks and known senders by network.
+type NetworkAgent interface {
+	// Groups counts the blocks that q selects, grouped by one of Groupings.
+	Groups(q block.Query, by, sort string, limit int) (Groups, error)
+	// Writers returns the known senders whose mail would be lost if a prefix or AS were blocked.
+	Writers(ctx context.Context, of Area) (Writers, error)
+	// BlockAS blocks all networks of an autonomous system. If d is 0, the agent's default duration applies.
+	BlockAS(actor string, as uint32, d time.Duration, forever bool, reason string) (ASDone, error)
+}
+
+// Groupings lists the keys by which blocks can be grouped.
+var Groupings = []string{"net", "as", "country", "cause"}
+
+// GroupOrders lists the keys by which groups can be sorted, in descending order.
+var GroupOrders = []string{"blocks", "drops", "senders"}
+
+// Groups is the response to GET /v1/groups, which `mxshieldctl list --by` uses.
+type Groups struct {
+	By      string  `json:"by"`
+	Groups  []Group `json:"groups"`
+	Blocks  int     `json:"blocks"` // total over all groups
+	Drops   uint64  `json:"drops"`
+	LeftOut int     `json:"left_out,omitempty"` // number of groups omitted from Groups
+}
+
+// Group aggregates the blocks of one network, AS, country or cause. The AS and country are empty if no database has
+// them.
+type Group struct {
+	Network netip.Prefix `json:"network,omitzero"`
+	Rest    bool         `json:"rest,omitempty"` // whether subnets that form their own groups are excluded
+	Owner
+	Cause block.Cause `json:"cause,omitzero"`
+
+	Blocks int     `json:"blocks"`
+	Drops  uint64  `json:"drops"`         // packets dropped because of these blocks
+	Known  int     `json:"known_senders"` // known senders in the group, blocked or not; for a cause, only blocked ones
+	Share  float64 `json:"share"`         // fraction of all blocks, from 0 to 1
+}
+
+// Owner identifies the AS and country of a network, according to the local databases.
+type Owner struct {
+	AS      uint32 `json:"as,omitempty"`
+	Name    string `json:"as_name,omitempty"`
+	Country string `json:"country,omitempty"` // two-letter country code
+}
+
+// Words returns the AS and country as text, or "" if both are unknown.
+func (o *Owner) Words() string {
+	if o == nil {
+		return ""
+	}
+	switch as := strings.TrimSpace(fmt.Sprintf("AS%d %s", o.AS, o.Name)); {
+	case o.AS == 0 && o.Country == "":
+		return ""
+	case o.AS == 0:
+		return o.Country
+	case o.Country == "":
+		return as
+	default:
+		return as + ", " + o.Country
+	}
+}
+
+// NetworkSelector selects a prefix or, if Prefix is invalid, an AS.
+type Area struct {
+	Prefix netip.Prefix
+	AS     uint32
+}
+
+// KnownSenders summarizes the senders in a prefix or AS whose mail was accepted in the last four weeks.
+type Writers struct {
+	Senders int       `json:"known_senders"`
+	Last    time.Time `json:"last,omitzero"` // day of the last accepted message
+	Latest  []Writer  `json:"latest,omitempty"`
+
+	// Name and Networks are set only if an AS was queried.
+	Name     string `json:"as_name,omitempty"`
+	Networks int    `json:"networks,omitempty"`
+}
+
+// KnownSender is a source whose mail was recently accepted.
+type Writer struct {
+	Source netip.Prefix `json:"source"`
+	Name   string       `json:"name,omitempty"` // forward-confirmed reverse DNS name
+	Days   int          `json:"days"`           // number of days with accepted mail
+	Last   time.Time    `json:"last"`
+}
+
+// ASRequest is the body of POST /v1/as, which blocks all networks of an AS.
+type ASRequest struct {
+	AS     uint32 `json:"as"`
+	For    string `json:"for,omitempty"`
+	Reason string `json:"reason,omitempty"`
+}
+
+// ASDone is the response to POST /v1/as. The networks of the AS are blocked as a single feed, which Feed describes.
+type ASDone struct {
+	FeedDone
+	AS   uint32 `json:"as"`
+	Name string `json:"as_name,omitempty"`
+}
+
+// registerNetworkRoutes adds the routes for groups, known senders and AS blocks if the agent implements NetworkAgent.
+func (s *Server) registerNetworkRoutes(mux *http.ServeMux) {
+	agent, ok := s.agent.(NetworkAgent)
+	if !ok {
+		return
+	}
+	mux.HandleFunc("GET /v1/groups", func(w http.ResponseWriter, r *http.Request) {
+		s.serveBulk(w, r, func() (any, error) { return queryGroups(agent, r.URL.Query()) })
+	})
+	mux.HandleFunc("GET /v1/writers", func(w http.ResponseWriter, r *http.Request) {
+		s.serveBulk(w, r, func() (any, error) {
+			of, err := parseNetworkSelector(r.URL.Query())
+			if err != nil {
+				return nil, err
+			}
+			return agent.Writers(r.Context(), of)
+		})
+	})
+	handlePostWithCreds(mux, s, "/v1/as", func(ctx context.Context, by clientCreds, r ASRequest) (any, error) {
+		b := BlockRequest{For: r.For, Reason: r.Reason}
+		d, forever, err := b.parseDuration()
+		if err != nil {
+			return nil, err
+		}
+		if r.AS == 0 {
+			return nil, invalidASError("0")
+		}
+		return agent.BlockAS(by.String(), r.AS, d, forever, r.Reason)
+	})
+}
+
+func queryGroups(agent NetworkAgent, q url.Values) (any, error) {
+	by, sort := q.Get("by"), q.Get("sort")
+	if !slices.Contains(Groupings, by) {
+		return nil, badRequest(fmt.Sprintf("blocks cannot be counted by %.40q", by), "by one of "+strings.Join(Groupings, ", "))
+	}
+	if sort != "" && !slices.Contains(GroupOrders, sort) {
+		return nil, badRequest(fmt.Sprintf("groups cannot be sorted by %.40q", sort), "by one of "+strings.Join(GroupOrders, ", "))
+	}
+	bq, err := parseListQuery(q)
+	if err != nil {
+		return nil, err
+	}
+	limit := bq.Limit
+	bq.Limit = 0
+	return agent.Groups(bq, by, sort, limit)
+}
+
+func parseNetworkSelector(q url.Values) (of Area, err error) {
+	if t := q.Get("as"); t != "" {
+		n, err := strconv.ParseUint(t, 10, 32)
+		if err != nil || n == 0 {
+			return of, invalidASError(t)
+		}
+		return Area{AS: uint32(n)}, nil
+	}
+	of.Prefix, err = parsePrefix(q.Get("prefix"))
+	return of, err
+}
+
+func invalidASError(t string) error {
+	return badRequest(fmt.Sprintf("%.40q is no number of an AS", t), "for example 64496")
+}

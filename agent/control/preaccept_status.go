@@ -1,0 +1,20 @@
+package control
+
+// PreAcceptStatus is the status of dns.before_accept, which delays the first SYN of a new source until the DNSBLs have
+// responded. The counters start when the agent starts.
+type Hold struct {
+	IPv4       bool    `json:"ipv4"`          // whether new IPv4 sources are delayed
+	IPv6       bool    `json:"ipv6"`          // whether new IPv6 sources are delayed
+	Why        string  `json:"why,omitempty"` // reason why no source is delayed
+	Points     float64 `json:"points"`        // minimum DNSBL score that causes a block
+	Budget     int     `json:"budget"`        // maximum number of first SYNs delayed per second
+	Held       uint64  `json:"held"`          // number of first SYNs delayed
+	Listed     uint64  `json:"listed"`        // sources blocked before their connection was accepted
+	Clean      uint64  `json:"clean"`         // sources admitted because their DNSBL score was too low
+	Unanswered uint64  `json:"unanswered"`    // sources admitted because the lookup timed out
+	Spared     uint64  `json:"spared"`        // sources admitted as known senders or by a never-block rule
+	Busy       uint64  `json:"busy"`          // sources admitted without a lookup because of overload
+	Untold     uint64  `json:"untold"`        // sources not delayed because the agent was too slow
+	Known      int     `json:"known"`         // number of known senders, which are never delayed
+	Millis     float64 `json:"ms"`            // smoothed lookup latency in milliseconds
+}

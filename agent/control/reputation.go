@@ -1,0 +1,131 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+// An OwnAgent is an [Agent] that reports details about one of the site's own addresses. GET
+// /v1/reputation?address=192.0.2.25 returns them in "about".
+type OwnAgent interface {
+	AboutOwn(ctx context.Context, a netip.Addr) (AboutOwn, error)
+}
+
+// These are the values of the Fit fields, which rate whether an address is suitable for a customer. Clients should
+// treat unknown values like FitUnknown.
+const (
+	FitYes     = "yes"
+	FitWait    = "wait" // the address was listed until recently
+	FitNo      = "no"   // the address is currently listed
+	FitUnknown = "unknown"
+)
+
+// OwnAddressDetails holds the facts to check before one of the site's own addresses is assigned to a customer or used
+// to send mail.
+type AboutOwn struct {
+	Address netip.Addr `json:"address"` // for IPv6, the address that represents its /64
+	Fit     string     `json:"fit"`     // whether the address is suitable for a customer
+	Words   string     `json:"words"`   // Fit as a sentence, including past listings
+	Watched []Period   `json:"watched"` // periods with DNSBL results; nothing is known about the gaps
+	Mail    []YearMail `json:"mail,omitempty"`
+	RDNS    string     `json:"rdns"` // reverse DNS result: verified, none, mismatch or temporary
+	Names   []Name     `json:"names,omitempty"`
+	Sends   bool       `json:"sends"` // whether the local MTA sends from the address; Helo and SPF require this
+	Helo    *OwnHelo   `json:"helo,omitempty"`
+	SPF     []OwnSPF   `json:"spf,omitempty"`
+}
+
+// Period is a time interval.
+type Period struct {
+	From  time.Time `json:"from"`
+	Until time.Time `json:"until"`
+}
+
+// YearMail is the number of messages accepted from one of the site's own addresses in a year (UTC).
+type YearMail struct {
+	Year     int `json:"year"`
+	Messages int `json:"messages"`
+}
+
+// OwnHelo is the name that the local MTA sends in HELO and EHLO.
+type OwnHelo struct {
+	Name string `json:"name"`
+	Fits string `json:"fits"` // whether the name resolves to the address: yes, no or unknown
+}
+
+// OwnSPF is the SPF result of an address for one of the site's domains.
+type OwnSPF struct {
+	Domain string `json:"domain"`
+	Result string `json:"result"`        // per RFC 7208, section 2.6: pass, fail, softfail, neutral, none, temperror, permerror
+	Why    string `json:"why,omitempty"` // explanation of an error result
+}
+
+// OwnListing is a period during which a DNSBL listed one of the site's own addresses.
+type OwnListing struct {
+	Address netip.Addr   `json:"address"`
+	List    string       `json:"list"`
+	From    time.Time    `json:"from"`
+	Until   time.Time    `json:"until"`          // for an open listing, the last time it was observed
+	Open    bool         `json:"open,omitempty"` // whether no delisting has been observed
+	Codes   []netip.Addr `json:"codes,omitempty"`
+	Words   string       `json:"words,omitempty"`
+}
+
+// handleReputation serves GET /v1/reputation. If the query specifies an address, it also runs DNS checks on that
+// address.
+func (s *Server) handleReputation(w http.ResponseWriter, r *http.Request) {
+	a, limit, err := parseReputationQuery(r.URL.Query())
+	var about *AboutOwn
+	if own, ok := s.agent.(OwnAgent); ok && err == nil && a.IsValid() {
+		about, err = s.lookupOwnAddress(r.Context(), own, a)
+	}
+	if err != nil {
+		s.reply(w, nil, err)
+		return
+	}
+	release, err := s.limiter.acquire(r.Context())
+	if err != nil {
+		s.reply(w, nil, err)
+		return
+	}
+	defer release()
+	rep, err := s.agent.Reputation(a, limit)
+	rep.About = about
+	s.reply(w, rep, err)
+}
+
+func (s *Server) lookupOwnAddress(ctx context.Context, agent OwnAgent, a netip.Addr) (*AboutOwn, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	release, err := s.acquireLookupSlot(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	about, err := agent.AboutOwn(ctx, a)
+	return &about, err
+}
+
+func parseReputationQuery(q url.Values) (a netip.Addr, limit int, err error) {
+	limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100"))
+	if err != nil || limit < 0 || limit > maxEvents {
+		return a, 0, badRequest(fmt.Sprintf("limit %.20q is out of range", q.Get("limit")), fmt.Sprintf("0 to %d", maxEvents))
+	}
+	if t := q.Get("address"); t != "" {
+		p, err := parsePrefix(t)
+		if err != nil {
+			return a, 0, err
+		}
+		if !p.IsSingleIP() {
+			return a, 0, badRequest(p.String()+" is no single address", "an address, or nothing for all")
+		}
+		a = p.Addr()
+	}
+	return a, limit, nil
+}

@@ -1,0 +1,125 @@
+package control
+
+import (
+	"bufio"
+	"encoding/json"
+	"io"
+	"net/http"
+	"runtime/debug"
+)
+
+// writeJSON produces the same output as json.Encoder, but streams the rows of large responses one by one, whereas an
+// Encoder buffers the whole text.
+func writeJSON(to io.Writer, v any) error {
+	w := &rowWriter{w: bufio.NewWriter(to)}
+	switch v := v.(type) {
+	case List:
+		w.writeString(`{"entries":`)
+		writeRows(w, v.Entries)
+		w.writeString(`,"total":`)
+		w.writeValue(v.Total)
+		if v.LeftOut > 0 {
+			w.writeString(`,"left_out":`)
+			w.writeValue(v.LeftOut)
+		}
+		if v.Next != "" {
+			w.writeString(`,"next":`)
+			w.writeValue(v.Next)
+		}
+		w.writeString("}\n")
+	case Reputation:
+		w.writeString(`{"now":`)
+		w.writeValue(v.Now)
+		w.writeString(`,"own":`)
+		writeRows(w, v.Own)
+		w.writeString(`,"events":`)
+		writeRows(w, v.Events)
+		w.writeString(`,"listings":`)
+		writeRows(w, v.Listings)
+		if v.About != nil {
+			w.writeString(`,"about":`)
+			w.writeValue(v.About)
+		}
+		w.writeString("}\n")
+	default:
+		w.writeValue(v)
+		w.writeString("\n")
+	}
+	if w.err != nil {
+		return w.err
+	}
+	return w.w.Flush()
+}
+
+// rowWriter writes JSON fragments and stops at the first error, which it retains.
+type rowWriter struct {
+	w   *bufio.Writer
+	err error
+}
+
+func (w *rowWriter) writeString(s string) {
+	if w.err == nil {
+		_, w.err = w.w.WriteString(s)
+	}
+}
+
+func (w *rowWriter) writeValue(v any) {
+	if w.err != nil {
+		return
+	}
+	b, err := json.Marshal(v)
+	if w.err = err; err == nil {
+		_, w.err = w.w.Write(b)
+	}
+}
+
+func writeRows[T any](w *rowWriter, list []T) {
+	if list == nil {
+		w.writeString("null")
+		return
+	}
+	w.writeString("[")
+	for i := range list {
+		if w.err != nil {
+			return // skip the remaining rows after a write error
+		}
+		if i > 0 {
+			w.writeString(",")
+		}
+		w.writeValue(&list[i])
+	}
+	w.writeString("]")
+}
+
+func (s *Server) reply(w http.ResponseWriter, v any, err error) {
+	w.Header().Set("Content-Type", "application/json")
+	if err != nil {
+		e := toAPIError(err)
+		w.WriteHeader(e.Status)
+		v = e
+	}
+	if err := writeJSON(w, v); err != nil {
+		s.log.Debug("answer a control request", "error", err)
+	}
+}
+
+// recoverPanics is middleware that turns a panic in a handler into a 500 response. The agent must keep running, because
+// it protects the host.
+func (s *Server) recoverPanics(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			p := recover()
+			if p == nil {
+				return
+			}
+			what, stack := "control request "+r.Method+" "+r.URL.Path, debug.Stack()
+			s.log.Error("a control request made the agent panic; it goes on", "request", r.Method+" "+r.URL.Path, "panic", p, "stack", string(stack))
+			if s.onPanic != nil {
+				(*s.onPanic)(what, p, stack)
+			}
+			// If part of the response has already been sent, the client sees a truncated response.
+			s.reply(w, nil, &Error{Status: http.StatusInternalServerError, Text: "the agent made a mistake over this request and goes on", Hint: "its log says more (journalctl -u mxshield-agent); please report it"})
+		}()
+		next.ServeHTTP(w, r)
+	})
+}

@@ -1,0 +1,92 @@
+package control
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Much of the output contains untrusted text: file and host names, DNSBL responses and log lines. A terminal interprets
+// some characters as commands (ECMA-48: ESC and U+0080 to U+009F), and others reverse the text direction. Both programs
+// write through NewTerminalWriter, so that none of these characters reaches the terminal.
+
+// isTerminalControl reports whether r is an invisible character that affects the terminal or the surrounding text.
+func isTerminalControl(r rune) bool {
+	switch {
+	case unicode.IsControl(r), r == 0x2028, r == 0x2029: // C0, DEL, C1, and line and paragraph separators
+		return true
+	// These characters control bidirectional text.
+	case r >= 0x202a && r <= 0x202e, r >= 0x2066 && r <= 0x2069, r == 0x200e, r == 0x200f, r == 0x061c:
+		return true
+	}
+	return false
+}
+
+// escapeRune returns r as a JSON-compatible \u escape. Characters below U+0020 use Go syntax instead; they never occur
+// in JSON output, which has already escaped them.
+func escapeRune(r rune) string {
+	if r < ' ' {
+		return strings.Trim(fmt.Sprintf("%q", r), "'")
+	}
+	return fmt.Sprintf(`\u%04x`, r)
+}
+
+// Printable escapes control characters in s, including line breaks, so that s cannot control the terminal or break a
+// table layout.
+func Printable(s string) string { return escapeControls(s, "") }
+
+func escapeControls(s, except string) string {
+	if strings.IndexFunc(s, func(r rune) bool { return r == utf8.RuneError || isTerminalControl(r) }) < 0 {
+		return s
+	}
+	var b strings.Builder
+	for i, r := range s {
+		_, size := utf8.DecodeRuneInString(s[i:])
+		switch {
+		case r == utf8.RuneError && size == 1:
+			fmt.Fprintf(&b, `\x%02x`, s[i])
+		case isTerminalControl(r) && !strings.ContainsRune(except, r):
+			b.WriteString(escapeRune(r))
+		default:
+			b.WriteRune(r)
+		}
+	}
+	return b.String()
+}
+
+// NewTerminalWriter returns a writer that escapes control characters other than newlines and tabs. JSON written through
+// it keeps its value.
+func Screen(w io.Writer) io.Writer { return &terminalWriter{w: w} }
+
+type terminalWriter struct {
+	mu          sync.Mutex // many goroutines write to the agent's log
+	w           io.Writer
+	partialRune []byte // incomplete UTF-8 sequence, to be continued by the next Write
+}
+
+func (tw *terminalWriter) Write(b []byte) (int, error) {
+	tw.mu.Lock()
+	defer tw.mu.Unlock()
+	if len(tw.partialRune) == 0 && !slices.ContainsFunc(b, func(c byte) bool { return (c < ' ' || c > '~') && c != '\n' && c != '\t' }) {
+		return tw.w.Write(b) // fast path for plain ASCII, which replay writes in bulk
+	}
+	text := append(tw.partialRune, b...)
+	end := len(text)
+	for i := 1; i < utf8.UTFMax && i <= len(text); i++ {
+		if c := text[len(text)-i]; utf8.RuneStart(c) {
+			if !utf8.FullRune(text[len(text)-i:]) {
+				end -= i
+			}
+			break
+		}
+	}
+	tw.partialRune = append([]byte(nil), text[end:]...)
+	if _, err := io.WriteString(tw.w, escapeControls(string(text[:end]), "\n\t")); err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
