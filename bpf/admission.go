@@ -18,46 +18,46 @@ import (
 )
 
 const (
-	firstEventSize = 24 // struct first_event
-	maxHoldAlive   = 10 * time.Second
+	heldSYNEventSize = 24 // size of struct held_syn_event in c/syn_delay.h
+	maxHoldLease     = 10 * time.Second
 )
 
-var errNoHold = errors.New("this shield was opened without Hold")
+var errHoldDisabled = errors.New("this shield was opened without Hold")
 
-// First is a SYN that is held. Anybody can forge its source. So it may lead to a question about that address, and to
-// nothing more.
+// HeldSYN describes a first SYN that was dropped to delay its connection. Its source may be spoofed, so it may trigger
+// a lookup of that address but nothing more.
 type First struct {
 	Source netip.Addr
-	Until  time.Time // from then on the next SYN of this source passes, unless it is blocked
+	Until  time.Time // end of the delay; a later SYN passes unless the source is blocked
 }
 
-// admission tells the programs which new connections may be limited or held, and reads which were. Its maps are the
-// same in all generations of a process, so it needs no lock of the tables. Only the sources that were seen lately are
-// pinned: after a restart of the agent nobody is delayed a second time.
+// admission manages the maps that control rate limits, the first-SYN delay and admission control, and reads their
+// events. These maps are shared by all generations of a process, so it does not need the lock of the block tables. Only
+// the map of recently seen sources is pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
-	jiffies *jiffyClock
-	limits  bool // somebody may be limited, held or kept waiting
-	hold    bool
+	jiffies       *jiffyClock
+	usesAllowlist bool // whether a rate limit, the first-SYN delay or admission control is enabled
+	holdEnabled   bool
 
-	mu      sync.Mutex // guards what follows
-	closed  bool
-	maps    map[string]*ebpf.Map // of the generation in which the process began
-	mem     []byte
-	words   *shieldAdmissionValue // in mem; the programs read it at the same time
-	allowed map[netip.Prefix]struct{}
-	senders *ebpf.Map // the present table of known ones, or nil
+	mu           sync.Mutex // guards the fields below
+	closed       bool
+	maps         map[string]*ebpf.Map // maps of the process's first generation
+	mem          []byte
+	shared       *shieldAdmissionValue // points into mem, which the BPF programs read concurrently
+	allowed      map[netip.Prefix]struct{}
+	knownSenders *ebpf.Map // current map of known senders, or nil
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
-	mem, err := mapMemory(maps[shieldMapAdmission], shieldMapAdmission)
+	mem, err := mmapArray(maps[shieldMapAdmission], shieldMapAdmission)
 	if err != nil {
 		return nil, err
 	}
 	a := &admission{
-		jiffies: jiffies, limits: o.hasAllowed(), hold: o.Hold, maps: maps,
-		mem: mem, words: (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])), allowed: map[netip.Prefix]struct{}{},
+		jiffies: jiffies, usesAllowlist: o.usesAllowlist(), holdEnabled: o.Hold, maps: maps,
+		mem: mem, shared: (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])), allowed: map[netip.Prefix]struct{}{},
 	}
-	a.tellBudget(o.HoldBudget)
+	a.storeBudget(o.HoldBudget)
 	return a, nil
 }
 
@@ -65,18 +65,18 @@ func (a *admission) close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closed = true
-	a.closeSenders()
+	a.closeSenderMap()
 	_ = unix.Munmap(a.mem)
 }
 
-// setAllowed is Shield.SetAllowed.
+// setAllowed implements [Shield.SetAllowed].
 func (a *admission) setAllowed(list []netip.Prefix) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {
 		return os.ErrClosed
 	}
-	if !a.limits {
+	if !a.usesAllowlist {
 		return nil
 	}
 	m := a.maps[shieldMapAllowed]
@@ -85,8 +85,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 	for _, p := range list {
 		wanted[p] = struct{}{}
 	}
-	// First those that go: they make room for those that come. No prefix is in both lists, so none is missing for a
-	// moment.
+	// Delete before adding, to free capacity. Only unwanted prefixes are deleted, so no wanted prefix is ever missing.
 	for p := range a.allowed {
 		if _, ok := wanted[p]; ok {
 			continue
@@ -103,7 +102,7 @@ func (a *admission) setAllowed(list []netip.Prefix) error {
 		}
 		err := checkPrefix(p)
 		if err == nil {
-			err = put(m, allowedKey(p), uint32(1), "allow wider prefixes, or fewer")
+			err = putMapEntry(m, allowedKey(p), uint32(1), "allow wider prefixes, or fewer")
 		}
 		if err != nil {
 			if errs = append(errs, fmt.Errorf("allow %s: %w", p, err)); errors.Is(err, ErrFull) {
@@ -128,29 +127,29 @@ func allowedKey(p netip.Prefix) *shieldAllowedKey {
 	return k
 }
 
-// withHold runs f under the lock, if this shield can hold SYNs at all.
+// withHold calls f with the lock held. It fails if the shield is closed or Options.Hold is not set.
 func (a *admission) withHold(f func() error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {
 	case a.closed:
 		return os.ErrClosed
-	case !a.hold:
-		return errNoHold
+	case !a.holdEnabled:
+		return errHoldDisabled
 	}
 	return f()
 }
 
-// now returns the jiffies as the limits and the hold see them. Tests can stop this clock.
+// now returns the current time in jiffies, as the admission code in the kernel sees it. Tests can freeze this clock.
 func (a *admission) now() (uint64, error) {
-	if f := atomic.LoadUint64(&a.words.Frozen); f != 0 {
+	if f := atomic.LoadUint64(&a.shared.Frozen); f != 0 {
 		return f, nil
 	}
 	j, _, err := a.jiffies.read()
 	return j, err
 }
 
-// setBudget is Shield.SetHoldBudget.
+// setBudget implements [Shield.SetHoldBudget].
 func (a *admission) setBudget(perSecond int) error {
 	if err := checkHoldBudget(perSecond); err != nil {
 		return err
@@ -158,39 +157,40 @@ func (a *admission) setBudget(perSecond int) error {
 	if perSecond == 0 {
 		perSecond = defaultHoldBudget
 	}
-	return a.withHold(func() error { a.tellBudget(perSecond); return nil })
+	return a.withHold(func() error { a.storeBudget(perSecond); return nil })
 }
 
-// tellBudget tells the programs in two steps. In between they may hold one SYN more or less.
-func (a *admission) tellBudget(perSecond int) {
-	r, b := rateFor(perSecond, perSecond, a.jiffies.hz), &a.words.Budget
+// storeBudget writes the rate limit for held SYNs. The two stores are not atomic together, so the programs may hold one
+// SYN more or fewer in between.
+func (a *admission) storeBudget(perSecond int) {
+	r, b := tokenBucketParams(perSecond, perSecond, a.jiffies.hz), &a.shared.Budget
 	atomic.StoreUint64(&b.Each, r.Each)
 	atomic.StoreUint64(&b.Ahead, r.Ahead)
 }
 
-// holdUntil is Shield.HoldAlive.
-func (a *admission) holdUntil(v4, v6 time.Time) error {
+// renewHoldLease implements [Shield.HoldAlive].
+func (a *admission) renewHoldLease(v4, v6 time.Time) error {
 	return a.withHold(func() error {
 		now, err := a.now()
 		if err != nil {
 			return err
 		}
 		for i, until := range []time.Time{v4, v6} {
-			left := min(time.Until(until), maxHoldAlive)
+			left := min(time.Until(until), maxHoldLease)
 			if left <= 0 {
-				atomic.StoreUint64(&a.words.Alive[i], 0)
+				atomic.StoreUint64(&a.shared.Alive[i], 0)
 				continue
 			}
-			atomic.StoreUint64(&a.words.Alive[i], now+scale(uint64(left), a.jiffies.hz, uint64(time.Second))+1)
+			atomic.StoreUint64(&a.shared.Alive[i], now+mulDiv(uint64(left), a.jiffies.hz, uint64(time.Second))+1)
 		}
 		return nil
 	})
 }
 
-// release is Shield.Release.
+// release implements [Shield.Release].
 func (a *admission) release(addr netip.Addr) error {
 	return a.withHold(func() error {
-		m, key := a.maps[shieldMapSeen], sourceOf(addr)
+		m, key := a.maps[shieldMapSeen], sourceKey(addr)
 		var v shieldSeenValue
 		err := m.Lookup(&key, &v)
 		if err == nil {
@@ -204,10 +204,10 @@ func (a *admission) release(addr netip.Addr) error {
 	})
 }
 
-// forget is Shield.Forget.
-func (a *admission) forget(addr netip.Addr) error {
+// forgetSource implements [Shield.Forget].
+func (a *admission) forgetSource(addr netip.Addr) error {
 	return a.withHold(func() error {
-		key := sourceOf(addr)
+		key := sourceKey(addr)
 		if err := a.maps[shieldMapSeen].Delete(&key); !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return err
 		}
@@ -215,8 +215,8 @@ func (a *admission) forget(addr netip.Addr) error {
 	})
 }
 
-// known is Shield.Known. It gives back the lock now and then, since others want it too.
-func (a *admission) known(list []netip.Addr) error {
+// markSeen implements [Shield.MarkSeen]. It works in chunks, so that it does not hold the lock for long.
+func (a *admission) markSeen(list []netip.Addr) error {
 	for part := range slices.Chunk(list, 256) {
 		err := a.withHold(func() error {
 			now, err := a.now()
@@ -225,7 +225,7 @@ func (a *admission) known(list []netip.Addr) error {
 			}
 			v := shieldSeenValue{Last: now}
 			for _, addr := range part {
-				key := sourceOf(addr)
+				key := sourceKey(addr)
 				if err := a.maps[shieldMapSeen].Update(&key, &v, ebpf.UpdateAny); err != nil {
 					return fmt.Errorf("note that %s is known: %w", addr, err)
 				}
@@ -239,7 +239,7 @@ func (a *admission) known(list []netip.Addr) error {
 	return nil
 }
 
-func sourceOf(a netip.Addr) (k shieldSource) {
+func sourceKey(a netip.Addr) (k shieldSource) {
 	a = a.Unmap()
 	b := a.AsSlice()
 	k.Net[0] = binary.NativeEndian.Uint32(b)
@@ -249,9 +249,9 @@ func sourceOf(a netip.Addr) (k shieldSource) {
 	return k
 }
 
-// firstSeen is Shield.FirstSeen.
-func (a *admission) firstSeen(ctx context.Context, f func(First)) error {
-	var r *ring
+// readHeldSYNs implements [Shield.FirstSeen].
+func (a *admission) readHeldSYNs(ctx context.Context, f func(First)) error {
+	var r *ringReader
 	err := a.withHold(func() (err error) {
 		r, err = openRing(ctx, a.maps[shieldMapFirsts], shieldMapFirsts)
 		return err
@@ -259,17 +259,17 @@ func (a *admission) firstSeen(ctx context.Context, f func(First)) error {
 	if err != nil {
 		return err
 	}
-	return r.each(ctx, "first SYNs", firstEventSize, func(b []byte) error {
+	return r.forEach(ctx, "first SYNs", heldSYNEventSize, func(b []byte) error {
 		until, err := a.heldUntil(binary.NativeEndian.Uint32(b[20:]))
 		if err == nil {
-			f(First{addrOf(b, b[16] != 0), until})
+			f(First{decodeAddr(b, b[16] != 0), until})
 		}
 		return err
 	})
 }
 
-// heldUntil returns when the next SYN passes after one that was held at these jiffies. That was moments ago, so the low
-// half of the jiffies is enough.
+// heldUntil returns the end of the delay for a SYN that was held at the given time in jiffies. The event is recent, so
+// the low 32 bits of the time are sufficient.
 func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 	err = a.withHold(func() error {
 		now, err := a.now()
@@ -277,18 +277,18 @@ func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
 			return err
 		}
 		ago := time.Duration(int32(uint32(now)-at)) * time.Second / time.Duration(a.jiffies.hz)
-		until = time.Now().Add(holdTime - max(0, ago))
+		until = time.Now().Add(holdDuration - max(0, ago))
 		return nil
 	})
 	return until, err
 }
 
-// untold is Shield.Untold.
-func (a *admission) untold() uint64 {
+// unreportedSYNs implements [Shield.UnreportedSYNs].
+func (a *admission) unreportedSYNs() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {
 		return 0
 	}
-	return atomic.LoadUint64(&a.words.Untold)
+	return atomic.LoadUint64(&a.shared.Untold)
 }

@@ -14,17 +14,17 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 )
 
-// BenchmarkHold is the shipped verdict on the SYN of an innocent, with a million blocked, when first SYNs are held and when
-// not:
+// BenchmarkHold measures the production verdict for a SYN from an unblocked source, with a million blocks, with and
+// without the first-SYN delay:
 //
-//	source=known   seen lately, one of the 40,000 that the agent names
-//	source=new     never seen, and no budget left, as in a flood: it passes
-//	source=held    never seen, and held: the agent is told, and the source noted
+//	source=known   one of 40,000 sources that the agent has marked as seen
+//	source=new     a new source after the budget is exhausted, as in a flood; the SYN passes
+//	source=held    a new source whose SYN is held, reported and recorded
 //
-// ns/pkt is net of the generator, hold=on beside hold=off are the numbers to read. All are measured in turns. The agent
-// does not read what it is told meanwhile, so that it is not woken up for each.
+// ns/pkt excludes the cost of the source generator. Compare hold=on with hold=off. The measurements are interleaved.
+// The ring buffer is not read during a measurement, which avoids a wakeup for each event.
 func BenchmarkHold(b *testing.B) {
-	needKernel(b)
+	requireBPF(b)
 	var measured map[holdCell]float64
 	for _, c := range holdCells {
 		b.Run(fmt.Sprintf("hold=%s/source=%s", c.hold, c.source), func(b *testing.B) {
@@ -41,7 +41,7 @@ type holdCell struct{ hold, source string }
 
 var holdCells = []holdCell{{"off", "known"}, {"on", "known"}, {"off", "new"}, {"on", "new"}, {"off", "held"}, {"on", "held"}}
 
-// generator is the cell that says what drawing the sources of c costs.
+// generator returns the baseline cell that measures only the cost of generating c's sources.
 func (c holdCell) generator() holdCell {
 	if c.source == "known" {
 		return holdCell{"none", "known"}
@@ -63,10 +63,10 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		if c.source == "new" {
 			o.HoldBudget = 1
 		}
-		s := openTest(b, o)
+		s := openTestShield(b, o)
 		shields[c] = s
-		// Not the ones that are drawn as known.
-		setSources(b, s, blocked, func(i uint32) netip.Prefix { return sourcePrefix(i + 1<<31) })
+		// Block a range of sources that is disjoint from the known ones.
+		blockSources(b, s, blocked, func(i uint32) netip.Prefix { return sourcePrefix(i + 1<<31) })
 		spec, err := loadBench()
 		must(b, err)
 		for name := range spec.Programs {
@@ -77,7 +77,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		flag := map[bool]uint32{true: 1}
 		must(b, errors.Join(
 			spec.Variables["clock"].Set(s.jiffies.constants()), setPorts(spec, s.builder.opts), setAdmission(spec, s.builder.opts, s.jiffies.hz),
-			spec.Variables["bench_what"].Set(map[bool]uint32{false: 2}[c.hold == "none"]), // BENCH_TABLE, or BENCH_DROP
+			spec.Variables["bench_what"].Set(map[bool]uint32{false: 2}[c.hold == "none"]), // selects BENCH_TABLE or BENCH_DROP
 			spec.Variables["bench_miss"].Set(flag[c.source != "known"]),
 			spec.Variables["bench_size"].Set(uint32(KnownSources)),
 		))
@@ -86,7 +86,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 			spec.Maps[name].MaxEntries = m.MaxEntries()
 			replace[name] = m
 		}
-		if c == (holdCell{"on", "held"}) { // room for all of a round
+		if c == (holdCell{"on", "held"}) { // enlarge the ring buffer to hold a whole round
 			spec.Maps[shieldMapFirsts].MaxEntries = 1 << 21
 			m, err := ebpf.NewMap(spec.Maps[shieldMapFirsts])
 			must(b, err)
@@ -108,7 +108,7 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		b.Cleanup(coll.Close)
 		progs[c] = coll.Programs["mxshield_bench"]
 	}
-	// drain reads what the agent was told.
+	// drain discards the events in the ring buffer.
 	drain := func() {
 		var rec ringbuf.Record
 		for ring.AvailableBytes() > 0 {
@@ -125,14 +125,15 @@ func measureHold(b *testing.B) map[holdCell]float64 {
 		}
 		before, err := shields[c].Counters()
 		must(b, err)
-		data := syn("192.0.2.1")
+		data := synPacket("192.0.2.1")
 		start := threadTime(b)
 		_, err = progs[c].Run(&ebpf.RunOptions{Data: data, Repeat: uint32(n)})
 		took := threadTime(b) - start
 		must(b, err)
 		after, err := shields[c].Counters()
 		must(b, err)
-		// A cell must measure what it says, but for some thousandths: the budget's first, a blocked one, one that is drawn twice.
+		// Check that the cell measures the intended path. A few packets per thousand differ: those within the initial
+		// budget, and sources that are blocked or generated twice.
 		if c.hold != "none" {
 			want := PassNotBlocked
 			if c == (holdCell{"on", "held"}) {

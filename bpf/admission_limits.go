@@ -8,42 +8,42 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// The constants of c/rate.h, c/hold.h and c/strangers.h: what a new connection may do.
+// This file sets the constants of c/rate_limit.h, c/syn_delay.h and c/flood_admission.h, which restrict new
+// connections.
 
 const (
-	// SourceBurst and TotalBurst are how many seconds' worth of new connections may come at once, from a source that
-	// was quiet and from all sources together.
+	// SourceBurst and TotalBurst are the burst sizes of the per-source and the total rate limit, in seconds of the
+	// configured rate.
 	SourceBurst, TotalBurst = 5, 1
 
-	maxRate           = 1_000_000 // per second
-	rateShift         = 20        // RATE_SHIFT in c/rate.h
-	defaultHoldBudget = 200
-	bucketSources     = 1 << 16 // how many sources the limit tells apart; 7 MB
-	seenSources       = 1 << 18 // how many sources the hold remembers; 27 MB
-	firstsSize        = 1 << 16 // bytes of the ring of first SYNs, which take 32 each
-	holdTime          = 900 * time.Millisecond
-	holdLately        = 24 * time.Hour
+	maxRate               = 1_000_000 // highest configurable rate, per second
+	rateShift             = 20        // RATE_SHIFT in c/rate_limit.h
+	defaultHoldBudget     = 200
+	maxRateLimitedSources = 1 << 16 // capacity of the per-source rate limit map; 7 MB
+	maxSeenSources        = 1 << 18 // capacity of the map of recently seen sources; 27 MB
+	heldSYNRingSize       = 1 << 16 // size of the ring buffer for held SYNs, in bytes; 32 per event
+	holdDuration          = 900 * time.Millisecond
+	seenSourceTTL         = 24 * time.Hour
 
-	// DailyHolds and KnownSources bound how many sources must be remembered. A host may hold DailyHolds SYNs at once,
-	// and as many again over the day, and have KnownSources known ones. Then none is forgotten, and held again, within
-	// a day.
+	// DailyHolds and KnownSources bound the number of sources that must be remembered. A host may hold a burst of
+	// DailyHolds SYNs and as many again during the day, and may mark KnownSources sources as seen. Within these limits,
+	// no source is evicted and delayed again within a day.
 	DailyHolds, KnownSources = 100_000, 40_000
 )
 
-// CheckLimits says what is wrong with limits for [Options]: new connections a second from one source, and from all
-// sources together; 0 is no limit. A source that was quiet may open five seconds' worth at once, all together one
-// second's.
+// CheckLimits validates the rate limits for [Options], in new connections per second from one source and from all
+// sources. Zero means no limit. The burst size is five seconds of the per-source rate and one second of the total rate.
 func CheckLimits(perSource, total int) error {
 	for _, l := range []struct {
 		name string
 		n    int
 	}{{"SYNs per source", perSource}, {"SYNs in total", total}} {
 		if l.n < 0 || l.n > maxRate {
-			return hint(fmt.Errorf("limits: %d %s", l.n, l.name), fmt.Sprintf("1 to %d a second, or 0 for no limit", maxRate))
+			return withHint(fmt.Errorf("limits: %d %s", l.n, l.name), fmt.Sprintf("1 to %d a second, or 0 for no limit", maxRate))
 		}
 	}
 	if total > 0 && perSource > total {
-		return hint(fmt.Errorf("limits: %d SYNs per source are more than %d in total", perSource, total),
+		return withHint(fmt.Errorf("limits: %d SYNs per source are more than %d in total", perSource, total),
 			"one source could use up what all others need: raise the total")
 	}
 	return nil
@@ -56,8 +56,8 @@ func checkHoldBudget(perSecond int) error {
 	return nil
 }
 
-// rateFor returns the token bucket of c/rate.h for so many a second.
-func rateFor(perSecond, burst int, hz uint64) shieldRate {
+// tokenBucketParams returns the parameters of a token bucket in c/rate_limit.h for the given rate and burst size.
+func tokenBucketParams(perSecond, burst int, hz uint64) shieldRate {
 	if perSecond == 0 {
 		return shieldRate{}
 	}
@@ -65,42 +65,42 @@ func rateFor(perSecond, burst int, hz uint64) shieldRate {
 	return shieldRate{Each: each, Ahead: uint64(burst-1) * each}
 }
 
-// setAdmission writes limits and hold into the program's constants, and gives their maps the size that they need.
+// setAdmission writes the admission options into the programs' constants and sizes the related maps.
 func setAdmission(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
 	var on uint32
 	var hold shieldHold
-	if o.asksNew() {
+	if o.checksNewConnections() {
 		on = 1
 	}
 	if o.Hold {
-		hold = shieldHold{Time: hz * uint64(holdTime) / uint64(time.Second), Lately: hz * uint64(holdLately/time.Second)}
-		spec.Maps[shieldMapSeen].MaxEntries = seenSources
+		hold = shieldHold{Time: hz * uint64(holdDuration) / uint64(time.Second), Lately: hz * uint64(seenSourceTTL/time.Second)}
+		spec.Maps[shieldMapSeen].MaxEntries = maxSeenSources
 	}
 	if o.SYNPerSource > 0 {
-		spec.Maps[shieldMapBuckets].MaxEntries = bucketSources
+		spec.Maps[shieldMapBuckets].MaxEntries = maxRateLimitedSources
 	}
-	firsts := firstsSize
+	ringSize := heldSYNRingSize
 	if !o.Hold {
-		firsts = os.Getpagesize() // no ring can be smaller
+		ringSize = os.Getpagesize() // minimum size of a ring buffer
 	}
-	spec.Maps[shieldMapFirsts].MaxEntries = uint32(firsts)
-	var luckChanges uint64
+	spec.Maps[shieldMapFirsts].MaxEntries = uint32(ringSize)
+	var jiffiesPerDraw uint64
 	var backlog uint32
 	if o.Flood {
-		spec.Maps[shieldMapWaits].MaxEntries = waitingSources
-		backlog = backlogAt()
-		spec.Maps[shieldMapUnlucky].MaxEntries = unluckySources
-		luckChanges = hz
+		spec.Maps[shieldMapWaits].MaxEntries = maxWaitingSources
+		backlog = backlogOffset()
+		spec.Maps[shieldMapUnlucky].MaxEntries = maxPenalizedSources
+		jiffiesPerDraw = hz
 	}
 	for _, v := range []struct {
 		name string
 		to   any
 	}{
 		{shieldVarNewConnections, on},
-		{shieldVarLuckChanges, luckChanges},
+		{shieldVarLuckChanges, jiffiesPerDraw},
 		{shieldVarBacklogAt, backlog},
-		{shieldVarLimitSource, rateFor(o.SYNPerSource, SourceBurst*o.SYNPerSource, hz)},
-		{shieldVarLimitTotal, rateFor(o.SYNTotal, TotalBurst*o.SYNTotal, hz)},
+		{shieldVarLimitSource, tokenBucketParams(o.SYNPerSource, SourceBurst*o.SYNPerSource, hz)},
+		{shieldVarLimitTotal, tokenBucketParams(o.SYNTotal, TotalBurst*o.SYNTotal, hz)},
 		{shieldVarHoldFor, hold},
 	} {
 		if err := spec.Variables[v.name].Set(v.to); err != nil {

@@ -14,36 +14,37 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Mode is the way in which a program is attached to an interface.
+// Mode is the mechanism by which a program is attached to an interface.
 type Mode string
 
 const (
-	Auto    Mode = "auto"    // native where that does no harm, else tcx, else clsact
-	Native  Mode = "native"  // XDP in the driver
-	TCX     Mode = "tcx"     // on the kernel's packet buffer (skb), before all other programs; since kernel 6.6
-	Clsact  Mode = "clsact"  // the same by a filter of traffic control; on every kernel
-	Generic Mode = "generic" // XDP on the skb; slows down everything that the host receives
+	Auto    Mode = "auto"    // native XDP where it is harmless, otherwise tcx, otherwise clsact
+	Native  Mode = "native"  // XDP in the network driver
+	TCX     Mode = "tcx"     // tcx hook, on the skb, before all other programs; since Linux 6.6
+	Clsact  Mode = "clsact"  // traffic control filter, on the skb; available on every kernel
+	Generic Mode = "generic" // XDP on the skb; slows down all traffic that the host receives
 )
 
-// Modes are all modes.
+// Modes lists all attach modes.
 var Modes = []Mode{Auto, Native, TCX, Clsact, Generic}
 
-// Attachment is a program of ours on an interface, as the kernel reports it.
+// Attachment describes an mxshield program on an interface, as reported by the kernel.
 type Attachment struct {
 	Interface string
 	Index     int
-	Mode      Mode   // never Auto
-	LinkID    uint32 // at clsact the number of the filter
+	Mode      Mode   // mode in use; never Auto
+	LinkID    uint32 // ID of the BPF link, or the filter handle for clsact
 	ProgramID uint32
-	Note      string // why it is not native XDP, and what would change that; only from [Shield.Attachments]
+	Note      string // why native XDP is not used and how to enable it; set only by [Shield.Attachments]
 }
 
-// Attachments returns where the kernel has programs of a pin directory; "" is [DefaultPins]. It needs no Shield.
+// Attachments returns the interfaces to which the programs of a pin directory are attached. An empty pins means
+// [DefaultPins]. It does not need an open Shield.
 func Attachments(pins string) ([]Attachment, error) {
 	var all []Attachment
-	err := eachHook(pinDir(pins), func(h hook) error {
-		if l, ok := h.(*pinnedLink); ok && strings.HasPrefix(filepath.Base(l.path), newPrefix) {
-			return nil // it is about to replace another one
+	err := forEachHook(pinDir(pins), func(h hook) error {
+		if l, ok := h.(*pinnedLink); ok && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
+			return nil // skip a temporary link that is about to replace another
 		}
 		if at, ok := h.attachment(); ok {
 			all = append(all, at)
@@ -53,36 +54,36 @@ func Attachments(pins string) ([]Attachment, error) {
 	return all, err
 }
 
-// interfaces keeps the programs on the interfaces that the options name, and nowhere else. Its methods are called with
-// attachMu of the Shield held; notes have their own lock.
-type interfaces struct {
+// interfaceManager keeps the programs attached to exactly the configured interfaces. Its methods are called with
+// Shield.attachMu held. The notes have their own lock.
+type interfaceManager struct {
 	pins    string
-	specs   []string // Options.Interfaces
-	mode    Mode     // Options.Attach
+	specs   []string // names, globs or "auto", from Options.Interfaces
+	mode    Mode     // attach mode, from Options.Attach
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error)
-	uplinks uplinks
+	uplinks uplinkFinder
 
-	// By index of an interface:
-	settled   map[int]uint32 // the link that this Shield made or found there
-	notNative map[int]bool   // devices under VLAN devices that have no native XDP
-	forgetful map[int]bool   // drivers that take a native program and do not run it, see Shield.LeaveNative
-	notes     notes
+	// The following maps are keyed by interface index.
+	linkIDs           map[int]uint32 // ID of the link that this Shield created or found
+	nativeUnsupported map[int]bool   // parents of VLAN devices that lack native XDP
+	nativeBroken      map[int]bool   // drivers that accept a native program but do not run it; see Shield.LeaveNative
+	notes             attachNotes
 }
 
-func newInterfaces(o Options, program func(pin string) (*ebpf.Program, error)) *interfaces {
-	return &interfaces{
+func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
+	return &interfaceManager{
 		pins: o.Pins, specs: o.Interfaces, mode: o.Attach, log: o.Log, program: program,
-		settled: map[int]uint32{}, notNative: map[int]bool{}, forgetful: map[int]bool{},
+		linkIDs: map[int]uint32{}, nativeUnsupported: map[int]bool{}, nativeBroken: map[int]bool{},
 	}
 }
 
-func (s *interfaces) attacher() *attacher {
-	return &attacher{pins: s.pins, log: s.log, program: s.program, notes: &s.notes, settled: s.settled, forgetful: s.forgetful}
+func (s *interfaceManager) newAttacher() *attacher {
+	return &attacher{pins: s.pins, log: s.log, program: s.program, notes: &s.notes, linkIDs: s.linkIDs, nativeBroken: s.nativeBroken}
 }
 
-// attach is Shield.Attach.
-func (s *interfaces) attach() error {
+// attach implements [Shield.Attach].
+func (s *interfaceManager) attach() error {
 	links, err := listLinks()
 	if err != nil {
 		return err
@@ -91,90 +92,91 @@ func (s *interfaces) attach() error {
 	names, auto, resolveErr := s.uplinks.resolve(s.specs, links)
 	errs = append(errs, resolveErr)
 	for _, link := range links {
-		// A program on a port keeps a native one off the bond. The port is without one only while its link is down: it
-		// had to go down to become a port.
+		// A program on a bond port prevents a native program on the bond. Detaching leaves the port unprotected only
+		// while its link is down, because it had to go down to join the bond.
 		if bond := bondOf(links, link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
-			errs = append(errs, s.leavePort(names, link.Attrs().Name, bond.Attrs().Name))
+			errs = append(errs, s.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
 		}
 	}
-	a := s.attacher()
+	a := s.newAttacher()
 	for i, name := range names {
-		if under := s.tryUnderVLAN(a, links, name, auto[name]); under != "" {
-			names[i] = under
+		if parent := s.tryVLANParent(a, links, name, auto[name]); parent != "" {
+			names[i] = parent
 			continue
 		}
 		at, err := a.attach(name, s.mode)
 		if err == nil {
-			s.settled[at.Index] = at.LinkID
+			s.linkIDs[at.Index] = at.LinkID
 		} else if _, err := netlink.LinkByName(name); errors.As(err, &netlink.LinkNotFoundError{}) {
-			continue // it went in this moment; if the config names it, the next call says so
+			continue // the interface just disappeared; the next call reports it if it is configured
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, s.letGoOthers(links, names, resolveErr == nil))
-	s.forgetGone(links)
+	errs = append(errs, s.detachUnwanted(links, names, resolveErr == nil))
+	s.pruneRemovedInterfaces(links)
 	return errors.Join(errs...)
 }
 
-// forgetGone forgets interfaces that are gone: the kernel uses their indexes again after a long time.
-func (s *interfaces) forgetGone(links []netlink.Link) {
-	maps.DeleteFunc(s.settled, func(index int, _ uint32) bool { return byIndex(links, index) == nil })
-	gone := func(index int, _ bool) bool { return byIndex(links, index) == nil }
-	maps.DeleteFunc(s.notNative, gone)
-	maps.DeleteFunc(s.forgetful, gone)
+// pruneRemovedInterfaces deletes the state of interfaces that no longer exist, because the kernel eventually reuses
+// their indexes.
+func (s *interfaceManager) pruneRemovedInterfaces(links []netlink.Link) {
+	maps.DeleteFunc(s.linkIDs, func(index int, _ uint32) bool { return linkByIndex(links, index) == nil })
+	isRemoved := func(index int, _ bool) bool { return linkByIndex(links, index) == nil }
+	maps.DeleteFunc(s.nativeUnsupported, isRemoved)
+	maps.DeleteFunc(s.nativeBroken, isRemoved)
 }
 
-// tryUnderVLAN attaches to the device under a VLAN device that auto chose, if that is the better place. It returns the
-// name of that device, "" if it did not attach there. See attach_devices.go.
-func (s *interfaces) tryUnderVLAN(a *attacher, links []netlink.Link, name string, auto bool) string {
-	dev := byLinkName(links, name)
+// tryVLANParent attaches to the parent of a VLAN device that "auto" selected, if the parent is the better choice. It
+// returns the parent's name, or "" if it did not attach there. See attach_devices.go.
+func (s *interfaceManager) tryVLANParent(a *attacher, links []netlink.Link, name string, auto bool) string {
+	dev := linkByName(links, name)
 	if dev == nil {
 		return ""
 	}
-	under := nativeUnder(links, dev, auto, s.mode)
-	if under == nil || s.notNative[under.Attrs().Index] || s.mode == Auto && s.forgetful[under.Attrs().Index] {
+	parent := nativeVLANParent(links, dev, auto, s.mode)
+	if parent == nil || s.nativeUnsupported[parent.Attrs().Index] || s.mode == Auto && s.nativeBroken[parent.Attrs().Index] {
 		return ""
 	}
-	at, err := a.attach(under.Attrs().Name, Native)
+	at, err := a.attach(parent.Attrs().Name, Native)
 	if err != nil {
-		// It is not tried again: drivers may take the link down to find out.
-		s.notNative[under.Attrs().Index] = true
+		// Do not retry, because some drivers take the link down on each attempt.
+		s.nativeUnsupported[parent.Attrs().Index] = true
 		s.log.Info("no native XDP on the device under a VLAN device; attaching to the VLAN device itself",
-			"interface", name, "under", under.Attrs().Name, "err", err)
+			"interface", name, "under", parent.Attrs().Name, "err", err)
 		return ""
 	}
-	if s.settled[at.Index] != at.LinkID {
+	if s.linkIDs[at.Index] != at.LinkID {
 		s.log.Info("shielding the device under a VLAN device, and with it all its VLANs", "interface", name, "under", at.Interface)
 	}
-	s.settled[at.Index] = at.LinkID
+	s.linkIDs[at.Index] = at.LinkID
 	return at.Interface
 }
 
-// letGoOthers takes the programs off interfaces that are not to be shielded, or not any more. isAll says that names has
-// all that are to be shielded.
-func (s *interfaces) letGoOthers(links []netlink.Link, names []string, isAll bool) error {
-	pinned, err := linkPins(s.pins)
+// detachUnwanted detaches the programs from interfaces that should not be protected. complete reports whether names
+// lists all interfaces that should be.
+func (s *interfaceManager) detachUnwanted(links []netlink.Link, names []string, complete bool) error {
+	pinned, err := pinnedInterfaces(s.pins)
 	errs := []error{err}
 	for _, name := range pinned {
 		if !slices.Contains(names, name) {
-			errs = append(errs, s.letGo(links, names, name, isAll))
+			errs = append(errs, s.detachIfUnwanted(links, names, name, complete))
 		}
 	}
-	filters, err := ourFilters(s.pins)
+	filters, err := listOwnFilters(s.pins)
 	errs = append(errs, err)
 	for _, f := range filters {
-		if at, ok := f.attachment(); ok && isAll && !slices.Contains(names, at.Interface) && !s.keeps(links, names, at) {
+		if at, ok := f.attachment(); ok && complete && !slices.Contains(names, at.Interface) && !s.staysProtected(links, names, at) {
 			s.log.Info("detaching from an interface that is not to be shielded any more", "interface", at.Interface)
 			errs = append(errs, f.remove())
-			delete(s.settled, at.Index)
+			delete(s.linkIDs, at.Index)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// letGo does so with one pinned link.
-func (s *interfaces) letGo(links []netlink.Link, names []string, name string, isAll bool) error {
-	l, err := openLink(filepath.Join(s.pins, linkPin(name)))
+// detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
+func (s *interfaceManager) detachIfUnwanted(links []netlink.Link, names []string, name string, complete bool) error {
+	l, err := openLink(filepath.Join(s.pins, linkPinName(name)))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -184,11 +186,11 @@ func (s *interfaces) letGo(links []netlink.Link, names []string, name string, is
 	defer l.Close()
 	at, live := l.attachment()
 	switch {
-	case !live && l.gone():
+	case !live && l.isInterfaceRemoved():
 		s.log.Info("an interface is gone", "interface", name)
-	case !live || !isAll:
-		return nil // not everything is known, and one shielded interface too many does no harm
-	case s.keeps(links, names, at):
+	case !live || !complete:
+		return nil // the information is incomplete, and an extra protected interface is harmless
+	case s.staysProtected(links, names, at):
 		return nil
 	default:
 		s.log.Info("detaching from an interface that is not to be shielded any more", "interface", name)
@@ -196,34 +198,34 @@ func (s *interfaces) letGo(links []netlink.Link, names []string, name string, is
 	if err := l.remove(); err != nil {
 		return err
 	}
-	delete(s.settled, at.Index)
+	delete(s.linkIDs, at.Index)
 	return nil
 }
 
-// keeps says whether an interface stays shielded although it is not among names. It does if this Shield has attached to
-// it, unless the device under it is shielded now.
-func (s *interfaces) keeps(links []netlink.Link, names []string, at Attachment) bool {
-	id, known := s.settled[at.Index]
-	return known && id == at.LinkID && !isShieldedUnder(links, names, at.Index)
+// staysProtected reports whether an interface stays protected although it is not in names. That is the case if this
+// Shield attached to it, unless its parent device is now protected.
+func (s *interfaceManager) staysProtected(links []netlink.Link, names []string, at Attachment) bool {
+	id, known := s.linkIDs[at.Index]
+	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)
 }
 
-// isShieldedUnder says whether the device under a VLAN device is among names.
-func isShieldedUnder(links []netlink.Link, names []string, index int) bool {
-	dev := byIndex(links, index)
+// isParentProtected reports whether the parent of a VLAN device is in names.
+func isParentProtected(links []netlink.Link, names []string, index int) bool {
+	dev := linkByIndex(links, index)
 	if dev == nil {
 		return false
 	}
-	under := underVLAN(links, dev)
-	return under != nil && slices.Contains(names, under.Attrs().Name)
+	parent := vlanParent(links, dev)
+	return parent != nil && slices.Contains(names, parent.Attrs().Name)
 }
 
-// leavePort takes the programs off the port of a bond that is to be shielded itself, unless the config names the port.
-func (s *interfaces) leavePort(names []string, port, bond string) error {
+// detachBondPort detaches the programs from a port of a protected bond, unless the config names the port.
+func (s *interfaceManager) detachBondPort(names []string, port, bond string) error {
 	if slices.Contains(names, port) {
 		return nil
 	}
 	left := false
-	err := s.removeFrom(func(name string) bool {
+	err := s.detachMatching(func(name string) bool {
 		left = left || name == port
 		return name == port
 	})
@@ -233,21 +235,21 @@ func (s *interfaces) leavePort(names []string, port, bond string) error {
 	return err
 }
 
-// removeFrom takes the programs off the interfaces that are chosen by name.
-func (s *interfaces) removeFrom(isChosen func(name string) bool) error {
-	return eachHook(s.pins, func(h hook) error {
+// detachMatching detaches the programs from the interfaces for whose name isChosen returns true.
+func (s *interfaceManager) detachMatching(isChosen func(name string) bool) error {
+	return forEachHook(s.pins, func(h hook) error {
 		at, ok := h.attachment()
 		if !ok || !isChosen(at.Interface) {
 			return nil
 		}
-		delete(s.settled, at.Index)
+		delete(s.linkIDs, at.Index)
 		return h.remove()
 	})
 }
 
-// followRenames renames the pins of interfaces that have another name now.
-func (s *interfaces) followRenames() error {
-	names, err := linkPins(s.pins)
+// followRenames renames the link pins of interfaces that have been renamed.
+func (s *interfaceManager) followRenames() error {
+	names, err := pinnedInterfaces(s.pins)
 	if err != nil {
 		return err
 	}
@@ -255,7 +257,7 @@ func (s *interfaces) followRenames() error {
 	var moves []move
 	var errs []error
 	for _, name := range names {
-		l, err := openLink(filepath.Join(s.pins, linkPin(name)))
+		l, err := openLink(filepath.Join(s.pins, linkPinName(name)))
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -265,13 +267,13 @@ func (s *interfaces) followRenames() error {
 		}
 		l.Close()
 	}
-	// Two interfaces may have exchanged their names. So all pins get a name of their own first. If the process dies in
-	// between, the next Attach knows what to do with them.
+	// Two interfaces may have swapped names, so all pins get a temporary name first. If the process dies in between,
+	// the next Attach recovers them.
 	for _, m := range moves {
-		errs = append(errs, os.Rename(filepath.Join(s.pins, linkPin(m.from)), filepath.Join(s.pins, newPrefix+linkPin(m.to))))
+		errs = append(errs, os.Rename(filepath.Join(s.pins, linkPinName(m.from)), filepath.Join(s.pins, tempPinPrefix+linkPinName(m.to))))
 	}
 	for _, m := range moves {
-		if err := os.Rename(filepath.Join(s.pins, newPrefix+linkPin(m.to)), filepath.Join(s.pins, linkPin(m.to))); err != nil {
+		if err := os.Rename(filepath.Join(s.pins, tempPinPrefix+linkPinName(m.to)), filepath.Join(s.pins, linkPinName(m.to))); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -280,24 +282,24 @@ func (s *interfaces) followRenames() error {
 	return errors.Join(errs...)
 }
 
-// leaveNative is Shield.LeaveNative.
-func (s *interfaces) leaveNative(names []string) {
+// leaveNative implements [Shield.LeaveNative].
+func (s *interfaceManager) leaveNative(names []string) {
 	for _, name := range names {
-		if dev, err := netlink.LinkByName(name); err == nil { // else it is gone
-			s.forgetful[dev.Attrs().Index] = true
-			delete(s.settled, dev.Attrs().Index)
+		if dev, err := netlink.LinkByName(name); err == nil { // an error means that the interface no longer exists
+			s.nativeBroken[dev.Attrs().Index] = true
+			delete(s.linkIDs, dev.Attrs().Index)
 		}
 	}
 }
 
-// detach is Shield.Detach.
-func (s *interfaces) detach() error {
-	clear(s.notNative) // the next Attach may try again
+// detach implements [Shield.Detach].
+func (s *interfaceManager) detach() error {
+	clear(s.nativeUnsupported) // lets the next Attach try native XDP again
 	_, err := removeHooks(s.pins)
 	return err
 }
 
-// detachFrom is Shield.DetachFrom.
-func (s *interfaces) detachFrom(names []string) error {
-	return s.removeFrom(func(name string) bool { return slices.Contains(names, name) })
+// detachFrom implements [Shield.DetachFrom].
+func (s *interfaceManager) detachFrom(names []string) error {
+	return s.detachMatching(func(name string) bool { return slices.Contains(names, name) })
 }

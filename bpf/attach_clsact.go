@@ -13,63 +13,63 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Kernels before 6.6 have no tcx. There the program is attached by a filter at clsact, which sees the same packets.
+// Kernels before 6.6 have no tcx. On them the program is attached as a clsact filter, which sees the same packets.
 //
-// The kernel keeps the filter when the agent ends, so nothing is pinned. The next agent finds it by its name, which
-// holds the pin directory: "mxshield /sys/fs/bpf/mxshield" in `tc filter show dev eth0 ingress`. Off removes the
-// filter. The qdisc that it belongs to stays, because others may use it.
+// The kernel keeps the filter after the agent exits, so nothing is pinned. The next agent finds the filter by its name,
+// which contains the pin directory: `tc filter show dev eth0 ingress` shows "mxshield /sys/fs/bpf/mxshield". Off
+// removes the filter but leaves its qdisc, which other software may use.
 
 const (
 	filterPrefix = "mxshield "
-	// filterHandle is "mx". Other tools use small numbers such as 1, and replace the filter that has their number.
-	filterHandle = 0x6d78
-	maxName      = 255 // CLS_BPF_NAME_LEN in net/sched/cls_bpf.c, with the zero at its end
+	// filterHandle is "mx" in ASCII. Other tools use small handles such as 1, and replace any filter with that handle.
+	filterHandle     = 0x6d78
+	maxFilterNameLen = 255 // CLS_BPF_NAME_LEN in net/sched/cls_bpf.c, less the terminating NUL
 )
 
-// filter is a filter at the ingress of a clsact or ingress qdisc.
-type filter struct {
-	index    int // of the interface
+// tcFilter is an ingress filter of a clsact or ingress qdisc.
+type tcFilter struct {
+	ifindex  int // interface index
 	priority uint16
-	protocol uint16 // network order
-	handle   uint32 // 0: this message is about the priority, not about a filter
+	protocol uint16 // EtherType, in network order
+	handle   uint32 // 0 if the netlink message describes a priority rather than a filter
 	kind     string
 	name     string
 	program  ebpf.ProgramID
 }
 
-// filterName returns the name of the filters of a pin directory. If the path is too long, the name has its end.
+// filterName returns the filter name for a pin directory. A path that is too long is truncated at the front.
 func filterName(pins string) string {
-	return filterPrefix + pins[max(0, len(pins)-(maxName-len(filterPrefix))):]
+	return filterPrefix + pins[max(0, len(pins)-(maxFilterNameLen-len(filterPrefix))):]
 }
 
-// ourFilters returns the filters of a pin directory, of all interfaces in this network namespace.
-func ourFilters(pins string) ([]*filter, error) {
-	indexes, err := whole(clsactInterfaces)
+// listOwnFilters returns the filters of a pin directory on all interfaces in this network namespace.
+func listOwnFilters(pins string) ([]*tcFilter, error) {
+	indexes, err := retryDump(clsactInterfaces)
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
-	var ours []*filter
+	var own []*tcFilter
 	for _, index := range indexes {
-		all, err := filtersOf(index)
+		all, err := listFilters(index)
 		if err != nil {
 			return nil, err
 		}
 		for _, f := range all {
 			if f.name == filterName(pins) {
-				ours = append(ours, f)
+				own = append(own, f)
 			}
 		}
 	}
-	return ours, nil
+	return own, nil
 }
 
 // clsactInterfaces returns the indexes of interfaces with a clsact or ingress qdisc.
 func clsactInterfaces() (indexes []int, err error) {
-	err = dump(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg), func(body []byte) bool {
+	err = netlinkDump(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg), func(body []byte) bool {
 		if len(body) < nl.SizeofTcMsg {
 			return true
 		}
-		eachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
+		forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 			if name := unix.ByteSliceToString(value); kind == nl.TCA_KIND && (name == "clsact" || name == "ingress") {
 				indexes = append(indexes, int(int32(binary.NativeEndian.Uint32(body[4:]))))
 			}
@@ -79,14 +79,14 @@ func clsactInterfaces() (indexes []int, err error) {
 	return indexes, err
 }
 
-// filtersOf returns all filters at the ingress of an interface, whoever made them.
-func filtersOf(index int) ([]*filter, error) {
-	all, err := whole(func() (all []*filter, err error) {
-		// struct tcmsg: family, padding, index, handle, parent, info
+// listFilters returns all ingress filters of an interface, including those of other software.
+func listFilters(index int) ([]*tcFilter, error) {
+	all, err := retryDump(func() (all []*tcFilter, err error) {
+		// The request is a struct tcmsg: family, padding, index, handle, parent, info.
 		request := make([]byte, nl.SizeofTcMsg)
 		binary.NativeEndian.PutUint32(request[4:], uint32(index))
 		binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
-		err = dump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
+		err = netlinkDump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
 			if len(body) >= nl.SizeofTcMsg {
 				all = append(all, parseFilter(body))
 			}
@@ -94,7 +94,7 @@ func filtersOf(index int) ([]*filter, error) {
 		})
 		return all, err
 	})
-	// The interface, or its qdisc, went in this moment.
+	// These errors mean that the interface or its qdisc has just been removed.
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 		return nil, nil
 	}
@@ -104,18 +104,18 @@ func filtersOf(index int) ([]*filter, error) {
 	return all, nil
 }
 
-func parseFilter(body []byte) *filter {
+func parseFilter(body []byte) *tcFilter {
 	info := binary.NativeEndian.Uint32(body[16:])
-	f := &filter{
-		index: int(int32(binary.NativeEndian.Uint32(body[4:]))), handle: binary.NativeEndian.Uint32(body[8:]),
+	f := &tcFilter{
+		ifindex: int(int32(binary.NativeEndian.Uint32(body[4:]))), handle: binary.NativeEndian.Uint32(body[8:]),
 		priority: uint16(info >> 16), protocol: uint16(info),
 	}
-	eachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
+	forEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
 		switch {
 		case kind == nl.TCA_KIND:
 			f.kind = unix.ByteSliceToString(value)
 		case kind == nl.TCA_OPTIONS && f.kind == "bpf":
-			eachAttr(value, func(kind uint16, value []byte) {
+			forEachAttr(value, func(kind uint16, value []byte) {
 				switch {
 				case kind == nl.TCA_BPF_NAME:
 					f.name = unix.ByteSliceToString(value)
@@ -128,25 +128,25 @@ func parseFilter(body []byte) *filter {
 	return f
 }
 
-var everyProtocol = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+var ethPAllNetOrder = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 
-// addFilter attaches the program to an interface, before other filters where that is possible.
-func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*filter, error) {
+// addFilter attaches the program to an interface as a clsact filter, ahead of other filters if possible.
+func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, error) {
 	index := dev.Attrs().Index
 	err := netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
 		LinkIndex: index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
 	}})
-	if err != nil && !errors.Is(err, unix.EEXIST) { // EEXIST: there is a clsact or ingress qdisc, and either will do
+	if err != nil && !errors.Is(err, unix.EEXIST) { // an existing clsact or ingress qdisc is sufficient
 		return nil, clsactError(dev, err)
 	}
-	others, err := filtersOf(index)
+	others, err := listFilters(index)
 	if err != nil {
 		return nil, err
 	}
-	f := &filter{index: index, handle: filterHandle, protocol: everyProtocol, name: filterName(pins)}
+	f := &tcFilter{ifindex: index, handle: filterHandle, protocol: ethPAllNetOrder, name: filterName(pins)}
 	for _, o := range others {
 		if strings.HasPrefix(o.name, filterPrefix) && o.name != f.name {
-			return nil, hint(fmt.Errorf("%w: another mxshield-agent has a filter there: %q", errOurOther, o.name), elsewhereHint)
+			return nil, withHint(fmt.Errorf("%w: another mxshield-agent has a filter there: %q", errOtherAgent, o.name), otherAgentHint)
 		}
 	}
 	f.priority = freePriority(others)
@@ -156,12 +156,12 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*filter, erro
 	return f, nil
 }
 
-// freePriority returns the first priority that our filter can have. All filters of a priority must be of one kind and
-// protocol. Among those with programs the newest runs first (cls_bpf_change in net/sched/cls_bpf.c).
-func freePriority(others []*filter) uint16 {
+// freePriority returns the lowest priority number that the filter can use. All filters of a priority must have the same
+// kind and protocol. Among BPF filters, the newest runs first (cls_bpf_change in net/sched/cls_bpf.c).
+func freePriority(others []*tcFilter) uint16 {
 	for priority := uint16(1); ; priority++ {
-		taken := func(o *filter) bool {
-			return o.priority == priority && (o.kind != "bpf" || o.protocol != everyProtocol)
+		taken := func(o *tcFilter) bool {
+			return o.priority == priority && (o.kind != "bpf" || o.protocol != ethPAllNetOrder)
 		}
 		if !slices.ContainsFunc(others, taken) {
 			return priority
@@ -173,35 +173,35 @@ func clsactError(dev netlink.Link, err error) error {
 	err = fmt.Errorf("clsact: %w", err)
 	switch {
 	case errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP):
-		return hint(err, "this kernel lacks sch_ingress or cls_bpf: `modprobe -a sch_ingress cls_bpf`, or install the package with all of the kernel's modules")
+		return withHint(err, "this kernel lacks sch_ingress or cls_bpf: `modprobe -a sch_ingress cls_bpf`, or install the package with all of the kernel's modules")
 	case errors.Is(err, unix.EPERM):
-		return err // explained by the caller
+		return err // the caller adds the hint for EPERM
 	}
-	return hint(err, fmt.Sprintf("see what else is there: `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
+	return withHint(err, fmt.Sprintf("see what else is there: `tc qdisc show dev %s` and `tc filter show dev %[1]s ingress`", dev.Attrs().Name))
 }
 
-func (f *filter) bpf(fd int) *netlink.BpfFilter {
+func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
 	return &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
-			LinkIndex: f.index, Parent: netlink.HANDLE_MIN_INGRESS, Handle: f.handle, Priority: f.priority, Protocol: unix.ETH_P_ALL,
+			LinkIndex: f.ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: f.handle, Priority: f.priority, Protocol: unix.ETH_P_ALL,
 		},
 		Fd: fd, Name: f.name, DirectAction: true,
 	}
 }
 
-func (f *filter) attachment() (Attachment, bool) {
-	dev, err := netlink.LinkByIndex(f.index)
+func (f *tcFilter) attachment() (Attachment, bool) {
+	dev, err := netlink.LinkByIndex(f.ifindex)
 	if err != nil {
 		return Attachment{}, false
 	}
-	return Attachment{Interface: dev.Attrs().Name, Index: f.index, Mode: Clsact, LinkID: f.handle, ProgramID: uint32(f.program)}, true
+	return Attachment{Interface: dev.Attrs().Name, Index: f.ifindex, Mode: Clsact, LinkID: f.handle, ProgramID: uint32(f.program)}, true
 }
 
-func (f *filter) programID() (ebpf.ProgramID, error) { return f.program, nil }
+func (f *tcFilter) programID() (ebpf.ProgramID, error) { return f.program, nil }
 
-// Update also makes the filter if there is none.
-func (f *filter) Update(prog *ebpf.Program) error {
-	if err := netlink.FilterReplace(f.bpf(prog.FD())); err != nil {
+// Update replaces the filter's program, and creates the filter if it does not exist.
+func (f *tcFilter) Update(prog *ebpf.Program) error {
+	if err := netlink.FilterReplace(f.toNetlink(prog.FD())); err != nil {
 		return err
 	}
 	if info, err := prog.Info(); err == nil {
@@ -210,18 +210,19 @@ func (f *filter) Update(prog *ebpf.Program) error {
 	return nil
 }
 
-func (f *filter) remove() error {
-	err := netlink.FilterDel(f.bpf(-1))
+func (f *tcFilter) remove() error {
+	err := netlink.FilterDel(f.toNetlink(-1))
 	if err == nil {
 		return nil
 	}
-	// It may have gone by itself, with its interface or qdisc. The kernel has several numbers for that, so look.
-	left, listErr := filtersOf(f.index)
-	if listErr == nil && !slices.ContainsFunc(left, func(o *filter) bool { return o.name == f.name && o.handle == f.handle }) {
+	// The filter may have been removed along with its interface or qdisc. The kernel reports that with several
+	// different errors, so check whether the filter still exists.
+	left, listErr := listFilters(f.ifindex)
+	if listErr == nil && !slices.ContainsFunc(left, func(o *tcFilter) bool { return o.name == f.name && o.handle == f.handle }) {
 		return nil
 	}
-	return hint(fmt.Errorf("remove the filter at clsact: %w", err),
+	return withHint(fmt.Errorf("remove the filter at clsact: %w", err),
 		fmt.Sprintf("`tc filter del dev INTERFACE ingress pref %d handle %#x bpf`", f.priority, f.handle))
 }
 
-func (f *filter) Close() error { return nil }
+func (f *tcFilter) Close() error { return nil }

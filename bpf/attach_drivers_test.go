@@ -12,13 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Real drivers lose and keep programs in ways of their own. scripts/kernels starts machines with two cards on one wire, and
-// says so by MXSHIELD_TEST_CARDS: nowhere else is a real card touched.
-func TestCards(t *testing.T) {
+// Real drivers differ in when they lose an XDP program. scripts/kernels boots machines with two connected NICs and sets
+// MXSHIELD_TEST_CARDS. The test does not touch real NICs anywhere else.
+func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_CARDS") == "" {
 		t.Skip("skipped: this is for the emulated machines of make kernels")
 	}
-	needKernel(t)
+	requireBPF(t)
 	links, err := listLinks()
 	must(t, err)
 	cards := map[string]netlink.Link{}
@@ -32,33 +32,33 @@ func TestCards(t *testing.T) {
 	}
 	for driver, peer := range map[string]string{"vmxnet3": "virtio_net", "virtio_net": "vmxnet3"} {
 		t.Run(driver, func(t *testing.T) {
-			w := cardWire(t, cards[driver], cards[peer])
+			w := newNICPair(t, cards[driver], cards[peer])
 			if driver == "vmxnet3" && kernelAtLeast(6, 6) {
-				// What 0.1.0 left there.
-				s := openTest(t, Options{Interfaces: []string{w.dev.Attrs().Name}, Attach: Native})
+				// Start from a native attachment, as version 0.1.0 left it.
+				s := openTestShield(t, Options{Interfaces: []string{w.dev.Attrs().Name}, Attach: Native})
 				blockAttacker(t, s)
 				must(t, s.Attach())
-				if at := one(t, s); at.Mode != Native || at.Note == "" {
+				if at := singleAttachment(t, s); at.Mode != Native || at.Note == "" {
 					t.Errorf("%+v", at)
 				}
 				s.Close()
-				shakeCard(t, w, openTest(t, Options{Pins: s.builder.opts.Pins, Interfaces: []string{w.dev.Attrs().Name}}), fallback())
+				checkDropsAcrossNICChanges(t, w, openTestShield(t, Options{Pins: s.builder.opts.Pins, Interfaces: []string{w.dev.Attrs().Name}}), fallbackMode())
 			} else if driver == "vmxnet3" {
-				shakeCard(t, w, openTest(t, Options{Interfaces: []string{w.dev.Attrs().Name}}), fallback())
+				checkDropsAcrossNICChanges(t, w, openTestShield(t, Options{Interfaces: []string{w.dev.Attrs().Name}}), fallbackMode())
 			} else {
-				shakeCard(t, w, openTest(t, Options{Interfaces: []string{w.dev.Attrs().Name}}), Native, fallback())
+				checkDropsAcrossNICChanges(t, w, openTestShield(t, Options{Interfaces: []string{w.dev.Attrs().Name}}), Native, fallbackMode())
 			}
-			w.spares(t, cards[peer].Attrs().Name, Auto)
+			w.checkThroughput(t, cards[peer].Attrs().Name, Auto)
 		})
 	}
 }
 
-// shakeCard does to a card what happens to one, and wants a blocked source to be dropped all the time.
-func shakeCard(t *testing.T, w *wire, s *Shield, modes ...Mode) {
+// checkDropsAcrossNICChanges takes a NIC down and changes its MTU, and checks that a blocked source stays blocked.
+func checkDropsAcrossNICChanges(t *testing.T, w *testLink, s *Shield, modes ...Mode) {
 	t.Helper()
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	at := one(t, s)
+	at := singleAttachment(t, s)
 	if !slices.Contains(modes, at.Mode) {
 		t.Errorf("%+v, want one of %s", at, modes)
 	}
@@ -73,32 +73,32 @@ func shakeCard(t *testing.T, w *wire, s *Shield, modes ...Mode) {
 		{"the MTU of before", func() error { return netlink.LinkSetMTU(w.dev, 1500) }},
 	} {
 		must(t, c.do())
-		w.cardUp(t)
+		w.bringUpNIC(t)
 		if w.passes(t, attackerIP) {
-			t.Errorf("%s: a packet of the blocked source came through", c.what)
+			t.Errorf("%s: a packet of the blocked source passed", c.what)
 		}
 	}
 	must(t, s.Detach())
 	if !w.passes(t, attackerIP) {
-		t.Error("detached, and still dropping")
+		t.Error("still dropping after Detach")
 	}
 	s.Close()
 }
 
-// cardWire is newWire with real cards: the peer's end moves to the attacker's namespace, and back when the test ends.
-func cardWire(t *testing.T, dev, peer netlink.Link) *wire {
+// newNICPair is like newVethPair but uses real NICs. The peer moves to the attacker's namespace until the test ends.
+func newNICPair(t *testing.T, dev, peer netlink.Link) *testLink {
 	t.Helper()
-	runtime.LockOSThread() // never unlocked: the runtime ends the thread with the goroutine
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 	host, err := netns.Get()
 	must(t, err)
-	w := &wire{host: host, attacker: newNS(t), dev: dev}
+	w := &testLink{host: host, attacker: newNS(t), dev: dev}
 	must(t, netns.Set(host))
 	must(t, netlink.LinkSetNsFd(peer, int(w.attacker)))
 	addr, err := netlink.ParseAddr("198.18.255.1/16")
 	must(t, err)
 	must(t, netlink.AddrAdd(dev, addr))
 	must(t, netns.Set(w.attacker))
-	there := byName(t, peer.Attrs().Name)
+	there := mustLinkByName(t, peer.Attrs().Name)
 	must(t, netlink.LinkSetUp(there))
 	w.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
@@ -106,7 +106,7 @@ func cardWire(t *testing.T, dev, peer netlink.Link) *wire {
 	must(t, netns.Set(host))
 	w.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
 	must(t, err)
-	w.cardUp(t)
+	w.bringUpNIC(t)
 	t.Cleanup(func() {
 		unix.Close(w.tx)
 		unix.Close(w.rx)
@@ -119,12 +119,12 @@ func cardWire(t *testing.T, dev, peer netlink.Link) *wire {
 	return w
 }
 
-// cardUp switches the card on and waits until packets of others come through.
-func (w *wire) cardUp(t *testing.T) {
+// bringUpNIC sets the NIC up and waits until packets of unblocked sources arrive.
+func (w *testLink) bringUpNIC(t *testing.T) {
 	t.Helper()
 	must(t, netlink.LinkSetUp(w.dev))
-	eventually(t, "packets come through", func() bool {
-		must(t, w.send(friendIP, 0))
+	eventually(t, "packets arrive", func() bool {
+		must(t, w.send(legitimateIP, 0))
 		_, _, ok := w.receive(200 * time.Millisecond)
 		return ok
 	})

@@ -14,31 +14,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hook is what holds a program of ours on an interface: a pinned link (attach_links.go), or a filter at clsact (attach_clsact.go).
+// hook attaches a program to an interface. It is a pinned link (attach_links.go) or a clsact filter (attach_clsact.go).
 type hook interface {
-	// attachment asks the kernel where the program is attached; false if nowhere in this network namespace.
+	// attachment queries the kernel for the interface. It returns false if the program is not attached in this network
+	// namespace.
 	attachment() (Attachment, bool)
 	programID() (ebpf.ProgramID, error)
-	// Update replaces the program without a gap.
+	// Update replaces the program atomically.
 	Update(*ebpf.Program) error
-	// remove detaches the program, and removes the pin if there is one.
+	// remove detaches the program and removes its pin, if any.
 	remove() error
 	Close() error
 }
 
-// eachHook calls f with all hooks of a pin directory. Links that are about to replace another one are among them.
-func eachHook(pins string, f func(h hook) error) error {
+// forEachHook calls f for each hook of a pin directory, including temporary links that are about to replace others.
+func forEachHook(pins string, f func(h hook) error) error {
 	entries, err := os.ReadDir(pins)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read pin directory: %w", err)
 	}
 	for _, e := range entries {
-		if !strings.HasPrefix(strings.TrimPrefix(e.Name(), newPrefix), linkPrefix) {
+		if !strings.HasPrefix(strings.TrimPrefix(e.Name(), tempPinPrefix), linkPinPrefix) {
 			continue
 		}
 		l, err := openLink(filepath.Join(pins, e.Name()))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // gone since
+			continue // the pin was removed after the directory was read
 		}
 		if err == nil {
 			err = f(l)
@@ -48,7 +49,7 @@ func eachHook(pins string, f func(h hook) error) error {
 			return err
 		}
 	}
-	filters, err := ourFilters(pins)
+	filters, err := listOwnFilters(pins)
 	if err != nil {
 		return err
 	}
@@ -60,11 +61,11 @@ func eachHook(pins string, f func(h hook) error) error {
 	return nil
 }
 
-// linksByState returns how many hooks run on each generation. Every generation has its own state map, whose id is the
-// key.
-func linksByState(pins string) (map[ebpf.MapID]int, error) {
+// countHooksByMap returns the number of hooks that use each map. Every generation has its own state map, so the ID of
+// that map yields the number of hooks that run the generation.
+func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
 	n := map[ebpf.MapID]int{}
-	err := eachHook(pins, func(h hook) error {
+	err := forEachHook(pins, func(h hook) error {
 		ids, err := mapIDs(h, pins)
 		for _, id := range ids {
 			n[id]++
@@ -74,7 +75,7 @@ func linksByState(pins string) (map[ebpf.MapID]int, error) {
 	return n, err
 }
 
-// mapIDs returns the maps that the program of a hook uses, none if that cannot be known.
+// mapIDs returns the IDs of the maps that a hook's program uses, or nil if they cannot be determined.
 func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	id, err := h.programID()
 	if err != nil {
@@ -82,12 +83,12 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	}
 	prog, err := ebpf.NewProgramFromID(id)
 	if errors.Is(err, unix.EPERM) {
-		// Opening a program by its id needs CAP_SYS_ADMIN, which the agent does not have. But it is a program of ours,
-		// so it should be pinned. If a crash left it without its pin, the link gets a new program.
+		// Opening a program by ID requires CAP_SYS_ADMIN, which the agent lacks, so search the pins instead. If a crash
+		// left the program without a pin, the link gets a new program.
 		return pinnedMapIDs(pins, id), nil
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil // the interface has just gone, and its filter with it
+		return nil, nil // the interface and its filter have just been removed
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the program of a link: %w", err)
@@ -101,12 +102,12 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 	return ids, nil
 }
 
-// pinnedMapIDs returns the maps that a program uses, if it is pinned in a generation.
+// pinnedMapIDs returns the IDs of the maps that a program uses, if the program is pinned in a generation.
 func pinnedMapIDs(pins string, id ebpf.ProgramID) []ebpf.MapID {
 	var found []ebpf.MapID
 	_ = filepath.WalkDir(pins, func(path string, e fs.DirEntry, err error) error {
-		// A pin that cannot be opened is none of our programs, or has just gone.
-		if err != nil || e.IsDir() || !strings.HasPrefix(strings.TrimPrefix(e.Name(), newPrefix), "prog-") {
+		// A pin that cannot be opened is not an mxshield program, or has just been removed.
+		if err != nil || e.IsDir() || !strings.HasPrefix(strings.TrimPrefix(e.Name(), tempPinPrefix), "prog-") {
 			return nil
 		}
 		prog, err := ebpf.LoadPinnedProgram(path, nil)
@@ -136,13 +137,13 @@ func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 	return id, nil
 }
 
-// moveHooks gives the programs of a generation to all hooks that run another one. It stops at the first hook that fails.
-func (b *builder) moveHooks(g *generation) error {
+// switchHooks installs the programs of g on all hooks that run another generation. It stops at the first error.
+func (b *generationBuilder) switchHooks(g *generation) error {
 	id, err := mapID(g.maps[shieldMapState])
 	if err != nil {
 		return err
 	}
-	return eachHook(b.opts.Pins, func(h hook) error {
+	return forEachHook(b.opts.Pins, func(h hook) error {
 		ids, err := mapIDs(h, b.opts.Pins)
 		if err != nil || slices.Contains(ids, id) {
 			return err
@@ -159,32 +160,32 @@ func (b *builder) moveHooks(g *generation) error {
 		if err != nil {
 			return err
 		}
-		prog, err := b.program(g, pinFor(dev, at.Mode))
+		prog, err := b.program(g, programPin(dev, at.Mode))
 		if err != nil {
 			return err
 		}
 		err = h.Update(prog)
 		if errors.Is(err, unix.ENOLINK) {
-			return nil // the interface has just gone
+			return nil // the interface has just been removed
 		}
 		if err != nil {
 			return fmt.Errorf("give %s the program of the new generation: %w", at.Interface, err)
 		}
-		step()
+		testHookStep()
 		return nil
 	})
 }
 
-// removeHooks detaches all programs of a pin directory, and returns where they were.
+// removeHooks detaches all programs of a pin directory and returns their former attachments.
 func removeHooks(pins string) ([]Attachment, error) {
-	var were []Attachment
+	var detached []Attachment
 	var errs []error
-	err := eachHook(pins, func(h hook) error {
+	err := forEachHook(pins, func(h hook) error {
 		if at, ok := h.attachment(); ok {
-			were = append(were, at)
+			detached = append(detached, at)
 		}
 		errs = append(errs, h.remove())
 		return nil
 	})
-	return were, errors.Join(append(errs, err)...)
+	return detached, errors.Join(append(errs, err)...)
 }

@@ -14,73 +14,73 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// notes say what people should know about shielded interfaces, by index.
-type notes struct {
-	mu   sync.Mutex
-	text map[int]string
+// attachNotes holds explanations for the operator about protected interfaces, keyed by interface index.
+type attachNotes struct {
+	mu      sync.Mutex
+	byIndex map[int]string
 }
 
-func (n *notes) get(index int) string {
+func (n *attachNotes) get(index int) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.text[index]
+	return n.byIndex[index]
 }
 
-func (n *notes) set(index int, text string) {
+func (n *attachNotes) set(index int, text string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if text == "" {
-		delete(n.text, index)
+		delete(n.byIndex, index)
 		return
 	}
-	if n.text == nil {
-		n.text = map[int]string{}
+	if n.byIndex == nil {
+		n.byIndex = map[int]string{}
 	}
-	n.text[index] = text
+	n.byIndex[index] = text
 }
 
-// attacher attaches the programs to one interface, for a Shield and for On.
+// attacher attaches the programs to a single interface. Both Shield and On use it.
 type attacher struct {
 	pins    string
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error)
-	notes   *notes
-	// settled has the link of each interface that auto has decided about, by index. It does not decide again: drivers
-	// may take the link down at every attempt.
-	settled   map[int]uint32
-	forgetful map[int]bool // by index: auto takes no native XDP there, see Shield.LeaveNative
+	notes   *attachNotes
+	// linkIDs maps an interface index to the link for which Auto has chosen a mode. The choice is not repeated, because
+	// some drivers take the link down on each attempt.
+	linkIDs      map[int]uint32
+	nativeBroken map[int]bool // indexes of interfaces on which Auto avoids native XDP; see Shield.LeaveNative
 }
 
-// errForgetful is what status says of an interface after Shield.LeaveNative.
-var errForgetful = errors.New("native XDP was given up: packets came, and the driver did not show them to the program")
+// errNativeBroken is the note that status shows for an interface after Shield.LeaveNative.
+var errNativeBroken = errors.New("native XDP was given up: packets came, and the driver did not show them to the program")
 
-// attach makes sure that the current program is on the interface, in the wanted mode.
+// attach ensures that the current program is attached to the interface in the requested mode.
 func (a *attacher) attach(name string, want Mode) (Attachment, error) {
-	at, err := a.attachTo(name, want)
+	at, err := a.attachByName(name, want)
 	if err != nil {
-		return at, notAttached(name, err)
+		return at, attachError(name, err)
 	}
 	at.Note = a.notes.get(at.Index)
 	return at, nil
 }
 
-func notAttached(name string, err error) error {
-	return notPermitted(fmt.Errorf("attach to %s: %w", name, err))
+func attachError(name string, err error) error {
+	return explainEPERM(fmt.Errorf("attach to %s: %w", name, err))
 }
 
-func (a *attacher) attachTo(name string, want Mode) (Attachment, error) {
+func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	dev, err := netlink.LinkByName(name)
 	if err != nil {
 		if errors.As(err, &netlink.LinkNotFoundError{}) {
-			return Attachment{}, noInterface(name)
+			return Attachment{}, noInterfaceError(name)
 		}
 		return Attachment{}, err
 	}
-	ways, why, err := waysOf(dev, want)
+	modes, why, err := candidateModes(dev, want)
 	if err != nil {
 		return Attachment{}, err
 	}
-	old, at, err := a.current(dev)
+	old, at, err := a.currentHook(dev)
 	if err != nil {
 		return Attachment{}, err
 	}
@@ -88,26 +88,26 @@ func (a *attacher) attachTo(name string, want Mode) (Attachment, error) {
 		defer old.Close()
 	}
 	if want != Auto {
-		return a.attachBy(dev, want, why, old, at)
+		return a.attachInMode(dev, want, why, old, at)
 	}
-	if id, known := a.settled[at.Index]; old != nil && known && id == at.LinkID {
-		return a.refresh(dev, old, at)
+	if id, known := a.linkIDs[at.Index]; old != nil && known && id == at.LinkID {
+		return a.updateProgram(dev, old, at)
 	}
-	return a.attachAuto(dev, ways, old, at)
+	return a.attachAuto(dev, modes, old, at)
 }
 
-// attachBy attaches in the one mode that the config names.
-func (a *attacher) attachBy(dev netlink.Link, want Mode, why string, old hook, was Attachment) (at Attachment, err error) {
+// attachInMode attaches in the specific mode that the config requests.
+func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hook, was Attachment) (at Attachment, err error) {
 	switch {
 	case old == nil:
-		at, err = a.create(dev, want, nil)
+		at, err = a.createHook(dev, want, nil)
 	case was.Mode == want:
-		at, err = a.refresh(dev, old, was)
+		at, err = a.updateProgram(dev, old, was)
 	case isXDP(was.Mode) && isXDP(want):
-		at, err = a.exchangeXDP(dev, want, old, was)
+		at, err = a.switchXDPMode(dev, want, old, was)
 	default:
-		// Both can be attached at the same time. The old one goes when the new one is there.
-		at, err = a.create(dev, want, old)
+		// The two modes can coexist, so the old hook is removed only after the new one is attached.
+		at, err = a.createHook(dev, want, old)
 	}
 	if err != nil {
 		return at, err
@@ -116,54 +116,54 @@ func (a *attacher) attachBy(dev netlink.Link, want Mode, why string, old hook, w
 		why = "generic XDP slows down everything that the host receives; attach: auto takes a better way"
 	}
 	a.notes.set(at.Index, why)
-	a.tell(dev, was, at)
+	a.logModeChange(dev, was, at)
 	return at, nil
 }
 
-// attachAuto takes the first way that works. The old program goes when the new one is there.
-func (a *attacher) attachAuto(dev netlink.Link, ways []Mode, old hook, was Attachment) (Attachment, error) {
-	if old != nil && was.Mode == Generic && ways[0] == Native {
-		// The kernel refuses native XDP beside generic XDP. So another way is taken first, and then native XDP is tried
-		// beside that.
-		at, err := a.attachAuto(dev, ways[1:], old, was)
+// attachAuto uses the first mode that works. It removes the old program only after the new one is attached.
+func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, old hook, was Attachment) (Attachment, error) {
+	if old != nil && was.Mode == Generic && modes[0] == Native {
+		// The kernel rejects native XDP while generic XDP is attached. Switch to another mode first, and then try
+		// native XDP alongside that.
+		at, err := a.attachAuto(dev, modes[1:], old, was)
 		if err != nil || at.Mode == Generic {
 			return at, err
 		}
-		return a.attachTo(dev.Attrs().Name, Auto)
+		return a.attachByName(dev.Attrs().Name, Auto)
 	}
-	var refused []error
-	if ways[0] == Native && a.forgetful[dev.Attrs().Index] {
-		ways = ways[1:]
-		refused = append(refused, hint(errForgetful, fmt.Sprintf("`attach: %s` keeps it so after a restart; a newer kernel may have a better driver", ways[0])))
+	var errs []error
+	if modes[0] == Native && a.nativeBroken[dev.Attrs().Index] {
+		modes = modes[1:]
+		errs = append(errs, withHint(errNativeBroken, fmt.Sprintf("`attach: %s` keeps it so after a restart; a newer kernel may have a better driver", modes[0])))
 	}
-	for _, way := range ways {
+	for _, mode := range modes {
 		var at Attachment
 		var err error
-		if old != nil && was.Mode == way {
-			at, err = a.refresh(dev, old, was)
+		if old != nil && was.Mode == mode {
+			at, err = a.updateProgram(dev, old, was)
 		} else {
-			at, err = a.create(dev, way, old)
+			at, err = a.createHook(dev, mode, old)
 		}
 		if err == nil {
-			a.notes.set(at.Index, noteOf(refused))
-			a.tell(dev, was, at)
+			a.notes.set(at.Index, fallbackNote(errs))
+			a.logModeChange(dev, was, at)
 			return at, nil
 		}
-		if errors.Is(err, errOurOther) {
-			return Attachment{}, err // people must decide which of two agents shields the interface
+		if errors.Is(err, errOtherAgent) {
+			return Attachment{}, err // the operator must decide which of the two agents protects the interface
 		}
-		refused = append(refused, err)
+		errs = append(errs, err)
 	}
 	if old == nil {
-		return Attachment{}, errors.Join(refused...)
+		return Attachment{}, errors.Join(errs...)
 	}
-	// The old way is better than none.
-	a.log.Warn("there is no better way to shield an interface than the one it has", "interface", was.Interface, "mode", was.Mode, "err", errors.Join(refused...))
-	a.notes.set(was.Index, noteOf(refused))
-	return a.refresh(dev, old, was)
+	// Keep the existing mode rather than leave the interface unprotected.
+	a.log.Warn("there is no better way to shield an interface than the one it has", "interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
+	a.notes.set(was.Index, fallbackNote(errs))
+	return a.updateProgram(dev, old, was)
 }
 
-func (a *attacher) tell(dev netlink.Link, was, now Attachment) {
+func (a *attacher) logModeChange(dev netlink.Link, was, now Attachment) {
 	if was.Mode == now.Mode {
 		return
 	}
@@ -179,9 +179,9 @@ func (a *attacher) tell(dev netlink.Link, was, now Attachment) {
 
 func isXDP(m Mode) bool { return m == Native || m == Generic }
 
-// refresh replaces the program that is attached there by the current one.
-func (a *attacher) refresh(dev netlink.Link, old hook, at Attachment) (Attachment, error) {
-	prog, err := a.program(pinFor(dev, at.Mode))
+// updateProgram replaces the program of an existing hook with the current one.
+func (a *attacher) updateProgram(dev netlink.Link, old hook, at Attachment) (Attachment, error) {
+	prog, err := a.program(programPin(dev, at.Mode))
 	if err != nil {
 		return Attachment{}, err
 	}
@@ -191,42 +191,42 @@ func (a *attacher) refresh(dev netlink.Link, old hook, at Attachment) (Attachmen
 		}
 	}
 	if err := old.Update(prog); err != nil {
-		return Attachment{}, explain(dev, at.Mode, err)
+		return Attachment{}, explainAttachError(dev, at.Mode, err)
 	}
 	at, ok := old.attachment()
 	if !ok {
-		return Attachment{}, errWentAway
+		return Attachment{}, errInterfaceRemoved
 	}
 	return at, nil
 }
 
-var errWentAway = errors.New("the interface went away")
+var errInterfaceRemoved = errors.New("the interface went away")
 
-// exchangeXDP changes between native and generic XDP. The kernel does not allow both, so there is a moment without a
-// program. If the new mode fails, the old one comes back.
-func (a *attacher) exchangeXDP(dev netlink.Link, want Mode, old hook, was Attachment) (Attachment, error) {
+// switchXDPMode switches between native and generic XDP. The kernel does not allow both at once, so the interface is
+// briefly unprotected. If the new mode fails, the old one is restored.
+func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Attachment) (Attachment, error) {
 	a.log.Warn("there is a moment without a program between native and generic XDP", "interface", was.Interface)
 	if err := old.remove(); err != nil {
 		return Attachment{}, err
 	}
-	at, err := a.create(dev, want, nil)
+	at, err := a.createHook(dev, want, nil)
 	if err == nil {
 		return at, nil
 	}
-	if _, backErr := a.create(dev, was.Mode, nil); backErr != nil {
+	if _, backErr := a.createHook(dev, was.Mode, nil); backErr != nil {
 		return Attachment{}, errors.Join(err, fmt.Errorf("and go back to %s: %w", was.Mode, backErr))
 	}
 	return Attachment{}, err
 }
 
-// current returns the hook of ours on this interface, nil if there is none. It removes defunct links, and the second
-// hook that a killed process may have left.
-func (a *attacher) current(dev netlink.Link) (hook, Attachment, error) {
+// currentHook returns mxshield's hook on the interface, or nil. It removes defunct links, and any second hook that a
+// killed process left behind.
+func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
 	l, at, err := a.currentLink(dev)
 	if err != nil {
 		return nil, at, err
 	}
-	filters, err := filtersOf(dev.Attrs().Index)
+	filters, err := listFilters(dev.Attrs().Index)
 	if err != nil {
 		return nil, at, err
 	}
@@ -237,7 +237,7 @@ func (a *attacher) current(dev netlink.Link) (hook, Attachment, error) {
 		if l == nil {
 			at, ok := f.attachment()
 			if !ok {
-				return nil, at, errWentAway
+				return nil, at, errInterfaceRemoved
 			}
 			return f, at, nil
 		}
@@ -253,8 +253,8 @@ func (a *attacher) current(dev netlink.Link) (hook, Attachment, error) {
 
 func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error) {
 	name := dev.Attrs().Name
-	path := filepath.Join(a.pins, linkPin(name))
-	tmp := filepath.Join(a.pins, newPrefix+linkPin(name))
+	path := filepath.Join(a.pins, linkPinName(name))
+	tmp := filepath.Join(a.pins, tempPinPrefix+linkPinName(name))
 	old, err := openLink(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		old, err = nil, nil
@@ -264,34 +264,34 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 	}
 	if old != nil {
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
-			// If there is a new link too, a process was killed before it removed the old one. The old one stays.
-			if _, err := removePin(a.pins, newPrefix+linkPin(name)); err != nil {
+			// If a temporary link also exists, a process was killed before it removed the old one. Keep the old one.
+			if _, err := removePin(a.pins, tempPinPrefix+linkPinName(name)); err != nil {
 				return nil, at, err
 			}
 			return old, at, nil
 		}
 		a.log.Info("removing a link whose interface is gone or was made anew", "interface", name, "pin", path)
-		// It may still be attached to an interface that was renamed.
+		// The link may still be attached to an interface that was renamed.
 		_ = old.Detach()
 		old.Close()
 		if err := os.Remove(path); err != nil {
 			return nil, Attachment{}, fmt.Errorf("remove defunct link: %w", err)
 		}
 	}
-	// A process was killed after it had removed the old link: the new one takes its place.
+	// If a process was killed after it removed the old link, the temporary link replaces it.
 	if err := os.Rename(tmp, path); err == nil {
 		return a.currentLink(dev)
 	}
 	return nil, Attachment{}, nil
 }
 
-// create attaches the program in a new way. Then it removes the old hook, if there is one.
-func (a *attacher) create(dev netlink.Link, way Mode, old hook) (Attachment, error) {
-	prog, err := a.program(pinFor(dev, way))
+// createHook attaches the program in the given mode and then removes the old hook, if any.
+func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment, error) {
+	prog, err := a.program(programPin(dev, mode))
 	if err != nil {
 		return Attachment{}, err
 	}
-	if way == Clsact {
+	if mode == Clsact {
 		f, err := addFilter(dev, a.pins, prog)
 		if err != nil {
 			return Attachment{}, err
@@ -303,21 +303,21 @@ func (a *attacher) create(dev netlink.Link, way Mode, old hook) (Attachment, err
 		}
 		at, ok := f.attachment()
 		if !ok {
-			return Attachment{}, errWentAway
+			return Attachment{}, errInterfaceRemoved
 		}
 		return at, nil
 	}
-	l, err := a.createLink(dev, way, prog)
+	l, err := a.createLink(dev, mode, prog)
 	if err != nil {
 		return Attachment{}, err
 	}
-	return a.keep(l, old, dev.Attrs().Name)
+	return a.pinLink(l, old, dev.Attrs().Name)
 }
 
-func (a *attacher) createLink(dev netlink.Link, way Mode, prog *ebpf.Program) (link.Link, error) {
+func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (link.Link, error) {
 	index := dev.Attrs().Index
-	if way == TCX {
-		// At the head of the list: another program might take the packet away before ours sees it.
+	if mode == TCX {
+		// Attach at the head of the list, because another program might otherwise consume the packet first.
 		l, err := link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
 		if err != nil {
 			return nil, tcxError(err)
@@ -325,21 +325,21 @@ func (a *attacher) createLink(dev netlink.Link, way Mode, prog *ebpf.Program) (l
 		return l, nil
 	}
 	flags := link.XDPDriverMode
-	if way == Generic {
+	if mode == Generic {
 		flags = link.XDPGenericMode
 	}
 	l, err := link.AttachXDP(link.XDPOptions{Program: prog, Interface: index, Flags: flags})
 	if err != nil {
-		return nil, explain(dev, way, err)
+		return nil, explainAttachError(dev, mode, err)
 	}
 	return l, nil
 }
 
-// keep pins a new link, and removes the old hook if there is one.
-func (a *attacher) keep(l link.Link, old hook, name string) (Attachment, error) {
-	path := filepath.Join(a.pins, linkPin(name))
-	tmp := filepath.Join(a.pins, newPrefix+linkPin(name))
-	defer l.Close() // the pin keeps it alive
+// pinLink pins a new link and removes the old hook, if any.
+func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, error) {
+	path := filepath.Join(a.pins, linkPinName(name))
+	tmp := filepath.Join(a.pins, tempPinPrefix+linkPinName(name))
+	defer l.Close() // the pin keeps the link alive
 	if err := l.Pin(tmp); err != nil {
 		return Attachment{}, fmt.Errorf("pin link: %w", err)
 	}
@@ -359,7 +359,7 @@ func (a *attacher) keep(l link.Link, old hook, name string) (Attachment, error) 
 	defer pinned.Close()
 	at, ok := pinned.attachment()
 	if !ok {
-		return Attachment{}, errWentAway
+		return Attachment{}, errInterfaceRemoved
 	}
 	return at, nil
 }

@@ -16,60 +16,62 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A link is pinned under the name of its interface. bpffs allows no dots in names, and VLAN interfaces have them.
+// A link is pinned under the name of its interface. The name is escaped, because bpffs does not allow dots, which VLAN
+// interface names contain.
 
 var escapeName = strings.NewReplacer("%", "%25", ".", "%2E")
 var unescapeName = strings.NewReplacer("%2E", ".", "%25", "%")
 
-func linkPin(name string) string { return linkPrefix + escapeName.Replace(name) }
+func linkPinName(name string) string { return linkPinPrefix + escapeName.Replace(name) }
 
-// linkPins returns the names of the interfaces that have a pinned link.
-func linkPins(pins string) ([]string, error) {
+// pinnedInterfaces returns the names of the interfaces that have a pinned link.
+func pinnedInterfaces(pins string) ([]string, error) {
 	entries, err := os.ReadDir(pins)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read pin directory: %w", err)
 	}
 	var names []string
 	for _, e := range entries {
-		if name, ok := strings.CutPrefix(e.Name(), linkPrefix); ok {
+		if name, ok := strings.CutPrefix(e.Name(), linkPinPrefix); ok {
 			names = append(names, unescapeName.Replace(name))
 		}
 	}
 	return names, nil
 }
 
-// pinnedLink is a link of ours that was opened by its pin.
+// pinnedLink is an mxshield BPF link that was opened from its pin.
 type pinnedLink struct {
 	link.Link
 	path string
 }
 
-// openLink opens a pinned link and checks that it is one of ours.
+// openLink opens a pinned link and checks that it belongs to mxshield.
 func openLink(path string) (*pinnedLink, error) {
 	l, err := link.LoadPinnedLink(path, nil)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
 		return nil, fmt.Errorf("open pinned link %s: %w", path, err)
 	}
 	if err != nil {
-		return nil, hint(fmt.Errorf("open pinned link %s: this is no link: %w", path, err), "remove it: `rm "+path+"`")
+		return nil, withHint(fmt.Errorf("open pinned link %s: this is no link: %w", path, err), "remove it: `rm "+path+"`")
 	}
 	info, err := l.Info()
 	if err != nil {
 		l.Close()
 		return nil, fmt.Errorf("read pinned link %s: %w", path, err)
 	}
-	// Reading the name of a program needs CAP_SYS_ADMIN, which the agent does not have. Without the name the directory
-	// is trusted: only root pins there.
-	who := programName(info.Program)
-	if info.XDP() == nil && info.TCX() == nil || who != unknownName && !isOurProgram(who) {
+	// Reading a program's name requires CAP_SYS_ADMIN, which the agent lacks. If the name is unavailable, the pin is
+	// trusted, because only root can write to the directory.
+	progName := programName(info.Program)
+	if info.XDP() == nil && info.TCX() == nil || progName != unknownName && !isOwnProgram(progName) {
 		l.Close()
-		return nil, hint(fmt.Errorf("open pinned link %s: it belongs to another program: %q", path, who),
+		return nil, withHint(fmt.Errorf("open pinned link %s: it belongs to another program: %q", path, progName),
 			"see what pinned it there; `rm "+path+"` detaches that program")
 	}
 	return &pinnedLink{Link: l, path: path}, nil
 }
 
-// attachment asks the kernel where the link is attached; false if nowhere in this network namespace.
+// attachment queries the kernel for the link's interface. It returns false if the link is not attached in this network
+// namespace.
 func (l *pinnedLink) attachment() (Attachment, bool) {
 	info, err := l.Info()
 	if err != nil {
@@ -93,8 +95,8 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 		q, err := link.QueryPrograms(link.QueryOptions{Target: at.Index, Attach: ebpf.AttachTCXIngress})
 		return at, err == nil && slices.ContainsFunc(q.Programs, func(p link.AttachedProgram) bool { return p.ID == info.Program })
 	}
-	// In another network namespace the index may belong to another interface. So the interface must have our program,
-	// too.
+	// The link may belong to another network namespace, in which the index denotes a different interface. Check that
+	// this interface really runs the link's program.
 	xdp := dev.Attrs().Xdp
 	if xdp == nil || xdp.ProgId != at.ProgramID {
 		return Attachment{}, false
@@ -106,8 +108,9 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	return at, true
 }
 
-// gone says whether the kernel confirms that the interface of the link does not exist in this network namespace.
-func (l *pinnedLink) gone() bool {
+// isInterfaceRemoved reports whether the kernel confirms that the link's interface does not exist in this network
+// namespace.
+func (l *pinnedLink) isInterfaceRemoved() bool {
 	info, err := l.Info()
 	if err != nil {
 		return false
@@ -125,7 +128,7 @@ func (l *pinnedLink) gone() bool {
 	return errors.As(err, &netlink.LinkNotFoundError{})
 }
 
-// programID returns the program that the link runs.
+// programID returns the ID of the program that the link runs.
 func (l *pinnedLink) programID() (ebpf.ProgramID, error) {
 	info, err := l.Info()
 	if err != nil {
@@ -137,7 +140,7 @@ func (l *pinnedLink) programID() (ebpf.ProgramID, error) {
 // remove detaches the link and removes its pin.
 func (l *pinnedLink) remove() error {
 	at, ok := l.attachment()
-	// Without its pin the link would stay attached as long as another process has it open, such as an agent.
+	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
 	if err := l.Detach(); err != nil && ok {
 		return fmt.Errorf("detach from %s: %w", at.Interface, err)
 	}
@@ -147,7 +150,8 @@ func (l *pinnedLink) remove() error {
 	return nil
 }
 
-// removePin removes a link by the name of its pin. It returns where the link was attached; Interface is empty if nowhere.
+// removePin removes the link with the given pin name and returns its former attachment. Interface is empty if the link
+// was not attached.
 func removePin(pins, name string) (Attachment, error) {
 	l, err := openLink(filepath.Join(pins, name))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -10,77 +10,78 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Which way to attach is right for which device. Native XDP is the fastest, but with some drivers it does harm. Generic
-// XDP is never the best: it copies every packet that the host receives, and costs up to three quarters of the
-// throughput. So auto does not use it.
+// This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers. Auto
+// never uses generic XDP, which copies every packet that the host receives and costs up to three quarters of the
+// throughput.
 
-// Plan says how an interface would be shielded, as far as that is known without trying.
+// Plan describes how an interface would be protected, as far as that can be determined without attaching.
 type Plan struct {
 	Interface string
-	Under     string // with auto: the device under this VLAN device, on which native XDP is tried first
-	Ways      []Mode // in the order in which they are tried
-	Why       string // why native XDP is not among them, or should not be; may be empty
+	Under     string // parent of this VLAN device, on which "auto" tries native XDP first
+	Ways      []Mode // attach modes, in the order in which they are tried
+	Why       string // why native XDP is excluded or not advisable; may be empty
 }
 
-// Plans says how Attach would shield interfaces, which are given as in [Options]. It changes nothing and needs no
-// rights. If some interfaces cannot be shielded, the error names them, and the plans are for the others.
+// Plans returns how Attach would protect the interfaces, which are specified as in [Options]. It changes nothing and
+// needs no privileges. If some interfaces cannot be protected, the error names them, and the plans cover the others.
 func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 	links, err := listLinks()
 	if err != nil {
 		return nil, err
 	}
-	names, auto, err := new(uplinks).resolve(interfaces, links)
+	names, auto, err := new(uplinkFinder).resolve(interfaces, links)
 	errs := []error{err}
 	var plans []Plan
 	for _, name := range names {
-		dev := byLinkName(links, name)
+		dev := linkByName(links, name)
 		if dev == nil {
 			continue
 		}
-		ways, why, err := waysOf(dev, attach)
+		modes, why, err := candidateModes(dev, attach)
 		if err != nil {
-			errs = append(errs, notAttached(name, err))
+			errs = append(errs, attachError(name, err))
 			continue
 		}
-		if why == "" && ways[0] == Native {
-			if why = refusalAhead(dev); why != "" && attach == Auto {
-				ways = ways[1:]
+		if why == "" && modes[0] == Native {
+			if why = predictNativeRejection(dev); why != "" && attach == Auto {
+				modes = modes[1:]
 			}
 		}
-		p := Plan{Interface: name, Ways: ways, Why: why}
-		if under := nativeUnder(links, dev, auto[name], attach); under != nil {
-			p.Under = under.Attrs().Name
+		p := Plan{Interface: name, Ways: modes, Why: why}
+		if parent := nativeVLANParent(links, dev, auto[name], attach); parent != nil {
+			p.Under = parent.Attrs().Name
 		}
 		plans = append(plans, p)
 	}
 	return plans, errors.Join(errs...)
 }
 
-// refusalAhead says why the kernel would refuse a native program now, as far as that can be known without trying.
-func refusalAhead(dev netlink.Link) string {
+// predictNativeRejection returns why the kernel would reject a native program, as far as that can be determined without
+// attaching, or "".
+func predictNativeRejection(dev netlink.Link) string {
 	if x := dev.Attrs().Xdp; x != nil && x.ProgId != 0 {
-		// Without the right to look at programs this may be ours.
-		if who := programName(ebpf.ProgramID(x.ProgId)); who != unknownName && !isOurProgram(who) {
-			return fmt.Sprintf("another XDP program is attached: %q", who)
+		// If the name cannot be read for lack of privileges, the program may be mxshield's own.
+		if progName := programName(ebpf.ProgramID(x.ProgId)); progName != unknownName && !isOwnProgram(progName) {
+			return fmt.Sprintf("another XDP program is attached: %q", progName)
 		}
 	}
-	cause, commands := detailsOf(dev).refusal(nil)
+	cause, commands := readNICSettings(dev).diagnoseRejection(nil)
 	if cause == "" {
 		return ""
 	}
 	return "native XDP would be refused: " + cause + ": " + commands
 }
 
-// waysOf returns the ways to try on a device, in order, and what speaks against native XDP there. It is an error if the
-// way that the config names is impossible.
-func waysOf(dev netlink.Link, want Mode) (ways []Mode, why string, err error) {
+// candidateModes returns the attach modes to try on a device, in order, and any reason to avoid native XDP on it. It
+// returns an error if the requested mode is impossible.
+func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err error) {
 	if !hasEthernet(dev) {
 		why = "its packets have no Ethernet header"
 		if want == Native || want == Generic {
-			return nil, why, hint(errNoEthernet, "attach: auto shields it by "+string(bySKB()[0]))
+			return nil, why, withHint(errNoEthernet, "attach: auto shields it by "+string(skbModes()[0]))
 		}
 	} else {
-		why = againstNative(dev)
+		why = nativeDrawback(dev)
 	}
 	switch {
 	case want != Auto:
@@ -89,15 +90,15 @@ func waysOf(dev netlink.Link, want Mode) (ways []Mode, why string, err error) {
 		}
 		return []Mode{want}, why, nil
 	case why != "":
-		return bySKB(), why, nil
+		return skbModes(), why, nil
 	}
-	return append([]Mode{Native}, bySKB()...), "", nil
+	return append([]Mode{Native}, skbModes()...), "", nil
 }
 
-// bySKB returns the ways that work on every device.
-func bySKB() []Mode {
+// skbModes returns the skb-based attach modes, which work on every device.
+func skbModes() []Mode {
 	if kernelAtLeast(6, 6) {
-		return []Mode{TCX, Clsact} // some kernels are built without tcx
+		return []Mode{TCX, Clsact} // some kernels are built without tcx, so clsact remains a fallback
 	}
 	return []Mode{Clsact}
 }
@@ -107,33 +108,32 @@ func kernelAtLeast(major, minor uint32) bool {
 	return err != nil || v >= major<<16|minor<<8
 }
 
-// hasEthernet says whether the packets of a device have an Ethernet header. Those of WireGuard, PPP, tun, GRE and 6in4
-// have none.
+// hasEthernet reports whether a device's packets have an Ethernet header. WireGuard, PPP, tun, GRE and 6in4 have none.
 func hasEthernet(dev netlink.Link) bool {
 	t := dev.Attrs().EncapType
 	return t == "ether" || t == "loopback"
 }
 
-// againstNative says why native XDP does harm on a device, although the kernel may accept it; "" if it does none.
-func againstNative(dev netlink.Link) string {
+// nativeDrawback returns why native XDP is harmful on a device even if the kernel accepts it, or "" if it is not.
+func nativeDrawback(dev netlink.Link) string {
 	if t := dev.Type(); t == "bond" || t == "team" {
-		// bond_enslave in drivers/net/bonding/bond_main.c.
+		// See bond_enslave in drivers/net/bonding/bond_main.c.
 		return "with native XDP on a " + t + ", a card that has none is refused as a port"
 	}
-	return againstDriver[driverOf(dev)]
+	return driverDrawbacks[driverOf(dev)]
 }
 
-// againstDriver says the same of drivers.
-var againstDriver = map[string]string{
-	// vmxnet3_reset_work and vmxnet3_change_mtu set up the rings anew, without the program.
+// driverDrawbacks maps a driver name to the reason why native XDP is harmful with that driver.
+var driverDrawbacks = map[string]string{
+	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the rings without the program.
 	"vmxnet3": "vmxnet3 forgets native XDP when the link goes down or its MTU changes",
-	// veth_xdp_set in drivers/net/veth.c takes NETIF_F_GSO_SOFTWARE from the peer. Native XDP would save little,
-	// because the skb exists already.
+	// veth_xdp_set in drivers/net/veth.c clears NETIF_F_GSO_SOFTWARE on the peer. Native XDP would also save little,
+	// because the skb already exists.
 	"veth": "with native XDP on a veth, all that comes over it is cut into single packets first, which halves its throughput",
 }
 
-// driverOf returns the name of a device's driver, "" if it is not known. It asks as ethtool does. /sys would not do: it
-// shows the devices of the network namespace in which it was mounted.
+// driverOf returns the name of a device's driver, or "" if it is unknown. It uses the ethtool ioctl, because /sys shows
+// the devices of the network namespace in which it was mounted.
 func driverOf(dev netlink.Link) string {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -147,10 +147,10 @@ func driverOf(dev netlink.Link) string {
 	return unix.ByteSliceToString(info.Driver[:])
 }
 
-// pinFor returns the pin of the program for a device and a way to attach.
-func pinFor(dev netlink.Link, way Mode) string {
+// programPin returns the pin name of the program to use for a device and an attach mode.
+func programPin(dev netlink.Link, mode Mode) string {
 	switch {
-	case way == Native || way == Generic:
+	case mode == Native || mode == Generic:
 		return pinXDP
 	case hasEthernet(dev):
 		return pinTC

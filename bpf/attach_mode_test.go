@@ -15,9 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What an earlier agent left in one mode moves to another one while packets come: not one of the blocked source's gets
-// through.
-func TestMoveWithoutGap(t *testing.T) {
+// No packet of a blocked source passes while a new agent changes the attach mode.
+func TestModeChangeLeaksNoPackets(t *testing.T) {
 	for _, c := range []struct{ from, to Mode }{
 		{Generic, Auto}, {Generic, Clsact}, {Native, Clsact}, {Clsact, Auto}, {Native, TCX}, {TCX, Clsact}, {Clsact, TCX},
 	} {
@@ -25,14 +24,14 @@ func TestMoveWithoutGap(t *testing.T) {
 			if (c.from == TCX || c.to == TCX) && !haveTCX() {
 				t.Skip("skipped: tcx needs kernel 6.6")
 			}
-			w := newWire(t)
+			w := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: c.from}
-			s := openTest(t, opts)
+			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
 			s.Close()
 			opts.Attach = c.to
-			s = openTest(t, opts)
+			s = openTestShield(t, opts)
 
 			stop, sent := make(chan struct{}), make(chan error, 1)
 			go func() {
@@ -52,76 +51,77 @@ func TestMoveWithoutGap(t *testing.T) {
 			must(t, s.Attach())
 			close(stop)
 			must(t, <-sent)
-			w.noneLeaked(t)
+			w.checkNoLeaks(t)
 			want := c.to
 			if c.to == Auto {
 				want = Native
 			}
-			if at := one(t, s); at.Mode != want {
+			if at := singleAttachment(t, s); at.Mode != want {
 				t.Errorf("%+v", at)
 			}
 		})
 	}
 }
 
-// A veth that an earlier version shielded natively gets the way that costs the rest of its traffic nothing, without a gap.
-func TestVeth(t *testing.T) {
-	w := newWire(t)
+// A veth that an earlier version attached to natively is switched, without a gap, to a mode that does not slow down its
+// other traffic.
+func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
+	w := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}}
-	for i, want := range []Mode{Native, fallback()} {
+	for i, want := range []Mode{Native, fallbackMode()} {
 		if i > 0 {
-			asVeth(t)
+			restoreVethDrawback(t)
 		}
-		s := openTest(t, opts)
+		s := openTestShield(t, opts)
 		blockAttacker(t, s)
 		must(t, s.Attach())
-		if at := one(t, s); at.Mode != want {
+		if at := singleAttachment(t, s); at.Mode != want {
 			t.Errorf("%+v, want %s", at, want)
 		}
 		if w.passes(t, attackerIP) {
-			t.Errorf("%s: a packet of the blocked source came through", want)
+			t.Errorf("%s: a packet of the blocked source passed", want)
 		}
 		s.Close()
 	}
 }
 
-// A driver that forgets the native program gets another one, without a gap, and keeps it; unless the config wants it natively.
-func TestLeaveNative(t *testing.T) {
-	w := newWire(t)
-	for _, c := range []struct{ attach, want Mode }{{Auto, fallback()}, {Native, Native}} {
-		s := openTest(t, Options{Interfaces: []string{hostDev}, Attach: c.attach})
+// After LeaveNative, an interface switches to the fallback mode and keeps it, unless the config requests native XDP.
+func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
+	w := newVethPair(t)
+	for _, c := range []struct{ attach, want Mode }{{Auto, fallbackMode()}, {Native, Native}} {
+		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: c.attach})
 		blockAttacker(t, s)
 		must(t, s.Attach())
-		if at := one(t, s); at.Mode != Native || at.Note != "" {
+		if at := singleAttachment(t, s); at.Mode != Native || at.Note != "" {
 			t.Fatalf("%+v", at)
 		}
 		s.LeaveNative([]string{hostDev, "gone0"})
 		for range 2 {
 			must(t, s.Attach())
-			if at := one(t, s); at.Mode != c.want || strings.Contains(at.Note, "given up") != (c.want != Native) {
+			if at := singleAttachment(t, s); at.Mode != c.want || strings.Contains(at.Note, "given up") != (c.want != Native) {
 				t.Errorf("%s: %+v", c.attach, at)
 			}
 			if w.passes(t, attackerIP) {
-				t.Errorf("%s: a packet of the blocked source came through", c.attach)
+				t.Errorf("%s: a packet of the blocked source passed", c.attach)
 			}
-			must(t, s.Detach()) // as `mxshieldctl off` does, and on attaches again
+			must(t, s.Detach()) // like `mxshieldctl off`; the next iteration reattaches
 		}
 		s.Close()
 	}
 }
 
-// noneLeaked reads all that came before a friend's packet that is sent now.
-func (w *wire) noneLeaked(t *testing.T) {
+// checkNoLeaks sends a marker packet from a legitimate source and fails if a blocked packet arrived before it.
+func (w *testLink) checkNoLeaks(t *testing.T) {
 	t.Helper()
 	const mark = 1 << 30
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		must(t, w.send(friendIP, mark))
+		must(t, w.send(legitimateIP, mark))
 		for {
 			src, seq, ok := w.receive(200 * time.Millisecond)
 			if ok && src.String() == attackerIP {
-				t.Fatal("a packet of the blocked source came through on the way")
+				t.Fatal("a packet of the blocked source passed during the change")
 			}
-			if ok && src.String() == friendIP && seq == mark {
+			if ok && src.String() == legitimateIP && seq == mark {
 				return
 			}
 			if !ok {
@@ -129,34 +129,34 @@ func (w *wire) noneLeaked(t *testing.T) {
 			}
 		}
 	}
-	t.Fatal("the friend's packets do not come through")
+	t.Fatal("packets of the legitimate source do not arrive")
 }
 
-// A tun device with the default route, as VPNs have it: no Ethernet header, and shielded all the same.
-func TestTun(t *testing.T) {
-	ownNS(t)
+// A tun device with the default route, as VPNs create, is protected although it has no Ethernet header.
+func TestTunDeviceIsProtected(t *testing.T) {
+	enterNewNS(t)
 	tun := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "ppp0"}, Mode: netlink.TUNTAP_MODE_TUN, NonPersist: true, Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_ONE_QUEUE, Queues: 1}
 	if err := netlink.LinkAdd(tun); err != nil {
 		t.Skip("skipped: cannot make a tun device:", err)
 	}
 	wire := tun.Fds[0]
 	defer wire.Close()
-	must(t, netlink.LinkSetUp(byName(t, "ppp0")))
+	must(t, netlink.LinkSetUp(mustLinkByName(t, "ppp0")))
 	defaultRoute(t, "ppp0", 1)
 
 	for _, mode := range []Mode{Auto, Clsact} {
-		s := openTest(t, Options{Attach: mode, Interfaces: []string{"auto"}})
+		s := openTestShield(t, Options{Attach: mode, Interfaces: []string{"auto"}})
 		plans, err := Plans([]string{"auto"}, mode)
 		must(t, err)
 		must(t, s.Attach())
 		want := Clsact
 		if mode == Auto {
-			want = fallback()
+			want = fallbackMode()
 		}
-		if at := one(t, s); at.Interface != "ppp0" || at.Mode != want || len(plans) != 1 || plans[0].Interface != "ppp0" || plans[0].Ways[0] != want {
+		if at := singleAttachment(t, s); at.Interface != "ppp0" || at.Mode != want || len(plans) != 1 || plans[0].Interface != "ppp0" || plans[0].Ways[0] != want {
 			t.Errorf("%s: %+v, planned %+v", mode, at, plans)
 		}
-		wantDrops(t, s, []string{attackerIP, friendIP, attacker6, friend6}, func(src string) {
+		wantDrops(t, s, []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6}, func(src string) {
 			_, err := wire.Write(frame{src: src, port: 25}.bytes()[14:])
 			must(t, err)
 		})
@@ -164,7 +164,7 @@ func TestTun(t *testing.T) {
 		s.Close()
 	}
 	for _, mode := range []Mode{Native, Generic} {
-		s := openTest(t, Options{Interfaces: []string{"ppp0"}, Attach: mode})
+		s := openTestShield(t, Options{Interfaces: []string{"ppp0"}, Attach: mode})
 		wantHint(t, s.Attach(), "ppp0", "Ethernet", "attach: auto")
 		_, err := Plans([]string{"ppp0"}, mode)
 		wantHint(t, err, "ppp0", "Ethernet", "attach: auto")
@@ -172,7 +172,7 @@ func TestTun(t *testing.T) {
 	}
 }
 
-const attacker6, friend6 = "2001:db8:bad::66", "2001:db8::5"
+const attackerIPv6, legitimateIPv6 = "2001:db8:bad::66", "2001:db8::5"
 
 // wantDrops checks that packets of blocked sources are dropped, and others counted as passed.
 func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string)) {
@@ -181,7 +181,7 @@ func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string))
 	must(t, s.Set(netip.MustParsePrefix("2001:db8:bad::/64"), ScopeMX, time.Time{}))
 	for _, src := range sources {
 		want := PassNotBlocked
-		if src == attackerIP || src == attacker6 {
+		if src == attackerIP || src == attackerIPv6 {
 			want = DropExact
 		}
 		before, err := s.Counters()
@@ -194,8 +194,8 @@ func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string))
 	}
 }
 
-// Tunnels of the kernel. Some leave the outer header in front of what the program gets.
-func TestTunnels(t *testing.T) {
+// Kernel tunnels are protected, including those that leave the outer header at the start of the skb.
+func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
 	const remote = "198.18.0.9"
 	for _, c := range []struct {
 		name    string
@@ -211,20 +211,20 @@ func TestTunnels(t *testing.T) {
 				return []byte{0, 0, 0x08, 0x00}
 			}
 			return []byte{0, 0, 0x86, 0xdd}
-		}, []string{attackerIP, friendIP, attacker6, friend6}},
+		}, []string{attackerIP, legitimateIP, attackerIPv6, legitimateIPv6}},
 		{"6in4", 41, func(a netlink.LinkAttrs, local, remote net.IP) netlink.Link {
 			return &netlink.Sittun{LinkAttrs: a, Local: local, Remote: remote}
-		}, func([]byte) []byte { return nil }, []string{attacker6, friend6}},
+		}, func([]byte) []byte { return nil }, []string{attackerIPv6, legitimateIPv6}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWire(t)
+			w := newVethPair(t)
 			a := netlink.NewLinkAttrs()
 			a.Name = "tunnel0"
 			addDevice(t, c.make(a, net.IPv4(198, 18, 255, 1), net.ParseIP(remote)))
 			for _, mode := range []Mode{Auto, Clsact} {
-				s := openTest(t, Options{Interfaces: []string{"tunnel0"}, Attach: mode})
+				s := openTestShield(t, Options{Interfaces: []string{"tunnel0"}, Attach: mode})
 				must(t, s.Attach())
-				one(t, s)
+				singleAttachment(t, s)
 				wantDrops(t, s, c.sources, func(src string) {
 					inner := frame{src: src, port: 25}.bytes()[14:]
 					b := append(c.head(inner), inner...)
@@ -251,13 +251,13 @@ func TestTunnels(t *testing.T) {
 	}
 }
 
-// Other people's filters stay, and run after ours where that can be.
-func TestClsactBesideOthers(t *testing.T) {
-	w := newWire(t)
+// Filters of other software are kept, and run after mxshield's filter where possible.
+func TestClsactKeepsForeignFilters(t *testing.T) {
+	w := newVethPair(t)
 	index := w.dev.Attrs().Index
 	must(t, netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_INGRESS}}))
 	opts := Options{Interfaces: []string{hostDev}, Attach: Clsact}
-	s := openTest(t, opts)
+	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	tc, err := s.program(pinTC)
 	must(t, err)
@@ -267,26 +267,26 @@ func TestClsactBesideOthers(t *testing.T) {
 	for range 2 {
 		must(t, s.Attach())
 		if w.passes(t, attackerIP) {
-			t.Error("a packet of the blocked source came through")
+			t.Error("a packet of the blocked source passed")
 		}
-		if all, err := filtersOf(index); err != nil || len(named(all)) != 2 || named(all)[0] != filterName(s.builder.opts.Pins) {
-			t.Errorf("filters: %q, %v", named(all), err)
+		if all, err := listFilters(index); err != nil || len(filterNames(all)) != 2 || filterNames(all)[0] != filterName(s.builder.opts.Pins) {
+			t.Errorf("filters: %q, %v", filterNames(all), err)
 		}
 	}
-	// Another agent's is not gone round.
+	// The filter of another mxshield agent causes an error.
 	opts.Pins = ""
-	second := openTest(t, opts)
+	second := openTestShield(t, opts)
 	wantHint(t, second.Attach(), hostDev, "another pin directory")
 	must(t, s.Detach())
-	if all, err := filtersOf(index); err != nil || fmt.Sprint(named(all)) != "[somebody_else]" {
-		t.Errorf("after detaching: %q, %v", named(all), err)
+	if all, err := listFilters(index); err != nil || fmt.Sprint(filterNames(all)) != "[somebody_else]" {
+		t.Errorf("after detaching: %q, %v", filterNames(all), err)
 	}
-	if f := freePriority([]*filter{{priority: 1, kind: "u32"}, {priority: 2, kind: "bpf", protocol: 8}, {priority: 3, kind: "bpf", protocol: everyProtocol}}); f != 3 {
+	if f := freePriority([]*tcFilter{{priority: 1, kind: "u32"}, {priority: 2, kind: "bpf", protocol: 8}, {priority: 3, kind: "bpf", protocol: ethPAllNetOrder}}); f != 3 {
 		t.Errorf("priority %d", f)
 	}
 }
 
-func named(all []*filter) (names []string) {
+func filterNames(all []*tcFilter) (names []string) {
 	for _, f := range all {
 		if f.name != "" {
 			names = append(names, f.name)
@@ -295,71 +295,71 @@ func named(all []*filter) (names []string) {
 	return names
 }
 
-// The pin directory went, with a new bpf file system perhaps: the filter is found all the same.
-func TestClsactWithoutPins(t *testing.T) {
-	w := newWire(t)
-	s := openTest(t, Options{Interfaces: []string{hostDev}, Attach: Clsact})
+// Off finds the clsact filter even if the pin directory is gone, for example after bpffs was remounted.
+func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
+	w := newVethPair(t)
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Clsact})
 	blockAttacker(t, s)
 	must(t, s.Attach())
 	s.Close()
 	must(t, os.RemoveAll(s.builder.opts.Pins))
 	if w.passes(t, attackerIP) {
-		t.Fatal("the filter went with the pins")
+		t.Fatal("the filter stopped dropping when the pins were removed")
 	}
-	were, err := Off(s.builder.opts.Pins+"/", false)
-	if err != nil || len(were) != 1 || were[0].Mode != Clsact {
-		t.Errorf("%+v, %v", were, err)
+	detached, err := Off(s.builder.opts.Pins+"/", false)
+	if err != nil || len(detached) != 1 || detached[0].Mode != Clsact {
+		t.Errorf("%+v, %v", detached, err)
 	}
 	if !w.passes(t, attackerIP) {
-		t.Error("off, and still dropping")
+		t.Error("still dropping after Off")
 	}
 }
 
-// What drivers say no to, which cannot run here, and what is to be done. Numbers as their sources have them.
-func TestRefusals(t *testing.T) {
+// These drivers cannot run here, so the cases use the limits and errors from their source code.
+func TestDriverRejectionIsDiagnosed(t *testing.T) {
 	for _, c := range []struct {
-		d               details
+		d               nicSettings
 		err             error
 		cause, commands string
 	}{
-		{details{driver: "ena", mtu: 9001, combined: 8, maxCombined: 8}, unix.EINVAL, "MTU is 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
-		{details{driver: "ena", mtu: 1500, combined: 8, maxCombined: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
-		{details{driver: "ena", mtu: 1500, combined: 1, maxCombined: 1}, unix.EINVAL, "machine type", autoHint},
-		{details{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
-		{details{driver: "gve", mtu: 8896, lro: true, rx: 8, tx: 8, maxTX: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
-		{details{driver: "gve", mtu: 1460, rx: 8, tx: 8, maxTX: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
-		{details{driver: "gve", mtu: 1460, rx: 2, tx: 4, maxTX: 16}, unix.EINVAL, "2 receive and 4 send", "`ethtool -L eth0 rx 2 tx 2`"},
-		{details{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the host", "ctrl_guest_offloads=on"},
-		{details{driver: "virtio_net", mtu: 9000}, unix.EINVAL, "MTU is 9000", "`ip link set dev eth0 mtu 3498`"},
-		{details{driver: "virtio_net", mtu: 1500, combined: 4, maxCombined: 4}, unix.ENOMEM, "4 of 4", "`ethtool -L eth0 combined 2`"},
-		{details{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU of 9000", "`ip link set dev eth0 mtu 1500`"},
-		{details{driver: "bridge", mtu: 1500}, unix.EOPNOTSUPP, "", ""},
-		// Before it was tried.
-		{details{driver: "ena", mtu: 1500, combined: 2, maxCombined: 2}, nil, "2 of 2 channels", "`ethtool -L eth0 combined 1`"},
-		{details{driver: "virtio_net", mtu: 1500, combined: 2, maxCombined: 2}, nil, "", ""},
-		{details{driver: "gve", mtu: 1460, rx: 2, tx: 2, maxTX: 4}, nil, "", ""},
-		{details{driver: "ixgbe", mtu: 9000}, nil, "", ""},
+		{nicSettings{driver: "ena", mtu: 9001, channels: 8, maxChannels: 8}, unix.EINVAL, "MTU is 9001", "`ip link set dev eth0 mtu 3498 && ethtool -L eth0 combined 4`"},
+		{nicSettings{driver: "ena", mtu: 1500, channels: 8, maxChannels: 8}, unix.EINVAL, "8 of 8 channels", "`ethtool -L eth0 combined 4`"},
+		{nicSettings{driver: "ena", mtu: 1500, channels: 1, maxChannels: 1}, unix.EINVAL, "machine type", autoModeHint},
+		{nicSettings{driver: "hv_netvsc", mtu: 1500, lro: true}, unix.EOPNOTSUPP, "LRO", "`ethtool -K eth0 lro off`"},
+		{nicSettings{driver: "gve", mtu: 8896, lro: true, rxQueues: 8, txQueues: 8, maxTXQueues: 8}, unix.EOPNOTSUPP, "LRO", "`ip link set dev eth0 mtu 2032 && ethtool -K eth0 lro off && ethtool -L eth0 rx 4 tx 4`"},
+		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 8, txQueues: 8, maxTXQueues: 16}, unix.EOPNOTSUPP, "rx-gro-hw", "`ethtool -K eth0 rx-gro-hw off`"},
+		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 4, maxTXQueues: 16}, unix.EINVAL, "2 receive and 4 send", "`ethtool -L eth0 rx 2 tx 2`"},
+		{nicSettings{driver: "virtio_net", mtu: 1500}, unix.EOPNOTSUPP, "the host", "ctrl_guest_offloads=on"},
+		{nicSettings{driver: "virtio_net", mtu: 9000}, unix.EINVAL, "MTU is 9000", "`ip link set dev eth0 mtu 3498`"},
+		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 4, maxChannels: 4}, unix.ENOMEM, "4 of 4", "`ethtool -L eth0 combined 2`"},
+		{nicSettings{driver: "ixgbe", mtu: 9000}, unix.EINVAL, "MTU of 9000", "`ip link set dev eth0 mtu 1500`"},
+		{nicSettings{driver: "bridge", mtu: 1500}, unix.EOPNOTSUPP, "", ""},
+		// These cases predict a rejection before any attempt to attach.
+		{nicSettings{driver: "ena", mtu: 1500, channels: 2, maxChannels: 2}, nil, "2 of 2 channels", "`ethtool -L eth0 combined 1`"},
+		{nicSettings{driver: "virtio_net", mtu: 1500, channels: 2, maxChannels: 2}, nil, "", ""},
+		{nicSettings{driver: "gve", mtu: 1460, rxQueues: 2, txQueues: 2, maxTXQueues: 4}, nil, "", ""},
+		{nicSettings{driver: "ixgbe", mtu: 9000}, nil, "", ""},
 	} {
 		c.d.name = "eth0"
-		cause, commands := c.d.refusal(c.err)
+		cause, commands := c.d.diagnoseRejection(c.err)
 		if !strings.Contains(cause, c.cause) || (cause == "") != (c.cause == "") || cause != "" && !strings.Contains(commands, c.commands) {
 			t.Errorf("%+v: %q, %q", c.d, cause, commands)
 		}
 	}
 }
 
-func TestDetails(t *testing.T) {
-	ownNS(t)
+func TestReadNICSettings(t *testing.T) {
+	enterNewNS(t)
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0", MTU: 1400}, PeerName: "a1"}))
-	d := detailsOf(byName(t, "a0"))
+	d := readNICSettings(mustLinkByName(t, "a0"))
 	if d.driver != "veth" || d.mtu != 1400 || d.name != "a0" || d.lro {
 		t.Errorf("%+v", d)
 	}
 }
 
-func TestWhole(t *testing.T) {
+func TestRetryDumpRepeatsInterruptedDump(t *testing.T) {
 	tries := 0
-	got, err := whole(func() (int, error) {
+	got, err := retryDump(func() (int, error) {
 		if tries++; tries < 4 {
 			return tries, fmt.Errorf("%w: partly", netlink.ErrDumpInterrupted)
 		}
@@ -368,7 +368,7 @@ func TestWhole(t *testing.T) {
 	if got != 4 || err != nil {
 		t.Errorf("%d, %v", got, err)
 	}
-	if _, err := whole(func() (int, error) { return 0, netlink.ErrDumpInterrupted }); !errors.Is(err, netlink.ErrDumpInterrupted) {
-		t.Errorf("never whole: %v", err)
+	if _, err := retryDump(func() (int, error) { return 0, netlink.ErrDumpInterrupted }); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		t.Errorf("dump that is always interrupted: %v", err)
 	}
 }

@@ -13,65 +13,65 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DefaultInterfaces returns the names of all interfaces with a default route, IPv4 or IPv6, in any routing table. That
-// is what "auto" stands for.
+// DefaultInterfaces returns the names of all interfaces with an IPv4 or IPv6 default route in any routing table. These
+// are the interfaces that "auto" selects.
 func DefaultInterfaces() ([]string, error) {
 	links, err := listLinks()
 	if err != nil {
 		return nil, err
 	}
-	return new(uplinks).names(links)
+	return new(uplinkFinder).uplinkNames(links)
 }
 
-func (u *uplinks) names(links []netlink.Link) ([]string, error) {
-	indexes, err := u.find(links, time.Now())
+func (u *uplinkFinder) uplinkNames(links []netlink.Link) ([]string, error) {
+	indexes, err := u.findUplinks(links, time.Now())
 	if err != nil {
 		return nil, err
 	}
 	var names []string
 	for _, index := range indexes {
-		if link := byIndex(links, index); link != nil { // else it has just come, and Watch reports it
+		if link := linkByIndex(links, index); link != nil { // a missing link has just been added, and Watch reports it
 			names = append(names, link.Attrs().Name)
 		}
 	}
 	if names == nil {
-		return nil, noDefaultRoute(links)
+		return nil, noDefaultRouteError(links)
 	}
 	slices.Sort(names)
 	return names, nil
 }
 
-// ResolveInterfaces turns names, globs and "auto" (see [DefaultInterfaces]) into the names of interfaces that exist,
-// sorted, each once. A glob matches no loopback interface, and no port of a bond that is in the result.
+// ResolveInterfaces expands names, globs and "auto" (see [DefaultInterfaces]) into a sorted list of existing interfaces
+// without duplicates. A glob matches neither loopback interfaces nor the ports of a bond that is in the result.
 //
-// It is an error if a name or "auto" stands for nothing. The interfaces that were found are returned with it. A glob
-// may match nothing, because its interfaces may come later; that is an error only if nothing at all was found.
+// If a name or "auto" matches nothing, it returns an error along with the interfaces that were found. A glob may match
+// nothing, because its interfaces may appear later. That is an error only if the whole result is empty.
 func ResolveInterfaces(specs []string) ([]string, error) {
 	links, err := listLinks()
 	if err != nil {
 		return nil, err
 	}
-	names, _, err := new(uplinks).resolve(specs, links)
+	names, _, err := new(uplinkFinder).resolve(specs, links)
 	return names, err
 }
 
-// resolve also returns which of the names are there because of "auto" alone.
-func (u *uplinks) resolve(specs []string, links []netlink.Link) (names []string, auto map[string]bool, err error) {
+// resolve implements [ResolveInterfaces]. It also returns the set of names that only "auto" selected.
+func (u *uplinkFinder) resolve(specs []string, links []netlink.Link) (names []string, auto map[string]bool, err error) {
 	var errs []error
-	var unmatched []string // globs
+	var unmatched []string // globs that matched no interface
 	auto = map[string]bool{}
 	named := map[string]bool{}
 	globbed := map[string]bool{}
 	for _, spec := range specs {
 		if spec == "auto" {
-			found, err := u.names(links)
+			found, err := u.uplinkNames(links)
 			for _, name := range found {
 				auto[name] = true
 			}
 			errs = append(errs, err)
 			continue
 		}
-		found, err := match(spec, links, named, globbed)
+		found, err := matchInterfaces(spec, links, named, globbed)
 		switch {
 		case err != nil:
 			return nil, nil, err
@@ -79,7 +79,7 @@ func (u *uplinks) resolve(specs []string, links []netlink.Link) (names []string,
 		case isGlob(spec):
 			unmatched = append(unmatched, spec)
 		default:
-			errs = append(errs, noInterface(spec))
+			errs = append(errs, noInterfaceError(spec))
 		}
 	}
 	for _, link := range links {
@@ -96,7 +96,7 @@ func (u *uplinks) resolve(specs []string, links []netlink.Link) (names []string,
 	maps.DeleteFunc(auto, func(name string, _ bool) bool { return named[name] || globbed[name] })
 	if len(names) == 0 {
 		for _, spec := range unmatched {
-			errs = append(errs, noInterface(spec))
+			errs = append(errs, noInterfaceError(spec))
 		}
 	}
 	slices.Sort(names)
@@ -105,8 +105,8 @@ func (u *uplinks) resolve(specs []string, links []netlink.Link) (names []string,
 
 func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
 
-// match adds the interfaces that a name or a glob stands for to the set of its kind, and says whether there are any.
-func match(spec string, links []netlink.Link, named, globbed map[string]bool) (found bool, err error) {
+// matchInterfaces adds the interfaces that match spec to named or globbed, and reports whether there were any.
+func matchInterfaces(spec string, links []netlink.Link, named, globbed map[string]bool) (found bool, err error) {
 	for _, link := range links {
 		name := link.Attrs().Name
 		if name == spec {
@@ -124,8 +124,8 @@ func match(spec string, links []netlink.Link, named, globbed map[string]bool) (f
 	return found, nil
 }
 
-// noDefaultRoute names the interfaces over which mail may come. The loopback is not among them.
-func noDefaultRoute(links []netlink.Link) error {
+// noDefaultRouteError returns an error whose hint lists the non-loopback interfaces on which mail may arrive.
+func noDefaultRouteError(links []netlink.Link) error {
 	var names []string
 	for _, link := range links {
 		if a := link.Attrs(); a.RawFlags&unix.IFF_LOOPBACK == 0 && a.RawFlags&unix.IFF_UP != 0 {
@@ -134,18 +134,18 @@ func noDefaultRoute(links []netlink.Link) error {
 	}
 	text := "bring up the network: the agent looks again by itself"
 	if names != nil {
-		text = "name those over which mail comes in the config, as in interfaces: [" + someNames(names) + "]"
+		text = "name those over which mail comes in the config, as in interfaces: [" + joinFirstNames(names) + "]"
 	}
-	return hint(errors.New("find interfaces: there is no default route"), text)
+	return withHint(errors.New("find interfaces: there is no default route"), text)
 }
 
-func noInterface(name string) error {
-	return hint(fmt.Errorf("find interface %s: there is none", name),
-		"interfaces here: "+someNames(interfaceNames()))
+func noInterfaceError(name string) error {
+	return withHint(fmt.Errorf("find interface %s: there is none", name),
+		"interfaces here: "+joinFirstNames(interfaceNames()))
 }
 
-// someNames lists the first ten: a host with containers has hundreds.
-func someNames(names []string) string {
+// joinFirstNames joins the first ten names. A host with containers can have hundreds of interfaces.
+func joinFirstNames(names []string) string {
 	if len(names) > 10 {
 		return strings.Join(names[:10], ", ") + ", ..."
 	}

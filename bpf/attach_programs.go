@@ -2,29 +2,29 @@ package bpf
 
 import "github.com/cilium/ebpf"
 
-// The pins of the programs.
+// These are the pin names of the programs.
 const (
 	pinXDP = "prog-xdp"
-	pinTC  = "prog-tc" // at tcx and clsact
-	pinIP  = "prog-ip" // at tcx and clsact, on interfaces whose packets have no Ethernet header
+	pinTC  = "prog-tc" // program for tcx and clsact
+	pinIP  = "prog-ip" // program for tcx and clsact on interfaces without an Ethernet header
 )
 
 const flagXDPFrags = 1 << 5 // BPF_F_XDP_HAS_FRAGS in <linux/bpf.h>
 
-// objectNames are the names that the programs have in the object, and in the kernel, by their pins.
-var objectNames = map[string]string{pinXDP: shieldProgMxshieldXdp, pinTC: shieldProgMxshieldTc, pinIP: shieldProgMxshieldIp}
+// programNames maps the pin name of each program to its name in the ELF object and in the kernel.
+var programNames = map[string]string{pinXDP: shieldProgMxshieldXdp, pinTC: shieldProgMxshieldTc, pinIP: shieldProgMxshieldIp}
 
-// isOurProgram says whether the kernel's name of a program is one of ours.
-func isOurProgram(name string) bool {
-	for _, ours := range objectNames {
-		if name == ours {
+// isOwnProgram reports whether a program name from the kernel is that of an mxshield program.
+func isOwnProgram(name string) bool {
+	for _, own := range programNames {
+		if name == own {
 			return true
 		}
 	}
 	return false
 }
 
-// programs are loaded programs by their pins.
+// programs maps pin names to loaded programs.
 type programs map[string]*ebpf.Program
 
 func (p programs) close() {

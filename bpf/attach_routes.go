@@ -12,120 +12,120 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Default routes are looked for in all routing tables: hosts with two uplinks, and WireGuard, use tables of their own.
+// Default routes are searched in all routing tables, because hosts with two uplinks or with WireGuard use extra tables.
 //
-// Most hosts have few routes, and one list of all tables is short. A router may have a million. So reading stops after
-// manyRoutes, and then each table that a rule leads to is read by itself:
+// Most hosts have few routes, so one dump of all tables is short. A router may have a million. The dump therefore stops
+// after maxDumpedRoutes, and each table that a rule refers to is then read separately:
 //
-//   - IPv4: the kernel lists a table in the order of its addresses, so the default routes come first (fib_table_dump in
+//   - IPv4: the kernel dumps a table in address order, so default routes come first (fib_table_dump in
 //     net/ipv4/fib_trie.c). The rest is not read.
-//   - IPv6: the default routes come last (fib6_walk_continue in net/ipv6/ip6_fib.c). The whole table must be read. That is done
-//     once a minute.
+//   - IPv6: default routes come last (fib6_walk_continue in net/ipv6/ip6_fib.c), so the whole table must be read.
+//     The result is cached for a minute.
 
 const (
-	manyRoutes   = 1024
-	rereadRoutes = time.Minute
+	maxDumpedRoutes = 1024
+	routeCacheTTL   = time.Minute
 )
 
-// isDefault says whether a route of so many bits is a default route, or as good as one. VPNs add two routes of one bit
-// each, which win over the default route. Some IPv6 hosts have 2000::/3.
-func isDefault(family uint8, bits uint8) bool {
+// isDefaultRoute reports whether a route with this prefix length acts as a default route. VPNs add two /1 routes, which
+// override the default route, and some IPv6 hosts use 2000::/3.
+func isDefaultRoute(family uint8, bits uint8) bool {
 	return bits <= 1 || family == unix.AF_INET6 && bits <= 3
 }
 
-// uplinks finds the interfaces with a default route. It remembers what a long IPv6 table said.
-type uplinks struct {
-	at      time.Time // when a long IPv6 table was read; zero: none was
-	indexes []int     // what it said
+// uplinkFinder finds the interfaces with a default route. It caches the result for large IPv6 tables.
+type uplinkFinder struct {
+	cachedAt      time.Time // when a large IPv6 table was last read; zero if never
+	cachedIndexes []int     // cached indexes of the interfaces with an IPv6 default route
 }
 
-// routes is what was learned from a list of routes.
-type routes struct {
-	n        int
+// routeSummary accumulates the uplinks and gateways found in a route dump.
+type routeSummary struct {
+	count    int
 	uplinks  []int // indexes of interfaces with a default route
 	gateways []netip.Addr
 }
 
-// add reads one route: struct rtmsg, then attributes.
-func (r *routes) add(body []byte) {
-	r.n++
-	// family, dst_len, src_len, tos, table, protocol, scope, type, flags
+// add parses one route message, which is a struct rtmsg followed by attributes.
+func (r *routeSummary) add(body []byte) {
+	r.count++
+	// The fields of struct rtmsg are family, dst_len, src_len, tos, table, protocol, scope, type and flags.
 	if len(body) < unix.SizeofRtMsg || body[7] != unix.RTN_UNICAST {
-		return // unreachable, blackhole, local
+		return // skip unreachable, blackhole and local routes
 	}
-	byDefault := isDefault(body[0], body[1])
+	byDefault := isDefaultRoute(body[0], body[1])
 	hop := func(kind uint16, value []byte) {
 		var gw netip.Addr
 		switch {
 		case kind == unix.RTA_OIF && len(value) == 4:
-			r.uplink(byDefault, int(int32(binary.NativeEndian.Uint32(value))))
+			r.addUplink(byDefault, int(int32(binary.NativeEndian.Uint32(value))))
 		case kind == unix.RTA_GATEWAY:
 			gw, _ = netip.AddrFromSlice(value)
-		case kind == unix.RTA_VIA && len(value) > 2: // a gateway of the other family (RFC 5549); the family comes first
+		case kind == unix.RTA_VIA && len(value) > 2: // gateway of the other family (RFC 5549), prefixed with that family
 			gw, _ = netip.AddrFromSlice(value[2:])
 		}
 		if gw.IsValid() && !slices.Contains(r.gateways, gw) {
 			r.gateways = append(r.gateways, gw)
 		}
 	}
-	eachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
+	forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
 		if kind != unix.RTA_MULTIPATH {
 			hop(kind, value)
 			return
 		}
-		for len(value) >= unix.SizeofRtNexthop { // length, flags, weight, index, then attributes
+		for len(value) >= unix.SizeofRtNexthop { // struct rtnexthop: length, flags, weight, index, attributes
 			size := int(binary.NativeEndian.Uint16(value))
 			if size < unix.SizeofRtNexthop || size > len(value) {
 				return
 			}
-			r.uplink(byDefault, int(int32(binary.NativeEndian.Uint32(value[4:]))))
-			eachAttr(value[unix.SizeofRtNexthop:size], hop)
+			r.addUplink(byDefault, int(int32(binary.NativeEndian.Uint32(value[4:]))))
+			forEachAttr(value[unix.SizeofRtNexthop:size], hop)
 			value = value[min((size+3)&^3, len(value)):]
 		}
 	})
 }
 
-func (r *routes) uplink(byDefault bool, index int) {
+func (r *routeSummary) addUplink(byDefault bool, index int) {
 	if byDefault && index > 0 && !slices.Contains(r.uplinks, index) {
 		r.uplinks = append(r.uplinks, index)
 	}
 }
 
 // readRoutes reads a routing table, or all tables if table is 0. It stops when more returns false.
-func readRoutes(family uint8, table uint32, more func(r *routes, body []byte) bool) (routes, error) {
-	return whole(func() (routes, error) {
-		var r routes
+func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []byte) bool) (routeSummary, error) {
+	return retryDump(func() (routeSummary, error) {
+		var r routeSummary
 		filter := make([]byte, unix.SizeofRtMsg)
 		filter[0] = family
 		if table != 0 {
 			filter = appendAttr(filter, unix.RTA_TABLE, table)
 		}
-		err := dump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
+		err := netlinkDump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
 			r.add(body)
 			return more == nil || more(&r, body)
 		})
-		if errors.Is(err, unix.ENOENT) || noFamily(err) { // the table has no routes, or there is no IPv6
+		if errors.Is(err, unix.ENOENT) || isFamilyUnsupported(err) { // the table is empty, or IPv6 is disabled
 			err = nil
 		}
 		return r, err
 	})
 }
 
-// noFamily says whether the kernel was built or started without IPv6.
-func noFamily(err error) bool {
+// isFamilyUnsupported reports whether err means that the kernel was built or booted without IPv6.
+func isFamilyUnsupported(err error) bool {
 	return errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP)
 }
 
-func few(r *routes, _ []byte) bool { return r.n < manyRoutes }
+func belowRouteLimit(r *routeSummary, _ []byte) bool { return r.count < maxDumpedRoutes }
 
-// ruledTables returns the routing tables that rules or VRF devices lead to.
-func ruledTables(family uint8, links []netlink.Link) ([]uint32, error) {
-	tables, err := whole(func() (tables []uint32, err error) {
-		filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr is as long
+// referencedTables returns the routing tables that routing rules or VRF devices refer to.
+func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
+	tables, err := retryDump(func() (tables []uint32, err error) {
+		filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr has the same size as struct rtmsg
 		filter[0] = family
-		err = dump(unix.RTM_GETRULE, filter, func(body []byte) bool {
+		err = netlinkDump(unix.RTM_GETRULE, filter, func(body []byte) bool {
 			if len(body) >= unix.SizeofRtMsg {
-				eachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
+				forEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
 					if kind == unix.FRA_TABLE && len(value) == 4 {
 						tables = append(tables, binary.NativeEndian.Uint32(value))
 					}
@@ -135,7 +135,7 @@ func ruledTables(family uint8, links []netlink.Link) ([]uint32, error) {
 		})
 		return tables, err
 	})
-	if err != nil && !noFamily(err) { // a kernel that was built without rules has one table
+	if err != nil && !isFamilyUnsupported(err) { // a kernel without policy routing has only one table
 		return nil, err
 	}
 	for _, l := range links {
@@ -145,17 +145,17 @@ func ruledTables(family uint8, links []netlink.Link) ([]uint32, error) {
 	}
 	tables = append(tables, unix.RT_TABLE_MAIN)
 	slices.Sort(tables)
-	// The local table holds this host's own addresses.
+	// Skip the local table, which holds only this host's own addresses.
 	return slices.DeleteFunc(slices.Compact(tables), func(t uint32) bool { return t == 0 || t == unix.RT_TABLE_LOCAL }), nil
 }
 
-// find returns the indexes of the interfaces with a default route, sorted.
-func (u *uplinks) find(links []netlink.Link, now time.Time) ([]int, error) {
+// findUplinks returns the indexes of the interfaces with a default route, sorted.
+func (u *uplinkFinder) findUplinks(links []netlink.Link, now time.Time) ([]int, error) {
 	var found []int
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, few)
-		if err == nil && r.n >= manyRoutes {
-			r.uplinks, err = u.findAmongMany(family, links, now)
+		r, err := readRoutes(family, 0, belowRouteLimit)
+		if err == nil && r.count >= maxDumpedRoutes {
+			r.uplinks, err = u.findInLargeTables(family, links, now)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list routes: %w", err)
@@ -166,14 +166,14 @@ func (u *uplinks) find(links []netlink.Link, now time.Time) ([]int, error) {
 	return slices.Compact(found), nil
 }
 
-func (u *uplinks) findAmongMany(family uint8, links []netlink.Link, now time.Time) ([]int, error) {
-	var more func(*routes, []byte) bool
+func (u *uplinkFinder) findInLargeTables(family uint8, links []netlink.Link, now time.Time) ([]int, error) {
+	var more func(*routeSummary, []byte) bool
 	if family == unix.AF_INET {
-		more = func(_ *routes, body []byte) bool { return startsAtZero(body) }
-	} else if !u.at.IsZero() && now.Sub(u.at) < rereadRoutes {
-		return u.indexes, nil
+		more = func(_ *routeSummary, body []byte) bool { return hasZeroDestination(body) }
+	} else if !u.cachedAt.IsZero() && now.Sub(u.cachedAt) < routeCacheTTL {
+		return u.cachedIndexes, nil
 	}
-	tables, err := ruledTables(family, links)
+	tables, err := referencedTables(family, links)
 	if err != nil {
 		return nil, err
 	}
@@ -186,15 +186,15 @@ func (u *uplinks) findAmongMany(family uint8, links []netlink.Link, now time.Tim
 		found = append(found, r.uplinks...)
 	}
 	if family == unix.AF_INET6 {
-		u.at, u.indexes = now, found
+		u.cachedAt, u.cachedIndexes = now, found
 	}
 	return found, nil
 }
 
-// startsAtZero says whether the prefix of a route begins with 0.0.0.0, as those of default routes do.
-func startsAtZero(body []byte) bool {
+// hasZeroDestination reports whether a route's prefix starts at 0.0.0.0, as that of a default route does.
+func hasZeroDestination(body []byte) bool {
 	zero := true
-	eachAttr(body[min(unix.SizeofRtMsg, len(body)):], func(kind uint16, value []byte) {
+	forEachAttr(body[min(unix.SizeofRtMsg, len(body)):], func(kind uint16, value []byte) {
 		if kind == unix.RTA_DST {
 			zero = !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
 		}
@@ -207,7 +207,7 @@ func startsAtZero(body []byte) bool {
 func Gateways() ([]netip.Addr, error) {
 	var all []netip.Addr
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, few)
+		r, err := readRoutes(family, 0, belowRouteLimit)
 		if err != nil {
 			return nil, fmt.Errorf("list routes: %w", err)
 		}
@@ -218,7 +218,7 @@ func Gateways() ([]netip.Addr, error) {
 
 // Addresses returns the addresses of all interfaces in this network namespace.
 func Addresses() ([]netip.Addr, error) {
-	list, err := whole(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}

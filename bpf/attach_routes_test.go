@@ -19,7 +19,7 @@ func addRoute(t *testing.T, r netlink.Route, dev, dst string) {
 	must(t, err)
 	r.Dst = ip
 	if dev != "" {
-		r.LinkIndex = byName(t, dev).Attrs().Index
+		r.LinkIndex = mustLinkByName(t, dev).Attrs().Index
 	}
 	if r.Gw == nil && dev != "" && ip.IP.To4() != nil {
 		r.Scope = netlink.SCOPE_LINK
@@ -27,19 +27,19 @@ func addRoute(t *testing.T, r netlink.Route, dev, dst string) {
 	must(t, netlink.RouteAdd(&r))
 }
 
-// bridges makes interfaces that are up.
-func bridges(t *testing.T, names ...string) {
+// addBridges creates bridge interfaces and sets them up.
+func addBridges(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
 		must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}))
-		must(t, netlink.LinkSetUp(byName(t, name)))
+		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
 	}
 }
 
-// Uplinks have their default routes in tables of their own, VPNs in two halves, and one route may have several ways.
-func TestDefaultRoutesEverywhere(t *testing.T) {
-	ownNS(t)
-	bridges(t, "eth0", "eth1", "eth2", "eth3", "wg0", "vpn0", "inner0", "six0")
+// Default routes are found in extra routing tables, as the /1 routes of VPNs, and in multipath routes.
+func TestDefaultRoutesAreFoundInAllTables(t *testing.T) {
+	enterNewNS(t)
+	addBridges(t, "eth0", "eth1", "eth2", "eth3", "wg0", "vpn0", "inner0", "six0")
 	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
 	addRoute(t, netlink.Route{Table: 100}, "eth1", "0.0.0.0/0")
 	addRoute(t, netlink.Route{Table: 51820}, "wg0", "0.0.0.0/0")
@@ -49,14 +49,14 @@ func TestDefaultRoutesEverywhere(t *testing.T) {
 	for dev, addr := range map[string]string{"eth2": "192.0.2.2/24", "eth3": "198.51.100.2/24"} {
 		a, err := netlink.ParseAddr(addr)
 		must(t, err)
-		must(t, netlink.AddrAdd(byName(t, dev), a))
+		must(t, netlink.AddrAdd(mustLinkByName(t, dev), a))
 	}
 	addRoute(t, netlink.Route{Table: 300, MultiPath: []*netlink.NexthopInfo{
-		{LinkIndex: byName(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
-		{LinkIndex: byName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
+		{LinkIndex: mustLinkByName(t, "eth2").Attrs().Index, Gw: net.IPv4(192, 0, 2, 1)},
+		{LinkIndex: mustLinkByName(t, "eth3").Attrs().Index, Gw: net.IPv4(198, 51, 100, 1)},
 	}}, "", "0.0.0.0/0")
 	want := []string{"eth0", "eth1", "eth2", "eth3", "vpn0", "wg0"}
-	if ipv6Here() {
+	if hasIPv6() {
 		addRoute(t, netlink.Route{Table: 200}, "six0", "2000::/3")
 		want = []string{"eth0", "eth1", "eth2", "eth3", "six0", "vpn0", "wg0"}
 	}
@@ -72,13 +72,13 @@ func TestDefaultRoutesEverywhere(t *testing.T) {
 	}
 }
 
-func ipv6Here() bool {
+func hasIPv6() bool {
 	_, err := netlink.RouteList(nil, unix.AF_INET6)
 	return err == nil
 }
 
-// flood adds n routes of a family to the main table, many with each system call.
-func flood(t *testing.T, family uint8, index, n int) {
+// addManyRoutes adds n routes of a family to the main table, in batches.
+func addManyRoutes(t *testing.T, family uint8, index, n int) {
 	t.Helper()
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	must(t, err)
@@ -105,53 +105,53 @@ func flood(t *testing.T, family uint8, index, n int) {
 	}
 }
 
-// A router with a table of the whole internet: the default routes are found, and looking for them costs next to nothing.
-func TestManyRoutes(t *testing.T) {
-	ownNS(t)
-	bridges(t, "eth0", "eth1", "core0")
+// On a router with a full Internet routing table, default routes are found without reading the whole table.
+func TestDefaultRouteLookupIsFastWithManyRoutes(t *testing.T) {
+	enterNewNS(t)
+	addBridges(t, "eth0", "eth1", "core0")
 	n := 100_000
 	if testing.Short() {
 		n = 20_000
 	}
-	flood(t, unix.AF_INET, byName(t, "core0").Attrs().Index, n)
+	addManyRoutes(t, unix.AF_INET, mustLinkByName(t, "core0").Attrs().Index, n)
 	addRoute(t, netlink.Route{}, "eth0", "0.0.0.0/0")
 	addRoute(t, netlink.Route{Table: 51820}, "eth1", "0.0.0.0/0")
 	rule := netlink.NewRule()
 	rule.Table, rule.Family = 51820, unix.AF_INET
 	must(t, netlink.RuleAdd(rule))
 	want := "[eth0 eth1]"
-	if ipv6Here() {
-		bridges(t, "six0")
-		flood(t, unix.AF_INET6, byName(t, "core0").Attrs().Index, 5000)
+	if hasIPv6() {
+		addBridges(t, "six0")
+		addManyRoutes(t, unix.AF_INET6, mustLinkByName(t, "core0").Attrs().Index, 5000)
 		addRoute(t, netlink.Route{}, "six0", "::/0")
 		want = "[eth0 eth1 six0]"
 	}
-	all := processorTime(t, 1, func() {
-		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.n < n {
-			t.Fatalf("%d routes, %v", r.n, err)
+	all := averageCPUTime(t, 1, func() {
+		if r, err := readRoutes(unix.AF_INET, 0, nil); err != nil || r.count < n {
+			t.Fatalf("%d routes, %v", r.count, err)
 		}
 	})
 	links, err := listLinks()
 	must(t, err)
-	var u uplinks
-	look := func() {
-		got, err := u.names(links)
+	var u uplinkFinder
+	lookup := func() {
+		got, err := u.uplinkNames(links)
 		if err != nil || fmt.Sprint(got) != want {
 			t.Fatalf("%v, %v; want %s", got, err, want)
 		}
 		_, err = Gateways()
 		must(t, err)
 	}
-	look() // the first one reads the long IPv6 table
-	each := processorTime(t, 20, look)
-	t.Logf("%s of a processor for each look at %d routes, %s to read them", each, n, all)
+	lookup() // the first call reads the large IPv6 table
+	each := averageCPUTime(t, 20, lookup)
+	t.Logf("%s of CPU time per lookup with %d routes, %s to read them all", each, n, all)
 	if 2*each > all && n >= 100_000 {
-		t.Errorf("a look at %d routes takes %s, as if it read them all, which takes %s", n, each, all)
+		t.Errorf("a lookup with %d routes takes %s, close to the %s of reading them all", n, each, all)
 	}
 }
 
-// processorTime is what a call takes on average, whoever else is busy.
-func processorTime(t *testing.T, rounds int, f func()) time.Duration {
+// averageCPUTime returns the average CPU time of a call to f, which is independent of other load.
+func averageCPUTime(t *testing.T, rounds int, f func()) time.Duration {
 	t.Helper()
 	var before, after unix.Rusage
 	must(t, unix.Getrusage(unix.RUSAGE_THREAD, &before))

@@ -11,10 +11,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// whole repeats a netlink dump until it is complete. If something changes while the kernel makes the list, other things
-// may be missing in it. The kernel says so by NLM_F_DUMP_INTR. On a host where containers come and go that happens to
-// one list in fifty.
-func whole[T any](dump func() (T, error)) (T, error) {
+// retryDump repeats a netlink dump until it is consistent. If an object changes during a dump, others may be missing
+// from it, which the kernel signals with NLM_F_DUMP_INTR. On a host that constantly starts and stops containers, one
+// dump in fifty is affected.
+func retryDump[T any](dump func() (T, error)) (T, error) {
 	for range 20 {
 		list, err := dump()
 		if !errors.Is(err, netlink.ErrDumpInterrupted) {
@@ -24,25 +24,24 @@ func whole[T any](dump func() (T, error)) (T, error) {
 	return dump()
 }
 
-// listLinks returns all interfaces.
+// listLinks returns all network interfaces.
 func listLinks() ([]netlink.Link, error) {
-	links, err := whole(netlink.LinkList)
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
 	return links, nil
 }
 
-// dumpWait is how long the kernel may take for the next part of a list.
-var dumpWait = unix.Timeval{Sec: 10}
+// dumpTimeout limits the wait for each part of a netlink dump.
+var dumpTimeout = unix.Timeval{Sec: 10}
 
-// dump asks rtnetlink for a list, and calls f with the body of each message until f returns false. It is for lists that
-// may be very long: package netlink reads them to their end, and makes several objects of each entry. If the list is
-// not complete, the error is netlink.ErrDumpInterrupted.
+// netlinkDump requests an rtnetlink dump and calls f with the body of each message until f returns false. It is meant
+// for dumps that may be very long, which package netlink would read to the end, allocating several objects per entry.
+// It returns netlink.ErrDumpInterrupted if the dump is inconsistent.
 //
-// NETLINK_GET_STRICT_CHK (since kernel 4.20) makes the kernel use the filter for routes. Without it all routes would
-// come.
-func dump(request uint16, filter []byte, f func(body []byte) bool) error {
+// NETLINK_GET_STRICT_CHK (since Linux 4.20) makes the kernel apply the filter to routes instead of returning all.
+func netlinkDump(request uint16, filter []byte, f func(body []byte) bool) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
 		return os.NewSyscallError("socket", err)
@@ -50,13 +49,13 @@ func dump(request uint16, filter []byte, f func(body []byte) bool) error {
 	defer unix.Close(fd)
 	if err := errors.Join(
 		unix.SetsockoptInt(fd, unix.SOL_NETLINK, unix.NETLINK_GET_STRICT_CHK, 1),
-		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &dumpWait)); err != nil {
+		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &dumpTimeout)); err != nil {
 		return os.NewSyscallError("setsockopt", err)
 	}
 	req := binary.NativeEndian.AppendUint32(nil, uint32(unix.SizeofNlMsghdr+len(filter)))
 	req = binary.NativeEndian.AppendUint16(req, request)
 	req = binary.NativeEndian.AppendUint16(req, unix.NLM_F_REQUEST|unix.NLM_F_DUMP)
-	req = append(req, make([]byte, 8)...) // sequence and port: this is the only request on the socket
+	req = append(req, make([]byte, 8)...) // sequence number and port ID are 0: the socket has no other request
 	if err := unix.Sendto(fd, append(req, filter...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return os.NewSyscallError("sendto", err)
 	}
@@ -69,7 +68,7 @@ func dump(request uint16, filter []byte, f func(body []byte) bool) error {
 		if err != nil {
 			return os.NewSyscallError("recvfrom", err)
 		}
-		done, err := eachMessage(buf[:n], &interrupted, f)
+		done, err := forEachMessage(buf[:n], &interrupted, f)
 		switch {
 		case err != nil:
 			return err
@@ -81,8 +80,8 @@ func dump(request uint16, filter []byte, f func(body []byte) bool) error {
 	}
 }
 
-// eachMessage calls f with the messages of one datagram. It is done when the list has ended or f has returned false.
-func eachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done bool, err error) {
+// forEachMessage calls f for each message in a datagram. It returns done when the dump has ended or f returns false.
+func forEachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done bool, err error) {
 	for len(b) >= unix.SizeofNlMsghdr {
 		size := int(binary.NativeEndian.Uint32(b))
 		if size < unix.SizeofNlMsghdr || size > len(b) {
@@ -108,8 +107,8 @@ func eachMessage(b []byte, interrupted *bool, f func(body []byte) bool) (done bo
 	return false, nil
 }
 
-// eachAttr calls f with the attributes in b. The flag of nested attributes is removed from their kind.
-func eachAttr(b []byte, f func(kind uint16, value []byte)) {
+// forEachAttr calls f for each netlink attribute in b, with the flag bits removed from the attribute type.
+func forEachAttr(b []byte, f func(kind uint16, value []byte)) {
 	for len(b) >= unix.SizeofRtAttr {
 		size := int(binary.NativeEndian.Uint16(b))
 		if size < unix.SizeofRtAttr || size > len(b) {

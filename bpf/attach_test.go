@@ -26,21 +26,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wire is a mail host and an attacker: two network namespaces without names, joined by a veth. The test's goroutine is
-// locked to a thread in the mail host's namespace; the thread ends with the test, and the namespaces with it.
-type wire struct {
+// testLink connects a mail host and an attacker, in two anonymous network namespaces, with a veth pair. The test's
+// goroutine is locked to a thread in the mail host's namespace. The thread and the namespaces end with the test.
+type testLink struct {
 	host, attacker netns.NsHandle
-	dev            netlink.Link // the mail host's end
-	tx, rx         int          // AF_PACKET on the attacker's end; raw TCP on the mail host
+	dev            netlink.Link // the mail host's end of the veth pair
+	tx, rx         int          // AF_PACKET socket of the attacker; raw TCP socket of the mail host
 	seq            uint32
-	tags           []uint16 // VLAN ethertypes of what is sent
+	tags           []uint16 // VLAN EtherTypes of outgoing frames
 }
 
-const hostDev, peerDev = "mx0.25", "attacker0" // a dot, as VLAN interfaces have
+const hostDev, peerDev = "mx0.25", "attacker0" // the name contains a dot, like that of a VLAN interface
 
 func newNS(t testing.TB) netns.NsHandle {
 	t.Helper()
-	ns, err := netns.New() // and enters it
+	ns, err := netns.New() // also switches the thread to the new namespace
 	if err != nil {
 		t.Skip("skipped: cannot make a network namespace:", err)
 	}
@@ -48,23 +48,23 @@ func newNS(t testing.TB) netns.NsHandle {
 	return ns
 }
 
-// ownNS locks the test to a thread of its own in a new namespace.
-func ownNS(t *testing.T) netns.NsHandle {
+// enterNewNS locks the test to its own thread in a new network namespace.
+func enterNewNS(t *testing.T) netns.NsHandle {
 	t.Helper()
-	needKernel(t)
-	runtime.LockOSThread() // never unlocked: the runtime ends the thread with the goroutine
+	requireBPF(t)
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 	ns := newNS(t)
-	must(t, netlink.LinkSetUp(byName(t, "lo")))
+	must(t, netlink.LinkSetUp(mustLinkByName(t, "lo")))
 	return ns
 }
 
-func newWire(t testing.TB) *wire {
+func newVethPair(t testing.TB) *testLink {
 	t.Helper()
-	needKernel(t)
+	requireBPF(t)
 	runtime.LockOSThread()
-	w := &wire{attacker: newNS(t)}
+	w := &testLink{attacker: newNS(t)}
 	w.host = newNS(t)
-	w.plug(t)
+	w.createVeth(t)
 
 	var err error
 	w.rx, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
@@ -73,12 +73,12 @@ func newWire(t testing.TB) *wire {
 	return w
 }
 
-// plug makes the veth, also a second time.
-func (w *wire) plug(t testing.TB) {
+// createVeth creates the veth pair. It can be called again after the pair was deleted.
+func (w *testLink) createVeth(t testing.TB) {
 	t.Helper()
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: hostDev}, PeerName: peerDev,
 		PeerNamespace: netlink.NsFd(w.attacker)}))
-	w.dev = byName(t, hostDev)
+	w.dev = mustLinkByName(t, hostDev)
 	addr, err := netlink.ParseAddr("198.18.255.1/16")
 	must(t, err)
 	must(t, netlink.AddrAdd(w.dev, addr))
@@ -86,21 +86,21 @@ func (w *wire) plug(t testing.TB) {
 
 	must(t, netns.Set(w.attacker))
 	defer func() { must(t, netns.Set(w.host)) }()
-	peer := byName(t, peerDev)
+	peer := mustLinkByName(t, peerDev)
 	must(t, netlink.LinkSetUp(peer))
 	w.tx, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	tx := w.tx
 	t.Cleanup(func() { unix.Close(tx) })
 	must(t, unix.Bind(w.tx, &unix.SockaddrLinklayer{Ifindex: peer.Attrs().Index}))
-	// A carrier that has not come up yet swallows packets.
-	eventually(t, "carrier", func() bool {
-		return byName(t, peerDev).Attrs().OperState == netlink.OperUp
+	// Packets are lost until the carrier is up.
+	eventually(t, "the carrier is up", func() bool {
+		return mustLinkByName(t, peerDev).Attrs().OperState == netlink.OperUp
 	})
 }
 
-// send puts a SYN on the wire. Its number, and its kind, are in the sequence number.
-func (w *wire) send(src string, seq uint32) error {
+// send sends a SYN from src, with a sequence number that identifies it.
+func (w *testLink) send(src string, seq uint32) error {
 	pkt := frame{src: src, port: 25, tags: w.tags}.bytes()
 	copy(pkt, w.dev.Attrs().HardwareAddr)
 	binary.BigEndian.PutUint32(pkt[14+4*len(w.tags)+20+4:], seq)
@@ -113,8 +113,9 @@ func (w *wire) send(src string, seq uint32) error {
 	}
 }
 
-// receive returns the source of the next packet that reached the mail host's stack; false if none came in time.
-func (w *wire) receive(timeout time.Duration) (src netip.Addr, seq uint32, ok bool) {
+// receive returns the source and sequence number of the next packet that reached the mail host's stack, or false after
+// the timeout.
+func (w *testLink) receive(timeout time.Duration) (src netip.Addr, seq uint32, ok bool) {
 	tv := unix.NsecToTimeval(int64(max(timeout, time.Microsecond)))
 	_ = unix.SetsockoptTimeval(w.rx, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv)
 	b := make([]byte, 256)
@@ -125,32 +126,32 @@ func (w *wire) receive(timeout time.Duration) (src netip.Addr, seq uint32, ok bo
 	return netip.AddrFrom4([4]byte(b[12:16])), binary.BigEndian.Uint32(b[24:]), true
 }
 
-const attackerIP, friendIP = "198.18.0.66", "198.18.0.5"
+const attackerIP, legitimateIP = "198.18.0.66", "198.18.0.5"
 
-// passes sends a packet from src and then one from a friend; did the first come through as well? The friend's packet
-// is the clock: packets do not overtake each other on a veth.
-func (w *wire) passes(t testing.TB, src string) bool {
+// passes reports whether a packet from src reaches the mail host. It then sends a marker packet from a legitimate
+// source and waits for that, because a veth does not reorder packets.
+func (w *testLink) passes(t testing.TB, src string) bool {
 	t.Helper()
 	w.seq += 2
 	must(t, w.send(src, w.seq))
 	deadline := time.Now().Add(time.Minute)
 	passed := false
 	for time.Now().Before(deadline) {
-		must(t, w.send(friendIP, w.seq+1))
+		must(t, w.send(legitimateIP, w.seq+1))
 		for {
 			from, seq, ok := w.receive(200 * time.Millisecond)
 			if !ok {
-				break // lost in the carrier's first moments: once more
+				break // the marker was lost while the carrier came up, so resend it
 			}
 			if from.String() == src && seq == w.seq {
 				passed = true
 			}
-			if from.String() == friendIP && seq == w.seq+1 {
+			if from.String() == legitimateIP && seq == w.seq+1 {
 				return passed
 			}
 		}
 	}
-	t.Fatal("the friend's packets do not come through")
+	t.Fatal("packets of the legitimate source do not arrive")
 	return false
 }
 
@@ -161,7 +162,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func byName(t testing.TB, name string) netlink.Link {
+func mustLinkByName(t testing.TB, name string) netlink.Link {
 	t.Helper()
 	l, err := netlink.LinkByName(name)
 	must(t, err)
@@ -173,7 +174,7 @@ func eventually(t testing.TB, what string, f func() bool) {
 	deadline := time.Now().Add(time.Minute)
 	for !f() {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within a minute", what)
+			t.Fatalf("timed out after a minute waiting until %s", what)
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -199,12 +200,12 @@ func wantHint(t *testing.T, err error, words ...string) {
 	t.Log("error:", text)
 }
 
-func one(t *testing.T, s *Shield) Attachment {
+func singleAttachment(t *testing.T, s *Shield) Attachment {
 	t.Helper()
 	all, err := s.Attachments()
 	must(t, err)
 	if len(all) != 1 {
-		t.Fatalf("attached: %+v, want one", all)
+		t.Fatalf("attachments: %+v, want exactly one", all)
 	}
 	return all[0]
 }
@@ -214,55 +215,55 @@ func blockAttacker(t *testing.T, s *Shield) {
 	must(t, s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, time.Time{}))
 }
 
-// Every mode drops, and every change of mode leaves one program, of the new mode, dropping. The other changes are in
-// TestMoveWithoutGap.
-func TestModes(t *testing.T) {
-	w := newWire(t)
+// Every mode drops packets, and each mode change leaves exactly one program. TestModeChangeLeaksNoPackets covers the
+// other transitions.
+func TestEveryAttachModeDropsPackets(t *testing.T) {
+	w := newVethPair(t)
 	pins := testPins(t)
 	for _, mode := range []Mode{TCX, Native, Generic, TCX, Generic, Native, Clsact, Generic, TCX, Auto, Clsact, Native} {
 		if mode == TCX && !haveTCX() {
 			continue
 		}
-		s := openTest(t, Options{Pins: pins, Interfaces: []string{hostDev}, Attach: mode})
+		s := openTestShield(t, Options{Pins: pins, Interfaces: []string{hostDev}, Attach: mode})
 		must(t, s.Attach())
 		blockAttacker(t, s)
 		want := mode
 		if mode == Auto {
 			want = Native
 		}
-		if at := one(t, s); at.Mode != want || at.Interface != hostDev || at.Index != w.dev.Attrs().Index {
+		if at := singleAttachment(t, s); at.Mode != want || at.Interface != hostDev || at.Index != w.dev.Attrs().Index {
 			t.Fatalf("%s: %+v", mode, at)
 		}
 		if w.passes(t, attackerIP) {
-			t.Errorf("%s: a packet of the blocked source came through", mode)
+			t.Errorf("%s: a packet of the blocked source passed", mode)
 		}
 		if q, err := link.QueryPrograms(link.QueryOptions{Target: w.dev.Attrs().Index, Attach: ebpf.AttachTCXIngress}); err == nil && mode != TCX && len(q.Programs) > 0 {
 			t.Errorf("%s: the tcx program is left", mode)
 		}
-		if f, err := filtersOf(w.dev.Attrs().Index); err != nil || mode != Clsact && len(f) > 0 {
+		if f, err := listFilters(w.dev.Attrs().Index); err != nil || mode != Clsact && len(f) > 0 {
 			t.Errorf("%s: a filter is left: %v", mode, err)
 		}
 		s.Close()
 	}
 }
 
-// A new process with new ports takes over while packets come: the link stays, the program changes, and not one packet
-// of the blocked source comes through.
-func TestReplaceWithoutGap(t *testing.T) {
+// A new process with different ports takes over under traffic. The link is kept, the program is replaced, and no packet
+// of the blocked source passes.
+func TestRestartLeaksNoPackets(t *testing.T) {
 	for _, mode := range []Mode{Native, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
-				needTCX(t)
+				requireTCX(t)
 			}
-			w := newWire(t)
+			w := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode}
-			s := openTest(t, opts)
+			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			first := one(t, s)
+			first := singleAttachment(t, s)
 
-			var sent, friends, leaked atomic.Uint64
-			const window = 32 // friends' packets on their way: a slow machine must not drown
+			var sent, legitimate, leaked atomic.Uint64
+			const window = 32 // limits legitimate packets in flight, so that a slow machine keeps up
 			stop := make(chan struct{})
 			var wg sync.WaitGroup
 			wg.Add(2)
@@ -277,11 +278,11 @@ func TestReplaceWithoutGap(t *testing.T) {
 					}
 					src := attackerIP
 					if i%16 == 0 {
-						src = friendIP
-						full := time.Now().Add(20 * time.Millisecond) // or some were lost
-						for on := uint64(i / 16); on > friends.Load()+lost+window; {
+						src = legitimateIP
+						full := time.Now().Add(20 * time.Millisecond) // after this, packets count as lost
+						for on := uint64(i / 16); on > legitimate.Load()+lost+window; {
 							if time.Now().After(full) {
-								lost = on - friends.Load()
+								lost = on - legitimate.Load()
 							}
 							runtime.Gosched()
 						}
@@ -301,7 +302,7 @@ func TestReplaceWithoutGap(t *testing.T) {
 					case ok && src.String() == attackerIP:
 						leaked.Add(1)
 					case ok:
-						friends.Add(1)
+						legitimate.Add(1)
 					default:
 						select {
 						case <-stop:
@@ -312,22 +313,22 @@ func TestReplaceWithoutGap(t *testing.T) {
 				}
 			}()
 			flowing := func() {
-				n := friends.Load()
-				eventually(t, "packets flow", func() bool { return friends.Load() > n+20 })
+				n := legitimate.Load()
+				eventually(t, "packets flow", func() bool { return legitimate.Load() > n+20 })
 			}
 			flowing()
 			var last Attachment
 			restarts := 2
-			if long() {
+			if longTests() {
 				restarts = 20
 			}
 			for i := range restarts {
 				s.Close()
 				flowing()
 				opts.SubmissionPorts = []uint16{uint16(1000 + i)}
-				s = openTest(t, opts)
+				s = openTestShield(t, opts)
 				must(t, s.Attach())
-				last = one(t, s)
+				last = singleAttachment(t, s)
 				if last.LinkID != first.LinkID {
 					t.Errorf("link %d became %d", first.LinkID, last.LinkID)
 				}
@@ -341,9 +342,9 @@ func TestReplaceWithoutGap(t *testing.T) {
 			c, err := s.Counters()
 			must(t, err)
 			if n := leaked.Load(); n > 0 {
-				t.Errorf("%d packets of the blocked source came through", n)
+				t.Errorf("%d packets of the blocked source passed", n)
 			}
-			t.Logf("%d packets sent, %d dropped, %d of friends came through", sent.Load(), c.Drops(), friends.Load())
+			t.Logf("%d packets sent, %d dropped, %d legitimate ones passed", sent.Load(), c.Drops(), legitimate.Load())
 			if c.Drops() < sent.Load()/2 {
 				t.Errorf("only %d drops counted", c.Drops())
 			}
@@ -354,7 +355,7 @@ func TestReplaceWithoutGap(t *testing.T) {
 	}
 }
 
-func otherXDP(t *testing.T, name string) *ebpf.Program {
+func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 	t.Helper()
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: name, Type: ebpf.XDP, License: "GPL",
 		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}})
@@ -363,9 +364,9 @@ func otherXDP(t *testing.T, name string) *ebpf.Program {
 	return prog
 }
 
-func TestOtherProgram(t *testing.T) {
-	w := newWire(t)
-	other := otherXDP(t, "somebody_else")
+func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
+	w := newVethPair(t)
+	other := loadForeignXDP(t, "somebody_else")
 	l, err := link.AttachXDP(link.XDPOptions{Program: other, Interface: w.dev.Attrs().Index, Flags: link.XDPDriverMode})
 	must(t, err)
 	defer l.Close()
@@ -373,43 +374,43 @@ func TestOtherProgram(t *testing.T) {
 	must(t, err)
 	id, _ := info.ID()
 	for _, mode := range []Mode{Native, Generic} {
-		s := openTest(t, Options{Interfaces: []string{hostDev}, Attach: mode})
+		s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: mode})
 		wantHint(t, s.Attach(), hostDev, "somebody_else", fmt.Sprint(id), "attach: auto")
 		s.Close()
 	}
-	// The way out that the hint names. It is noted, and no reason to be loud.
-	var log logBook
-	s := openTest(t, Options{Interfaces: []string{hostDev}, Log: log.logger()})
+	// Auto, which the hint suggests, works alongside the other program. It sets a note and logs no warning.
+	var log logBuffer
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Log: log.logger()})
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	if at := one(t, s); at.Mode != fallback() || !strings.Contains(at.Note, "somebody_else") || len(log.loud()) > 0 {
-		t.Errorf("beside another program: %+v, %s", at, log.loud())
+	if at := singleAttachment(t, s); at.Mode != fallbackMode() || !strings.Contains(at.Note, "somebody_else") || len(log.warnings()) > 0 {
+		t.Errorf("alongside another program: %+v, %s", at, log.warnings())
 	}
-	if plans, err := Plans([]string{hostDev}, Auto); err != nil || plans[0].Ways[0] != fallback() || !strings.Contains(plans[0].Why, "somebody_else") {
+	if plans, err := Plans([]string{hostDev}, Auto); err != nil || plans[0].Ways[0] != fallbackMode() || !strings.Contains(plans[0].Why, "somebody_else") {
 		t.Errorf("planned: %+v, %v", plans, err)
 	}
 	if w.passes(t, attackerIP) {
-		t.Error("beside another program: a packet of the blocked source came through")
+		t.Error("alongside another program: a packet of the blocked source passed")
 	}
 }
 
-// Two agents with different pin directories on one interface.
-func TestOurOwnFromElsewhere(t *testing.T) {
-	newWire(t)
-	must(t, openTest(t, Options{Interfaces: []string{hostDev}}).Attach())
-	wantHint(t, openTest(t, Options{Interfaces: []string{hostDev}}).Attach(), "another pin directory")
+// A second agent with a different pin directory cannot attach to the same interface.
+func TestAttachRejectsInterfaceOfAnotherAgent(t *testing.T) {
+	newVethPair(t)
+	must(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach())
+	wantHint(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach(), "another pin directory")
 }
 
-func TestOneAgent(t *testing.T) {
+func TestOpenRejectsLockedPinDirectory(t *testing.T) {
 	pins := testPins(t)
-	openTest(t, Options{Pins: pins})
+	openTestShield(t, Options{Pins: pins})
 	_, err := Open(Options{Pins: pins})
 	wantHint(t, err, "another agent", pins)
 }
 
-func TestForeignPins(t *testing.T) {
+func TestOpenHandlesForeignPins(t *testing.T) {
 	pins := testPins(t)
-	openTest(t, Options{Pins: pins}).Close()
+	openTestShield(t, Options{Pins: pins}).Close()
 	gen := filepath.Join(pins, genName(1))
 	path := filepath.Join(gen, "exact-v4")
 	for _, spec := range []ebpf.MapSpec{
@@ -425,27 +426,27 @@ func TestForeignPins(t *testing.T) {
 		wantHint(t, err, path, "mxshieldctl off --purge && mxshieldctl on")
 		m.Close()
 	}
-	prog := otherXDP(t, "somebody_else")
+	prog := loadForeignXDP(t, "somebody_else")
 	must(t, os.Remove(path))
 	must(t, prog.Pin(path))
 	_, err := Open(Options{Pins: pins, MaxExact: 1024})
 	wantHint(t, err, path, "mxshieldctl off --purge && mxshieldctl on")
 	must(t, prog.Unpin())
-	_, err = Off(pins, true) // what the hints say
+	_, err = Off(pins, true) // the purge that the hints recommend
 	must(t, err)
 	must(t, os.Mkdir(pins, 0o700))
 
-	// What is not ours at all is named, and left.
+	// A foreign pin is logged and left in place.
 	must(t, prog.Pin(filepath.Join(pins, "visitor")))
 	var log bytes.Buffer
-	s := openTest(t, Options{Pins: pins, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	s := openTestShield(t, Options{Pins: pins, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	if !strings.Contains(log.String(), filepath.Join(pins, "visitor")) {
-		t.Errorf("the visitor is not named: %s", log.String())
+		t.Errorf("the foreign pin was not logged: %s", log.String())
 	}
 	s.Close()
-	// Another size is kept, with a warning.
+	// A pinned map of a different size is kept, with a warning.
 	log.Reset()
-	s = openTest(t, Options{Pins: pins, MaxCIDRs: 7, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	s = openTestShield(t, Options{Pins: pins, MaxCIDRs: 7, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	if got := s.tables.gen.maps[shieldMapCidrV4].MaxEntries(); got != 1024+1 || !strings.Contains(log.String(), "another size") {
 		t.Errorf("size %d; %s", got, log.String())
 	}
@@ -458,103 +459,103 @@ func TestForeignPins(t *testing.T) {
 	}
 }
 
-func TestNoBPFFS(t *testing.T) {
-	needKernel(t)
+func TestOpenRequiresBPFFileSystem(t *testing.T) {
+	requireBPF(t)
 	for _, dir := range []string{t.TempDir(), filepath.Join(t.TempDir(), "not", "yet")} {
 		_, err := Open(Options{Pins: dir})
 		wantHint(t, err, dir, "mount -t bpf bpf /sys/fs/bpf")
 	}
 	if _, err := Open(Options{Pins: "relative"}); err == nil {
-		t.Error("a relative path is no error")
+		t.Error("a relative path did not cause an error")
 	}
 }
 
-// The interface goes and comes back: the old link hangs nowhere, Attach makes a new one.
-func TestInterfaceMadeAnew(t *testing.T) {
+// After an interface is deleted and recreated, the old link is defunct and Attach creates a new one.
+func TestAttachAfterInterfaceIsRecreated(t *testing.T) {
 	for _, mode := range []Mode{Native, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
-				needTCX(t)
+				requireTCX(t)
 			}
-			w := newWire(t)
-			s := openTest(t, Options{Interfaces: []string{hostDev}, Attach: mode})
+			w := newVethPair(t)
+			s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: mode})
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			first := one(t, s)
+			first := singleAttachment(t, s)
 			must(t, netlink.LinkDel(w.dev))
 			if all, err := s.Attachments(); err != nil || len(all) != 0 {
 				t.Errorf("with the interface gone: %+v, %v", all, err)
 			}
 			wantHint(t, s.Attach(), hostDev, "lo")
-			w.plug(t)
+			w.createVeth(t)
 			if !w.passes(t, attackerIP) {
 				t.Error("dropped without a program")
 			}
 			must(t, s.Attach())
-			if at := one(t, s); mode != Clsact && at.LinkID == first.LinkID || at.Index != w.dev.Attrs().Index {
+			if at := singleAttachment(t, s); mode != Clsact && at.LinkID == first.LinkID || at.Index != w.dev.Attrs().Index {
 				t.Errorf("%+v, before %+v", at, first)
 			}
 			if w.passes(t, attackerIP) {
-				t.Error("a packet of the blocked source came through")
+				t.Error("a packet of the blocked source passed")
 			}
 		})
 	}
 }
 
-// The rescue: off works while an agent lives and holds the link open, on works without one.
-func TestOffOn(t *testing.T) {
+// Off works while an agent holds the link open, and On works without an agent.
+func TestOffDetachesAndOnReattaches(t *testing.T) {
 	for _, mode := range []Mode{Native, Generic, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
-				needTCX(t)
+				requireTCX(t)
 			}
-			w := newWire(t)
+			w := newVethPair(t)
 			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode}
-			s := openTest(t, opts)
+			s := openTestShield(t, opts)
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			if mode != Clsact { // which has no link that somebody could hold
-				held, err := link.LoadPinnedLink(filepath.Join(opts.Pins, linkPin(hostDev)), nil)
+			if mode != Clsact { // a clsact filter has no link to hold open
+				held, err := link.LoadPinnedLink(filepath.Join(opts.Pins, linkPinName(hostDev)), nil)
 				must(t, err)
 				defer held.Close()
 			}
 			if w.passes(t, attackerIP) {
-				t.Fatal("a packet of the blocked source came through")
+				t.Fatal("a packet of the blocked source passed")
 			}
 
-			were, err := Off(opts.Pins, false)
+			detached, err := Off(opts.Pins, false)
 			must(t, err)
-			if len(were) != 1 || were[0].Interface != hostDev || were[0].Mode != mode {
-				t.Errorf("Off: %+v", were)
+			if len(detached) != 1 || detached[0].Interface != hostDev || detached[0].Mode != mode {
+				t.Errorf("Off: %+v", detached)
 			}
 			if !w.passes(t, attackerIP) {
-				t.Error("off, and still dropping")
+				t.Error("still dropping after Off")
 			}
 			if again, err := Off(opts.Pins, false); err != nil || len(again) != 0 {
-				t.Errorf("off again: %+v, %v", again, err)
+				t.Errorf("second Off: %+v, %v", again, err)
 			}
 			s.Close()
-			now, err := On(opts.Pins, were)
+			now, err := On(opts.Pins, detached)
 			must(t, err)
 			if len(now) != 1 || now[0].Interface != hostDev || now[0].Mode != mode {
 				t.Errorf("On: %+v", now)
 			}
 			if w.passes(t, attackerIP) {
-				t.Error("on, and a packet of the blocked source came through")
+				t.Error("after On, a packet of the blocked source passed")
 			}
-			if twice, err := On(opts.Pins, were); err != nil || len(twice) != 1 || twice[0].LinkID != now[0].LinkID {
-				t.Errorf("on again: %+v, %v", twice, err)
+			if twice, err := On(opts.Pins, detached); err != nil || len(twice) != 1 || twice[0].LinkID != now[0].LinkID {
+				t.Errorf("second On: %+v, %v", twice, err)
 			}
 
-			// The agent comes back to what On made.
-			s = openTest(t, opts)
+			// A restarted agent reuses the link that On created.
+			s = openTestShield(t, opts)
 			must(t, s.Attach())
-			if at := one(t, s); at.LinkID != now[0].LinkID {
+			if at := singleAttachment(t, s); at.LinkID != now[0].LinkID {
 				t.Errorf("the agent made another link: %+v", at)
 			}
 			must(t, s.Detach())
 			if !w.passes(t, attackerIP) {
-				t.Error("detached, and still dropping")
+				t.Error("still dropping after Detach")
 			}
 			must(t, s.Attach())
 
@@ -562,21 +563,21 @@ func TestOffOn(t *testing.T) {
 				t.Error(err)
 			}
 			if _, err := os.Lstat(opts.Pins); !errors.Is(err, os.ErrNotExist) {
-				t.Errorf("purged, and there is %v", err)
+				t.Errorf("Lstat of the pin directory after a purge: %v", err)
 			}
 			if !w.passes(t, attackerIP) {
-				t.Error("purged, and still dropping")
+				t.Error("still dropping after a purge")
 			}
-			_, err = On(opts.Pins, were)
+			_, err = On(opts.Pins, detached)
 			wantHint(t, err, "mxshield-agent")
 
-			// A living agent brings everything back.
+			// A running agent restores the pins and the attachment.
 			must(t, s.Attach())
 			if w.passes(t, attackerIP) {
-				t.Error("attached after a purge, and a packet of the blocked source came through")
+				t.Error("after a purge and Attach, a packet of the blocked source passed")
 			}
 			s.Close()
-			s = openTest(t, opts)
+			s = openTestShield(t, opts)
 			if _, ok, err := s.Lookup(netip.MustParsePrefix(attackerIP + "/32")); !ok || err != nil {
 				t.Errorf("the block was lost: %v", err)
 			}
@@ -584,55 +585,55 @@ func TestOffOn(t *testing.T) {
 	}
 }
 
-// Where the driver has no XDP, auto takes tcx or clsact and says why; never generic XDP.
-func TestAutoFallsBack(t *testing.T) {
-	ownNS(t)
-	// A bridge has no native XDP, nor has lo.
+// If the driver has no native XDP, Auto uses tcx or clsact, never generic XDP, and reports the reason.
+func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
+	enterNewNS(t)
+	// Neither a bridge nor lo supports native XDP.
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
-	must(t, netlink.LinkSetUp(byName(t, "plain0")))
+	must(t, netlink.LinkSetUp(mustLinkByName(t, "plain0")))
 	for _, name := range []string{"plain0", "lo"} {
-		var log logBook
+		var log logBuffer
 		opts := Options{Pins: testPins(t), Interfaces: []string{name}, Log: log.logger()}
-		s := openTest(t, opts)
+		s := openTestShield(t, opts)
 		must(t, s.Attach())
-		at := one(t, s)
-		if at.Mode != fallback() || !strings.Contains(at.Note, "native XDP") || strings.Contains(at.Note, "attach: auto") {
+		at := singleAttachment(t, s)
+		if at.Mode != fallbackMode() || !strings.Contains(at.Note, "native XDP") || strings.Contains(at.Note, "attach: auto") {
 			t.Errorf("%+v", at)
 		}
-		must(t, s.Attach()) // stays, and says the same
-		if again := one(t, s); again != at || len(log.loud()) > 0 {
-			t.Errorf("%+v, was %+v; %s", again, at, log.loud())
+		must(t, s.Attach()) // a second Attach changes neither the mode nor the note
+		if again := singleAttachment(t, s); again != at || len(log.warnings()) > 0 {
+			t.Errorf("%+v, was %+v; %s", again, at, log.warnings())
 		}
 		s.Close()
 
 		opts.Attach = Native
-		s = openTest(t, opts)
+		s = openTestShield(t, opts)
 		wantHint(t, s.Attach(), name, "attach: auto")
-		if at := one(t, s); at.Mode != fallback() { // what worked still does
+		if at := singleAttachment(t, s); at.Mode != fallbackMode() { // the working attachment is kept
 			t.Errorf("%+v", at)
 		}
 		s.Close()
 
 		opts.Attach = Generic
-		s = openTest(t, opts)
+		s = openTestShield(t, opts)
 		must(t, s.Attach())
-		if at := one(t, s); at.Mode != Generic || !strings.Contains(at.Note, "attach: auto") {
+		if at := singleAttachment(t, s); at.Mode != Generic || !strings.Contains(at.Note, "attach: auto") {
 			t.Errorf("%+v", at)
 		}
 		s.Close()
-		// From generic to native there is no way without a gap; where native fails, generic comes back.
+		// Switching from generic to native XDP needs a gap. If native XDP fails, generic XDP is restored.
 		opts.Attach = Native
-		s = openTest(t, opts)
+		s = openTestShield(t, opts)
 		wantHint(t, s.Attach(), name)
-		if at := one(t, s); at.Mode != Generic {
+		if at := singleAttachment(t, s); at.Mode != Generic {
 			t.Errorf("%+v", at)
 		}
 		s.Close()
-		// What 0.1.0 attached by auto where it found nothing better.
+		// Auto replaces a generic attachment, which version 0.1.0 used as its fallback.
 		opts.Attach = Auto
-		s = openTest(t, opts)
+		s = openTestShield(t, opts)
 		must(t, s.Attach())
-		if at := one(t, s); at.Mode != fallback() {
+		if at := singleAttachment(t, s); at.Mode != fallbackMode() {
 			t.Errorf("%+v", at)
 		}
 		s.Close()
@@ -641,20 +642,20 @@ func TestAutoFallsBack(t *testing.T) {
 	}
 }
 
-func TestInterfaces(t *testing.T) {
-	ownNS(t)
+func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
+	enterNewNS(t)
 	if _, err := DefaultInterfaces(); true {
-		wantHint(t, err, "bring up the network") // a shield on lo would see nothing
+		wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
 	}
 	for _, name := range []string{"eth-a", "eth-b", "other0"} {
 		must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}))
-		must(t, netlink.LinkSetUp(byName(t, name)))
+		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
 	}
 	route := func(dev, dst string, metric int) {
 		t.Helper()
 		_, ip, err := net.ParseCIDR(dst)
 		must(t, err)
-		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: byName(t, dev).Attrs().Index, Dst: ip, Priority: metric, Scope: netlink.SCOPE_LINK}))
+		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, dev).Attrs().Index, Dst: ip, Priority: metric, Scope: netlink.SCOPE_LINK}))
 	}
 	if _, err := DefaultInterfaces(); true {
 		wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
@@ -667,7 +668,7 @@ func TestInterfaces(t *testing.T) {
 	}
 	if _, err := os.Stat("/proc/sys/net/ipv6"); err == nil {
 		_, ip, _ := net.ParseCIDR("::/0")
-		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: byName(t, "other0").Attrs().Index, Dst: ip}))
+		must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, "other0").Attrs().Index, Dst: ip}))
 		if got, err := DefaultInterfaces(); err != nil || fmt.Sprint(got) != "[eth-a eth-b other0]" {
 			t.Errorf("with IPv6: %v, %v", got, err)
 		}
@@ -686,32 +687,33 @@ func TestInterfaces(t *testing.T) {
 	}
 	wantHint(t, err, "nowhere0", "eth-a, eth-b")
 	if _, err := ResolveInterfaces([]string{"wan*"}); err == nil {
-		t.Error("a glob that matches nothing is no error")
+		t.Error("a glob that matches nothing did not cause an error")
 	}
 
-	// One that is missing does not keep the other from being shielded; one not wanted any more is let go.
+	// A missing interface does not prevent the others from being protected, and one that is no longer configured is
+	// detached.
 	pins := testPins(t)
-	s := openTest(t, Options{Pins: pins, Interfaces: []string{"eth-a", "nowhere0"}})
+	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth-a", "nowhere0"}})
 	wantHint(t, s.Attach(), "nowhere0")
-	if at := one(t, s); at.Interface != "eth-a" {
+	if at := singleAttachment(t, s); at.Interface != "eth-a" {
 		t.Errorf("%+v", at)
 	}
 	s.Close()
-	s = openTest(t, Options{Pins: pins, Interfaces: []string{"eth-b"}})
+	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth-b"}})
 	must(t, s.Attach())
-	if at := one(t, s); at.Interface != "eth-b" {
+	if at := singleAttachment(t, s); at.Interface != "eth-b" {
 		t.Errorf("%+v", at)
 	}
 }
 
-// Jumbo frames come in pieces; the program takes them. A native program without frags would be refused here.
-func TestJumboFrames(t *testing.T) {
-	w := newWire(t)
+// Jumbo frames arrive in several buffers. The kernel would reject a native program without xdp.frags here.
+func TestNativeXDPDropsJumboFrames(t *testing.T) {
+	w := newVethPair(t)
 	must(t, netlink.LinkSetMTU(w.dev, 9000))
 	must(t, netns.Set(w.attacker))
-	must(t, netlink.LinkSetMTU(byName(t, peerDev), 9000))
+	must(t, netlink.LinkSetMTU(mustLinkByName(t, peerDev), 9000))
 	must(t, netns.Set(w.host))
-	s := openTest(t, Options{Interfaces: []string{hostDev}, Attach: Native})
+	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Native})
 	blockAttacker(t, s)
 	if v, err := features.LinuxVersionCode(); err == nil && v < 5<<16|18<<8 {
 		wantHint(t, s.Attach(), "MTU of 9000", "ip link set dev "+hostDev+" mtu 1500")
@@ -719,7 +721,7 @@ func TestJumboFrames(t *testing.T) {
 	}
 	must(t, s.Attach())
 	if w.passes(t, attackerIP) {
-		t.Error("a packet of the blocked source came through")
+		t.Error("a packet of the blocked source passed")
 	}
 	big := append(frame{src: attackerIP, port: 25}.bytes(), make([]byte, 8000)...)
 	before, err := s.Counters()
@@ -732,59 +734,59 @@ func TestJumboFrames(t *testing.T) {
 	})
 	s.Close()
 
-	// A program without frags, as on kernels before 5.18, is explained.
-	plain := otherXDP(t, shieldProgMxshieldXdp)
-	a := s.interfaces.attacher()
+	// The error for a program without xdp.frags, as on kernels before 5.18, includes a hint.
+	plain := loadForeignXDP(t, shieldProgMxshieldXdp)
+	a := s.interfaces.newAttacher()
 	a.program = func(string) (*ebpf.Program, error) { return plain, nil }
 	must(t, s.Detach())
 	_, err = a.attach(hostDev, Native)
 	wantHint(t, err, "MTU of 9000", "ip link set dev "+hostDev+" mtu 1500")
 }
 
-// A process that dies between attaching a new link and dropping the old one.
-func TestDiedWhileSwapping(t *testing.T) {
-	needTCX(t)
-	w := newWire(t)
+// Attach recovers if a process died between attaching a new link and removing the old one.
+func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
+	requireTCX(t)
+	w := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native}
-	s := openTest(t, opts)
+	s := openTestShield(t, opts)
 	blockAttacker(t, s)
 	must(t, s.Attach())
-	pin := filepath.Join(opts.Pins, linkPin(hostDev))
-	tmp := filepath.Join(opts.Pins, newPrefix+linkPin(hostDev))
+	pin := filepath.Join(opts.Pins, linkPinName(hostDev))
+	tmp := filepath.Join(opts.Pins, tempPinPrefix+linkPinName(hostDev))
 	tc, err := s.program(pinTC)
 	must(t, err)
-	l, err := s.interfaces.attacher().createLink(w.dev, TCX, tc)
+	l, err := s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()
 	s.Close()
 
-	// Both live: the old one stays.
-	s = openTest(t, opts)
+	// If both links exist, the old one is kept.
+	s = openTestShield(t, opts)
 	must(t, s.Attach())
-	if at := one(t, s); at.Mode != Native {
+	if at := singleAttachment(t, s); at.Mode != Native {
 		t.Errorf("%+v", at)
 	}
 	if _, err := os.Lstat(tmp); !errors.Is(err, os.ErrNotExist) {
-		t.Error("the leftover is left")
+		t.Error("the temporary link was not removed")
 	}
 
-	// Only the new one lives: it is taken.
+	// If only the new link exists, it is adopted.
 	tc, err = s.program(pinTC)
 	must(t, err)
-	l, err = s.interfaces.attacher().createLink(w.dev, TCX, tc)
+	l, err = s.interfaces.newAttacher().createLink(w.dev, TCX, tc)
 	must(t, err)
 	must(t, l.Pin(tmp))
 	l.Close()
 	must(t, os.Remove(pin))
 	s.Close()
 	opts.Attach = TCX
-	s = openTest(t, opts)
+	s = openTestShield(t, opts)
 	must(t, s.Attach())
-	if at := one(t, s); at.Mode != TCX {
+	if at := singleAttachment(t, s); at.Mode != TCX {
 		t.Errorf("%+v", at)
 	}
 	if w.passes(t, attackerIP) {
-		t.Error("a packet of the blocked source came through")
+		t.Error("a packet of the blocked source passed")
 	}
 }

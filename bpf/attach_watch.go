@@ -12,31 +12,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed when interfaces or default routes may have changed in the network namespace of the calling
-// thread, until ctx ends. The caller can then Attach at once. changed is also called at the beginning, and when news
-// may have been lost. Changes that come together lead to one call, within a third of a second after the first. Watch
-// waits for changed to return.
+// Watch calls changed whenever interfaces or default routes may have changed in the network namespace of the calling
+// thread, until ctx is done, so that the caller can call Attach promptly. It also calls changed at the start and
+// whenever notifications may have been lost. A burst of changes results in one call, within a third of a second of the
+// first change. Watch waits for changed to return.
 //
-// If the kernel refuses to report changes, Watch logs one warning and goes on trying. So Attach should be called from
-// time to time all the same.
+// If the subscription fails, Watch logs one warning and keeps retrying. Callers should therefore also call Attach
+// periodically.
 func Watch(ctx context.Context, log *slog.Logger, changed func()) {
-	w := watcher{
-		open: func() (*os.File, error) { return subscribe(0) }, changed: changed, log: log,
-		quiet: 50 * time.Millisecond, most: 300 * time.Millisecond, retry: time.Second,
+	w := linkWatcher{
+		openSocket: func() (*os.File, error) { return subscribe(0) }, changed: changed, log: log,
+		debounce: 50 * time.Millisecond, maxDelay: 300 * time.Millisecond, retryInterval: time.Second,
 	}
 	w.run(ctx)
 }
 
-type watcher struct {
-	open    func() (*os.File, error)
-	changed func()
-	log     *slog.Logger
-	quiet   time.Duration // changes come together if less time is between them
-	most    time.Duration // the longest wait for further changes
-	retry   time.Duration // between attempts to subscribe
+type linkWatcher struct {
+	openSocket    func() (*os.File, error)
+	changed       func()
+	log           *slog.Logger
+	debounce      time.Duration // changes less than this apart are coalesced
+	maxDelay      time.Duration // longest time to wait for further changes
+	retryInterval time.Duration // pause between attempts to subscribe
 }
 
-// subscribe opens a socket on which the kernel reports changes of links and routes.
+// subscribe opens a netlink socket that receives link and route changes.
 func subscribe(rcvbuf int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -57,13 +57,13 @@ func subscribe(rcvbuf int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "rtnetlink"), nil
 }
 
-func (w *watcher) run(ctx context.Context) {
+func (w *linkWatcher) run(ctx context.Context) {
 	warned := false
 	for ctx.Err() == nil {
-		f, err := w.open()
+		f, err := w.openSocket()
 		if err == nil {
 			warned = false
-			// Nobody has told us of changes before this socket was open.
+			// Changes made before the socket was opened were not reported.
 			w.changed()
 			stop := context.AfterFunc(ctx, func() { f.Close() })
 			err = w.read(f)
@@ -84,14 +84,14 @@ func (w *watcher) run(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(w.retry):
+		case <-time.After(w.retryInterval):
 		}
 	}
 }
 
-// read reports changes until the socket fails.
-func (w *watcher) read(f *os.File) error {
-	buf := make([]byte, 64<<10) // the kernel's messages are shorter
+// read calls w.changed for each burst of changes until the socket fails.
+func (w *linkWatcher) read(f *os.File) error {
+	buf := make([]byte, 64<<10) // larger than any netlink message from the kernel
 	for {
 		if err := f.SetReadDeadline(time.Time{}); err != nil {
 			return err
@@ -100,12 +100,12 @@ func (w *watcher) read(f *os.File) error {
 		if err != nil {
 			return err
 		}
-		if !concerns(buf[:n]) {
+		if !isRelevantChange(buf[:n]) {
 			continue
 		}
-		end := time.Now().Add(w.most)
+		end := time.Now().Add(w.maxDelay)
 		for {
-			wait := time.Now().Add(w.quiet)
+			wait := time.Now().Add(w.debounce)
 			if wait.After(end) {
 				wait = end
 			}
@@ -117,16 +117,16 @@ func (w *watcher) read(f *os.File) error {
 				break
 			}
 			if err != nil {
-				return err // run calls changed when the next socket is open
+				return err // run calls changed after it has opened a new socket
 			}
 		}
 		w.changed()
 	}
 }
 
-// concerns says whether a datagram is about a link or a default route. On a router thousands of other routes come and
-// go. A datagram that cannot be read may be about anything, so it counts.
-func concerns(b []byte) bool {
+// isRelevantChange reports whether a datagram concerns a link or a default route. A router adds and removes thousands
+// of other routes. A datagram that cannot be parsed counts as relevant.
+func isRelevantChange(b []byte) bool {
 	msgs, err := syscall.ParseNetlinkMessage(b)
 	if err != nil {
 		return true
@@ -136,8 +136,8 @@ func concerns(b []byte) bool {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK:
 			return true
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			// struct rtmsg: family, dst_len, src_len, tos, table ...
-			if len(m.Data) < unix.SizeofRtMsg || isDefault(m.Data[0], m.Data[1]) {
+			// struct rtmsg starts with family and dst_len.
+			if len(m.Data) < unix.SizeofRtMsg || isDefaultRoute(m.Data[0], m.Data[1]) {
 				return true
 			}
 		}

@@ -22,26 +22,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// logBook collects log lines of several goroutines.
-type logBook struct {
+// logBuffer collects log output from several goroutines.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *logBook) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *logBook) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
-// loud returns the lines that ask for somebody's attention.
-func (l *logBook) loud() (lines []string) {
+// warnings returns the lines logged at level WARN or ERROR.
+func (l *logBuffer) warnings() (lines []string) {
 	for line := range strings.Lines(l.String()) {
 		if strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR") {
 			lines = append(lines, line)
@@ -50,7 +50,7 @@ func (l *logBook) loud() (lines []string) {
 	return lines
 }
 
-func (l *logBook) logger() *slog.Logger {
+func (l *logBuffer) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
@@ -61,7 +61,7 @@ func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		if err := netns.Set(ns); err != nil {
 			t.Error(err)
 			return
@@ -71,8 +71,8 @@ func inNS(t *testing.T, ns netns.NsHandle, f func(ctx context.Context)) {
 	t.Cleanup(func() { cancel(); <-done })
 }
 
-// follow attaches at every change, as the agent does, and returns the number of calls.
-func follow(t *testing.T, ns netns.NsHandle, s *Shield, log *logBook) *atomic.Int64 {
+// attachOnChange calls Attach after every interface change, as the agent does, and returns the call counter.
+func attachOnChange(t *testing.T, ns netns.NsHandle, s *Shield, log *logBuffer) *atomic.Int64 {
 	t.Helper()
 	var calls atomic.Int64
 	inNS(t, ns, func(ctx context.Context) {
@@ -102,68 +102,68 @@ func pinNames(t *testing.T, dir string) (names []string) {
 	entries, err := os.ReadDir(dir)
 	must(t, err)
 	for _, e := range entries {
-		if strings.Contains(e.Name(), linkPrefix) {
+		if strings.Contains(e.Name(), linkPinPrefix) {
 			names = append(names, e.Name())
 		}
 	}
 	return names
 }
 
-// An interface that comes is shielded; one that goes is forgotten without a warning; one that gets
-// another name stays shielded all the time, and its pin follows.
-func TestWatch(t *testing.T) {
+// A new interface is protected, a deleted one is dropped without a warning, and a renamed one stays protected while its
+// pin is renamed.
+func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []Mode{Auto, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			if mode == TCX {
-				needTCX(t)
-				if !long() {
+				requireTCX(t)
+				if !longTests() {
 					t.Skip("skipped: its links are pinned as those of auto are; MXSHIELD_TEST_LONG=1 runs it")
 				}
 			}
-			pinned := mode != Clsact && haveTCX() // auto takes clsact on a veth where there is no tcx
-			w := newWire(t)
+			pinned := mode != Clsact && haveTCX() // without tcx, Auto uses clsact, which has no pins
+			w := newVethPair(t)
 			must(t, netlink.LinkDel(w.dev))
-			// Something else that is always there: nobody is told that there is nothing to shield.
+			// Add a permanent interface, so that Attach never warns that there is nothing to protect.
 			must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}))
-			var log logBook
-			s := openTest(t, Options{Interfaces: []string{"br0", "mx*"}, Attach: mode, Log: log.logger()})
+			var log logBuffer
+			s := openTestShield(t, Options{Interfaces: []string{"br0", "mx*"}, Attach: mode, Log: log.logger()})
 			blockAttacker(t, s)
 			must(t, s.Attach())
-			calls := follow(t, w.host, s, &log)
-			eventually(t, "it listens", func() bool { return calls.Load() > 0 })
-			before := len(log.loud()) // the bridge has no native XDP
+			calls := attachOnChange(t, w.host, s, &log)
+			eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
+			before := len(log.warnings()) // ignores any warnings about the bridge's lack of native XDP
 
 			for range 2 {
-				w.plug(t)
-				eventually(t, "the new interface is shielded", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
+				w.createVeth(t)
+				eventually(t, "the new interface is protected", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
 				if w.passes(t, attackerIP) {
-					t.Error("a packet of the blocked source came through")
+					t.Error("a packet of the blocked source passed")
 				}
 				must(t, netlink.LinkDel(w.dev))
-				eventually(t, "the interface that went is forgotten", func() bool {
+				eventually(t, "the deleted interface is no longer tracked", func() bool {
 					return fmt.Sprint(attachedTo(t, s)) == "[br0]" && (!pinned || len(pinNames(t, s.builder.opts.Pins)) == 1)
 				})
 			}
-			w.plug(t)
-			eventually(t, "the new interface is shielded", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
+			w.createVeth(t)
+			eventually(t, "the new interface is protected", func() bool { return slices.Contains(attachedTo(t, s), hostDev) })
 
 			all, err := s.Attachments()
 			must(t, err)
 			was := all[slices.IndexFunc(all, func(a Attachment) bool { return a.Interface == hostDev })]
 			for _, name := range []string{"wan0", "wan.1", hostDev, "uplink"} {
-				must(t, netlink.LinkSetDown(w.dev)) // kernels before 6.2 want that
+				must(t, netlink.LinkSetDown(w.dev)) // kernels before 6.2 rename only interfaces that are down
 				must(t, netlink.LinkSetName(w.dev, name))
 				must(t, netlink.LinkSetUp(w.dev))
 				if w.passes(t, attackerIP) {
-					t.Errorf("renamed to %s: a packet of the blocked source came through", name)
+					t.Errorf("renamed to %s: a packet of the blocked source passed", name)
 				}
 				eventually(t, "the pin is renamed to "+name, func() bool {
 					if !pinned {
 						return slices.Contains(attachedTo(t, s), name)
 					}
-					_, err := os.Lstat(filepath.Join(s.builder.opts.Pins, linkPin(name)))
+					_, err := os.Lstat(filepath.Join(s.builder.opts.Pins, linkPinName(name)))
 					return err == nil && len(pinNames(t, s.builder.opts.Pins)) == 2
 				})
 				all, err := s.Attachments()
@@ -173,17 +173,17 @@ func TestWatch(t *testing.T) {
 					t.Errorf("renamed to %s: %+v, was %+v", name, all, was)
 				}
 			}
-			// The old name on another interface is another interface.
+			// A new interface that reuses the old name gets its own attachment.
 			must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: hostDev}, PeerName: "mx-peer"}))
-			eventually(t, "the one with the old name is shielded", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[br0 mx-peer "+hostDev+" uplink]" })
+			eventually(t, "the interface with the old name is protected", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[br0 mx-peer "+hostDev+" uplink]" })
 			if w.passes(t, attackerIP) {
-				t.Error("a packet of the blocked source came through")
+				t.Error("a packet of the blocked source passed")
 			}
-			if loud := log.loud()[before:]; len(loud) > 0 {
-				t.Errorf("the log is loud: %s", loud)
+			if warnings := log.warnings()[before:]; len(warnings) > 0 {
+				t.Errorf("unexpected warnings: %s", warnings)
 			}
-			// Attaching makes news itself on some devices: it must come to rest.
-			eventually(t, "it is quiet", func() bool {
+			// On some devices, attaching causes a link notification. That must not result in an endless loop.
+			eventually(t, "the notifications stop", func() bool {
 				n := calls.Load()
 				time.Sleep(500 * time.Millisecond)
 				return calls.Load() == n
@@ -192,13 +192,13 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// Two interfaces change names with each other between two looks.
-func TestSwappedNames(t *testing.T) {
-	ownNS(t)
+// Two interfaces swap their names between two calls of Attach.
+func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
+	enterNewNS(t)
 	for _, name := range []string{"a0", "b0"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
 	}
-	s := openTest(t, Options{Interfaces: []string{"a0", "b0"}})
+	s := openTestShield(t, Options{Interfaces: []string{"a0", "b0"}})
 	must(t, s.Attach())
 	links := func() map[string]uint32 {
 		m := map[string]uint32{}
@@ -210,7 +210,7 @@ func TestSwappedNames(t *testing.T) {
 		return m
 	}
 	was := links()
-	a, b := byName(t, "a0"), byName(t, "b0")
+	a, b := mustLinkByName(t, "a0"), mustLinkByName(t, "b0")
 	must(t, netlink.LinkSetName(a, "tmp"))
 	must(t, netlink.LinkSetName(b, "a0"))
 	must(t, netlink.LinkSetName(a, "b0"))
@@ -226,104 +226,103 @@ func TestSwappedNames(t *testing.T) {
 func defaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 	t.Helper()
 	_, all, _ := net.ParseCIDR("0.0.0.0/0")
-	r := &netlink.Route{LinkIndex: byName(t, dev).Attrs().Index, Dst: all, Priority: metric, Scope: netlink.SCOPE_LINK}
+	r := &netlink.Route{LinkIndex: mustLinkByName(t, dev).Attrs().Index, Dst: all, Priority: metric, Scope: netlink.SCOPE_LINK}
 	must(t, netlink.RouteAdd(r))
 	return r
 }
 
-// A default route that goes for a moment does not open the shield; one that comes elsewhere brings another interface.
-// What lost its route for good is let go by the next agent.
-func TestDefaultRouteMoves(t *testing.T) {
-	ownNS(t)
+// An interface stays protected if it loses its default route, and an interface that gains one is added.
+func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
+	enterNewNS(t)
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
-		must(t, netlink.LinkSetUp(byName(t, name)))
-		must(t, netlink.LinkSetUp(byName(t, "peer-"+name)))
+		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
+		must(t, netlink.LinkSetUp(mustLinkByName(t, "peer-"+name)))
 	}
 	route := defaultRoute(t, "eth0", 1)
-	var log logBook
+	var log logBuffer
 	pins := testPins(t)
-	s := openTest(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
+	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
 	must(t, s.Attach())
-	first := one(t, s)
+	first := singleAttachment(t, s)
 	must(t, netlink.RouteDel(route))
 	wantHint(t, s.Attach(), "no default route")
-	if at := one(t, s); at != first {
+	if at := singleAttachment(t, s); at != first {
 		t.Errorf("without a default route: %+v, was %+v", at, first)
 	}
 	s.Close()
 
-	// Nor does an agent that starts in that moment know better.
-	s = openTest(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
+	// An agent that starts while the route is missing also keeps the attachment.
+	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}, Log: log.logger()})
 	wantHint(t, s.Attach(), "no default route")
-	if at := one(t, s); at.LinkID != first.LinkID {
+	if at := singleAttachment(t, s); at.LinkID != first.LinkID {
 		t.Errorf("started without a default route: %+v, was %+v", at, first)
 	}
 	defaultRoute(t, "eth0", 1)
-	calls := follow(t, host, s, &log)
-	eventually(t, "it listens", func() bool { return calls.Load() > 0 })
+	calls := attachOnChange(t, host, s, &log)
+	eventually(t, "Watch has started", func() bool { return calls.Load() > 0 })
 	defaultRoute(t, "eth1", 2)
-	eventually(t, "the second is shielded", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]" })
+	eventually(t, "the second interface is protected", func() bool { return fmt.Sprint(attachedTo(t, s)) == "[eth0 eth1]" })
 	must(t, netlink.RouteDel(route))
 	n := calls.Load()
 	eventually(t, "the change is seen", func() bool { return calls.Load() > n })
 	if got := fmt.Sprint(attachedTo(t, s)); got != "[eth0 eth1]" {
-		t.Errorf("after the first route went: %s", got)
+		t.Errorf("attached after the first route was removed: %s", got)
 	}
-	if loud := log.loud(); len(loud) > 0 {
-		t.Errorf("the log is loud: %s", loud)
+	if warnings := log.warnings(); len(warnings) > 0 {
+		t.Errorf("unexpected warnings: %s", warnings)
 	}
 }
 
-func TestNextAgentLetsGo(t *testing.T) {
-	ownNS(t)
+func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
+	enterNewNS(t)
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
-		must(t, netlink.LinkSetUp(byName(t, name)))
+		must(t, netlink.LinkSetUp(mustLinkByName(t, name)))
 	}
 	pins := testPins(t)
-	s := openTest(t, Options{Pins: pins, Interfaces: []string{"eth0"}})
+	s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"eth0"}})
 	must(t, s.Attach())
 	s.Close()
 	defaultRoute(t, "eth1", 1)
-	s = openTest(t, Options{Pins: pins, Interfaces: []string{"auto"}})
+	s = openTestShield(t, Options{Pins: pins, Interfaces: []string{"auto"}})
 	must(t, s.Attach())
-	if at := one(t, s); at.Interface != "eth1" {
+	if at := singleAttachment(t, s); at.Interface != "eth1" {
 		t.Errorf("%+v", at)
 	}
 }
 
-// What auto fell back to is neither tried nor told again with every look.
-func TestSettled(t *testing.T) {
-	ownNS(t)
+// After Auto has chosen a fallback mode, later calls of Attach neither retry nor log it again.
+func TestFallbackModeIsLoggedOnce(t *testing.T) {
+	enterNewNS(t)
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
-	var log logBook
-	s := openTest(t, Options{Interfaces: []string{"plain0"}, Log: log.logger()})
+	var log logBuffer
+	s := openTestShield(t, Options{Interfaces: []string{"plain0"}, Log: log.logger()})
 	for range 4 {
 		must(t, s.Attach())
 	}
 	if n := strings.Count(log.String(), "msg=attached"); n != 1 {
-		t.Errorf("told %d times: %s", n, log.String())
+		t.Errorf("logged %d times, want once: %s", n, log.String())
 	}
 }
 
-// The socket fails to open, overflows, and is lost: each time there is a new one, and a look at everything.
+// After the socket fails to open, overflows or is closed, the watcher opens a new one and reports a change.
 func TestWatcherResubscribes(t *testing.T) {
-	ownNS(t)
+	enterNewNS(t)
 	host, err := netns.Get()
 	must(t, err)
 	defer host.Close()
-	var log logBook
+	var log logBuffer
 	var calls, opens atomic.Int64
 	var mu sync.Mutex
 	var last *os.File
-	gate := make(chan struct{}) // while it is open, changed waits
+	gate := make(chan struct{}) // changed blocks until this channel is closed
 	close(gate)
-	w := watcher{
-		open: func() (*os.File, error) {
+	w := linkWatcher{
+		openSocket: func() (*os.File, error) {
 			if opens.Add(1) < 3 {
 				return nil, errors.New("not today")
 			}
@@ -340,45 +339,45 @@ func TestWatcherResubscribes(t *testing.T) {
 			mu.Unlock()
 			<-g
 		},
-		log: log.logger(), quiet: 20 * time.Millisecond, most: 100 * time.Millisecond, retry: time.Millisecond,
+		log: log.logger(), debounce: 20 * time.Millisecond, maxDelay: 100 * time.Millisecond, retryInterval: time.Millisecond,
 	}
 	inNS(t, host, w.run)
-	eventually(t, "it listens in the end", func() bool { return calls.Load() == 1 })
-	if n := len(log.loud()); n != 1 {
-		t.Errorf("%d warnings for one spell of bad luck:\n%s", n, log.String())
+	eventually(t, "the watcher has subscribed", func() bool { return calls.Load() == 1 })
+	if n := len(log.warnings()); n != 1 {
+		t.Errorf("%d warnings for consecutive failures, want 1:\n%s", n, log.String())
 	}
 
-	// More news than fit while changed is busy.
+	// Overflow the socket buffer while changed is blocked.
 	g := make(chan struct{})
 	mu.Lock()
 	gate = g
 	mu.Unlock()
 	open := sync.OnceFunc(func() { close(g) })
-	t.Cleanup(open) // a test that fails must not wait for itself
+	t.Cleanup(open) // keeps a failing test from deadlocking
 	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a0"}, PeerName: "a1"}))
-	eventually(t, "changed is busy", func() bool { return calls.Load() == 2 })
+	eventually(t, "changed is blocked", func() bool { return calls.Load() == 2 })
 	for i := range 200 {
-		must(t, netlink.LinkSetMTU(byName(t, "a0"), 1400+i%2))
+		must(t, netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1400+i%2))
 	}
 	n := opens.Load()
 	open()
-	eventually(t, "a new socket after the overflow", func() bool { return opens.Load() > n && calls.Load() > 2 })
+	eventually(t, "a new socket is opened after the overflow", func() bool { return opens.Load() > n && calls.Load() > 2 })
 
-	// The socket is lost.
+	// Close the socket while the watcher is using it.
 	n = opens.Load()
 	mu.Lock()
 	last.Close()
 	mu.Unlock()
-	eventually(t, "a new socket after the loss", func() bool { return opens.Load() > n })
+	eventually(t, "a new socket is opened after the close", func() bool { return opens.Load() > n })
 	c := calls.Load()
-	eventually(t, "changes are heard of", func() bool {
-		_ = netlink.LinkSetMTU(byName(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
+	eventually(t, "changes are reported", func() bool {
+		_ = netlink.LinkSetMTU(mustLinkByName(t, "a0"), 1300+int(time.Now().UnixMilli()%100))
 		return calls.Load() > c+1
 	})
 }
 
-func TestConcerns(t *testing.T) {
-	ownNS(t)
+func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
+	enterNewNS(t)
 	f, err := subscribe(0)
 	must(t, err)
 	defer f.Close()
@@ -388,13 +387,13 @@ func TestConcerns(t *testing.T) {
 		must(t, f.SetReadDeadline(time.Now().Add(10*time.Second)))
 		n, err := f.Read(buf)
 		must(t, err)
-		return concerns(buf[:n])
+		return isRelevantChange(buf[:n])
 	}
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}))
 	if !next() {
-		t.Error("a new link is no news")
+		t.Error("a new link was ignored")
 	}
-	must(t, netlink.LinkSetUp(byName(t, "br0")))
+	must(t, netlink.LinkSetUp(mustLinkByName(t, "br0")))
 	drain := func() {
 		t.Helper()
 		for buf := make([]byte, 64<<10); ; {
@@ -408,24 +407,24 @@ func TestConcerns(t *testing.T) {
 	}
 	drain()
 	_, dst, _ := net.ParseCIDR("10.0.0.0/8")
-	must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: byName(t, "br0").Attrs().Index, Dst: dst, Scope: netlink.SCOPE_LINK}))
+	must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: mustLinkByName(t, "br0").Attrs().Index, Dst: dst, Scope: netlink.SCOPE_LINK}))
 	if next() {
-		t.Error("a route to somewhere is news")
+		t.Error("a non-default route was not ignored")
 	}
 	route := defaultRoute(t, "br0", 1)
 	if !next() {
-		t.Error("a default route is no news")
+		t.Error("a new default route was ignored")
 	}
 	must(t, netlink.RouteDel(route))
 	if !next() {
-		t.Error("a default route that goes is no news")
+		t.Error("a deleted default route was ignored")
 	}
 	for _, b := range [][]byte{bytes.Repeat([]byte{0xff}, 40)} {
-		if !concerns(b) {
-			t.Errorf("%x: what cannot be read is no news", b)
+		if !isRelevantChange(b) {
+			t.Errorf("%x: an unparsable datagram was ignored", b)
 		}
 	}
-	if concerns(nil) || unix.SizeofRtMsg != 12 {
-		t.Error("nothing is news")
+	if isRelevantChange(nil) || unix.SizeofRtMsg != 12 {
+		t.Error("an empty datagram was not ignored")
 	}
 }

@@ -13,23 +13,24 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// BenchmarkTable measures what the writer does, in CPU time of its thread: table=cacheline is a Shield with kernel maps,
-// programs loaded for growth included; table=hash is single updates of the first version's hash. ns/entry is the number
-// to read, the median of some rounds in turns for insert. A size is filled, used, restarted and emptied:
+// BenchmarkTable measures write operations, in CPU time of the thread. table=cacheline is a Shield with kernel maps,
+// including the program loads caused by growth. table=hash makes single updates to the hash map of the first version.
+// The main metric is ns/entry, the median of several interleaved rounds. For each size, a table is filled, used,
+// reopened and emptied:
 //
-//	insert    by SetMany, from an empty Shield
-//	set       by Set, the same
-//	update    Set on what is there
+//	insert    SetMany on an empty Shield
+//	set       Set on an empty Shield
+//	update    Set on existing entries
 //	scan      Each
-//	filter    the Bloom filter made anew
-//	rebuild   a new generation, of the same size
-//	restart   Close and Open, which takes over the pins
-//	expire    Remove of all
+//	filter    rebuilding the Bloom filter
+//	rebuild   creating a new generation of the same size
+//	restart   Close and Open, which reuses the pins
+//	expire    Remove for all entries
 //
-// bytes/entry are those of lines and filter, rss-MB what the process has in memory when all are in (with what earlier
-// benchmarks left in it).
+// bytes/entry covers the table and its Bloom filter. rss-MB is the resident size of the process with a full table,
+// including memory left over from earlier benchmarks.
 func BenchmarkTable(b *testing.B) {
-	needKernel(b)
+	requireBPF(b)
 	for _, size := range benchSizes() {
 		var measured map[string]tableCosts
 		for _, name := range []string{"cacheline", "cacheline_v6", "hash"} {
@@ -55,9 +56,9 @@ func BenchmarkTable(b *testing.B) {
 }
 
 type tableCosts struct {
-	ns    map[string]float64 // of the whole, by op
+	ns    map[string]float64 // total nanoseconds per operation
 	bytes int
-	rss   float64 // MB
+	rss   float64 // resident set size, in MB
 }
 
 func measureTables(b *testing.B, size int) map[string]tableCosts {
@@ -81,7 +82,7 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 		if size > 1_000_000 {
 			continue
 		}
-		m := newHash(b, size)["exact_v4"]
+		m := newLegacyMaps(b, size)["exact_v4"]
 		timed("hash", "insert", func() {
 			for i := range size {
 				key := benchSource(uint32(i))
@@ -103,7 +104,7 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 	return costs
 }
 
-// measureShield goes through the life of a Shield of so many entries.
+// measureShield times each operation on a Shield with the given number of entries.
 func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func())) (c tableCosts) {
 	prefix, exact, bloom := sourcePrefix, shieldMapExactV4, shieldMapBloomV4
 	if v6 {
@@ -119,19 +120,19 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 			}
 		}
 	}
-	s := openTest(b, opts)
+	s := openTestShield(b, opts)
 	timed("set", set(s, time.Time{}))
 	s.Close()
 	_, err := Off(s.builder.opts.Pins, true)
 	must(b, err)
 
-	s = openTest(b, opts)
-	timed("insert", func() { setSources(b, s, size, prefix) })
+	s = openTestShield(b, opts)
+	timed("insert", func() { blockSources(b, s, size, prefix) })
 	for _, name := range []string{exact, bloom} {
 		c.bytes += int(s.tables.gen.maps[name].MaxEntries()) * int(s.tables.gen.maps[name].ValueSize())
 	}
-	c.rss = rss(b)
-	timed("update", set(s, future))
+	c.rss = residentMB(b)
+	timed("update", set(s, futureTime))
 	n := 0
 	timed("scan", func() { must(b, s.Each(func(Rule) bool { n++; return true })) })
 	if n != size {
@@ -139,9 +140,9 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	}
 	timed("filter", func() {
 		if v6 {
-			s.tables.gen.v6.refreshFilter()
+			s.tables.gen.v6.rebuildBloom()
 		} else {
-			s.tables.gen.v4.refreshFilter()
+			s.tables.gen.v4.rebuildBloom()
 		}
 	})
 	timed("rebuild", func() { must(b, s.grow(!v6, 0)) })
@@ -163,8 +164,8 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 	return c
 }
 
-// rss is what the process has in memory, in MB.
-func rss(tb testing.TB) float64 {
+// residentMB returns the resident set size of the process, in MB.
+func residentMB(tb testing.TB) float64 {
 	text, err := os.ReadFile("/proc/self/status")
 	must(tb, err)
 	for line := range strings.Lines(string(text)) {

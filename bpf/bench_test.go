@@ -16,39 +16,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkVerdict runs packets with random sources, as c/test/bench.h draws them:
+// BenchmarkVerdict runs packets with the random sources of c/test/bench.h through these variants:
 //
-//	table=drop        the generator and XDP_DROP, nothing else
-//	table=parse       Ethernet to port
-//	table=load        the same, and one load from a random word of the filter: what one cache miss costs here
-//	table=cacheline   the shipped verdict with its filter and counters
-//	table=hash        the same on hashes, as the first version had it
-//	table=lpm         the same on an LPM trie alone
+//	table=drop        only the source generator and XDP_DROP
+//	table=parse       parsing up to the port
+//	table=load        parsing and one load from a random word of the Bloom filter, which measures one cache miss
+//	table=cacheline   the production verdict, with Bloom filter and counters
+//	table=hash        the same with the hash maps of the first version
+//	table=lpm         the same with only an LPM trie
 //
-// and case=hit (a blocked source), miss (an innocent one) or other_port (to 443); with _v6 the sources are /64s, with
-// _cidr the blocks are /24s, as many as size. ns/run is the time of a run; ns/pkt is net of the generator (table=drop).
-// The ratios of either are the numbers to read: all cells of one size are measured in turns, by the CPU time of the
-// thread, and the median of the rounds is told. Size 10M takes minutes and 4 GB, and is only run with MXSHIELD_BENCH_10M
-// set ("lpm": with the trie too). `make bench` makes tables of this.
+// The cases are hit (a blocked source), miss (an unblocked source) and other_port (port 443). With the suffix _v6 the
+// sources are /64s, and with _cidr the blocks are /24s. ns/run is the time per run, and ns/pkt excludes the generator
+// (table=drop). Compare ratios rather than absolute values: all cells of one size are interleaved and measured in
+// thread CPU time, and the median of the rounds is reported. Size 10M takes minutes and 4 GB, and runs only if
+// MXSHIELD_BENCH_10M is set (to "lpm" to include the trie). `make bench` formats the results as tables.
 //
-// What was found on the way (1M, a virtual Xeon with 260 MB of shared cache, busy; differences of 3% are noise there):
+// These are the results of earlier experiments, at size 1M on a busy virtual Xeon with 260 MB of shared cache, where
+// differences of 3% are noise:
 //
-//   - Without the filter a hit costs 8% less (the processor seems to fetch word and line at once), without the count of
-//     drops, or with a plain ++ for it, 3% less.
-//   - Fetching the second line early changes nothing. Looking at both lines without a branch costs 4% more.
-//   - So what is left of a hit is the one line (150 of 172 ns on a virtual EPYC with 32 MB of shared cache, on which the
-//     rest was found). Arrays are of 4 kB pages whatever their size, and nothing in BPF asks for larger ones. A loop in user
-//     space says what they would bring: nothing at 1M, a third at 10M.
-//   - Lines alone, without the filter, and in the padding of each a bit for the entries that stand in their second line: a
-//     hit costs 12% less, but a miss 2.4 times as much.
-//   - A filter of half the size: a miss costs 8% less at 1M, where it fits into more of the second-level cache, and a hit the
-//     same. It lets four times as many innocents through to the lines, so a small table would pay for it.
-//   - Neither the count of drops nor that of totals can be felt, atomic or not.
-//   - SetMany takes the same time with chunks of 32 to 512, and more with 2048.
-//   - Of the 130 ms that SetMany takes for a million, some 15 are the verifier's, for the one program of the growth. (They
-//     were 45 before the extension headers were one way each for it, and the looks after the first functions.)
+//   - Without the Bloom filter a hit costs 8% less (the CPU seems to fetch the word and the line in parallel).
+//     Without the drop counter, or with a non-atomic increment, it costs 3% less.
+//   - Prefetching the second line has no effect. A branchless search of both lines costs 4% more.
+//   - A hit is therefore dominated by the one line's cache miss (150 of 172 ns on a virtual EPYC with 32 MB of shared
+//     cache, which was used for the remaining results). BPF arrays always use 4 kB pages, and larger ones cannot be
+//     requested. A loop in user space shows that huge pages would save nothing at 1M and a third at 10M.
+//   - Replacing the filter with a bit in each line's padding that flags entries in their second line makes a hit 12%
+//     cheaper, but a miss 2.4 times as expensive.
+//   - With a filter of half the size, a miss costs 8% less at 1M, because more of it fits into the L2 cache, and a
+//     hit costs the same. It has four times as many false positives, which would slow down small tables.
+//   - Neither the drop counters nor the totals have a measurable cost, whether atomic or not.
+//   - SetMany takes the same time with chunks of 32 to 512 entries, and longer with 2048.
+//   - Of the 130 ms that SetMany takes for a million entries, about 15 ms are spent verifying the new generation's
+//     program. That was 45 ms before each extension header had one path and the lookup retries became functions.
 func BenchmarkVerdict(b *testing.B) {
-	needKernel(b)
+	requireBPF(b)
 	for _, size := range benchSizes() {
 		var measured map[benchCell]float64
 		for _, c := range benchCells(size.n) {
@@ -72,7 +73,7 @@ func (c benchCell) v6() bool   { return strings.HasSuffix(c.kind, "_v6") }
 func (c benchCell) cidr() bool { return strings.HasSuffix(c.kind, "_cidr") }
 func (c benchCell) miss() bool { return strings.HasPrefix(c.kind, "miss") }
 
-// generator is the cell that says what drawing the sources of c costs.
+// generator returns the baseline cell that measures only the cost of generating c's sources.
 func (c benchCell) generator() benchCell {
 	kind := "hit"
 	if c.miss() {
@@ -91,7 +92,7 @@ func benchCells(size int) []benchCell {
 	var cells []benchCell
 	for _, table := range []string{"drop", "parse", "load", "cacheline", "hash", "lpm"} {
 		if table == "lpm" && size > 1_000_000 && os.Getenv("MXSHIELD_BENCH_10M") != "lpm" {
-			continue // a minute and a half to fill
+			continue // filling the trie takes a minute and a half
 		}
 		cells = both(cells, table, "")
 		if table == "cacheline" {
@@ -125,7 +126,7 @@ func benchSizes() []benchSize {
 	return sizes
 }
 
-// benchSource is source() of c/test/bench.h.
+// benchSource matches permute_source() in c/test/random_source.h.
 func benchSource(x uint32) uint32 {
 	x ^= x >> 16
 	x *= 0x7feb352d
@@ -137,7 +138,7 @@ func benchSource(x uint32) uint32 {
 
 func sourcePrefix(i uint32) netip.Prefix { return exactV4Prefix(benchSource(i)) }
 
-// benchNet is the first half of 2001:db8::/32 as it stands in a packet; the second is the source.
+// benchNet is 2001:db8::/32 in packet byte order. The generated source forms the other half of the /64.
 const benchNet = 0xb80d0120
 
 func sourcePrefixV6(i uint32) netip.Prefix {
@@ -148,8 +149,8 @@ func sourcePrefixCIDR(i uint32) netip.Prefix {
 	return netip.PrefixFrom(sourcePrefix(i).Addr(), 24).Masked()
 }
 
-// setSources makes blocks of the first size sources.
-func setSources(tb testing.TB, s *Shield, size int, prefix func(uint32) netip.Prefix) {
+// blockSources blocks the first size generated sources.
+func blockSources(tb testing.TB, s *Shield, size int, prefix func(uint32) netip.Prefix) {
 	s.SetMany(size, func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for i := range size {
 			yield(prefix(uint32(i)), ScopeAll, time.Time{})
@@ -157,13 +158,13 @@ func setSources(tb testing.TB, s *Shield, size int, prefix func(uint32) netip.Pr
 	}, func(_ netip.Prefix, err error) { tb.Fatal(err) })
 }
 
-// filledHash is the tables of the first version with so many blocks.
-type filledHash map[string]*ebpf.Map
+// legacyMaps holds the hash maps of the first version, by name.
+type legacyMaps map[string]*ebpf.Map
 
-func newHash(tb testing.TB, size int) filledHash {
+func newLegacyMaps(tb testing.TB, size int) legacyMaps {
 	spec, err := loadHash()
 	must(tb, err)
-	made := filledHash{}
+	made := legacyMaps{}
 	for _, name := range []string{"exact_v4", "exact_v6", "cidr_v4"} {
 		spec.Maps[name].MaxEntries = uint32(size) + 1
 		made[name], err = ebpf.NewMap(spec.Maps[name])
@@ -189,30 +190,30 @@ func fillHash[K any](tb testing.TB, m *ebpf.Map, size int, key func(i uint32) K)
 
 func fillTrie(tb testing.TB, m *ebpf.Map, size int, bits, mask uint32) {
 	for i := range size {
-		must(tb, put(m, hashCidrV4Key{Bits: bits, Addr: benchSource(uint32(i)) & mask}, &hashValue, ""))
+		must(tb, putMapEntry(m, hashCidrV4Key{Bits: bits, Addr: benchSource(uint32(i)) & mask}, &hashValue, ""))
 	}
 }
 
-// measureVerdicts measures all cells of a size in turns: ns of a run.
+// measureVerdicts measures all cells of one size, interleaved, and returns the nanoseconds per run.
 func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 	cells := benchCells(size)
 	has := func(table, kind string) bool { return slices.Contains(cells, benchCell{table, kind}) }
 	quiet := slog.New(slog.DiscardHandler)
-	s, old := openTest(b, Options{MaxExact: size, Log: quiet}), newHash(b, size)
-	setSources(b, s, size, sourcePrefix)
+	s, old := openTestShield(b, Options{MaxExact: size, Log: quiet}), newLegacyMaps(b, size)
+	blockSources(b, s, size, sourcePrefix)
 	fillHash(b, old["exact_v4"], size, benchSource)
 	if has("cacheline", "hit_v6") {
-		setSources(b, s, size, sourcePrefixV6)
+		blockSources(b, s, size, sourcePrefixV6)
 		fillHash(b, old["exact_v6"], size, func(i uint32) uint64 { return uint64(benchSource(i))<<32 | benchNet })
 	}
 	if has("lpm", "hit") {
 		fillTrie(b, old["cidr_v4"], size, 32, 0xffffffff)
 	}
 	var cidr *Shield
-	var oldCIDR filledHash
+	var oldCIDR legacyMaps
 	if has("cacheline", "hit_cidr") {
-		cidr, oldCIDR = openTest(b, Options{MaxCIDRs: size, Log: quiet}), newHash(b, size)
-		setSources(b, cidr, size, sourcePrefixCIDR)
+		cidr, oldCIDR = openTestShield(b, Options{MaxCIDRs: size, Log: quiet}), newLegacyMaps(b, size)
+		blockSources(b, cidr, size, sourcePrefixCIDR)
 		fillTrie(b, oldCIDR["cidr_v4"], size, 24, 0xffffff)
 	}
 
@@ -277,18 +278,18 @@ func measureVerdicts(b *testing.B, size int) map[benchCell]float64 {
 		if (c.miss() || c.kind == "other_port") && slices.Contains([]string{"cacheline", "hash", "lpm"}, c.table) {
 			want = 2
 		}
-		// An innocent of the CIDRs may have a blocked neighbour.
+		// With /24 blocks, an unblocked source may share its network with a blocked one.
 		if ret != want && c.kind != "miss_cidr" {
 			b.Fatalf("%v: verdict %d, want %d", c, ret, want)
 		}
 		return float64(took.Nanoseconds()) / float64(n)
 	}
-	// Many short turns: what disturbs the machine for a second disturbs all cells alike.
+	// Use many short rounds, so that a brief disturbance affects all cells equally.
 	const rounds, packets = 31, 30_000
 	samples := map[benchCell][]float64{}
 	for range rounds {
 		for _, c := range cells {
-			run(c, packets/3) // the others' tables go out of the cache, ours come in
+			run(c, packets/3) // warms the cache with this cell's tables
 			samples[c] = append(samples[c], run(c, packets))
 		}
 	}
@@ -304,7 +305,7 @@ func median(x []float64) float64 {
 	return x[len(x)/2]
 }
 
-// threadTime is the CPU time of this thread: what other processes take in between does not count.
+// threadTime returns the CPU time of the current thread, which excludes time used by other processes.
 func threadTime(tb testing.TB) time.Duration {
 	var t unix.Timespec
 	must(tb, unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t))

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Shows that the committed BPF object and its Go bindings are what the source gives: builds them again, in a copy in
-# another directory (the result must not depend on the place), and compares byte by byte. Needs no git.
+# Verifies that the committed BPF objects and their Go bindings match the C source. It rebuilds them from a copy in
+# another directory, since the result must not depend on the path, and compares them byte by byte. It does not need git.
 #
-# Another compiler gives another object, so the check is only made with the clang that built the committed one
-# (clang-version.txt). Where that is missing the check is skipped, and says so; exit status 0.
+# Other compilers produce different objects, so the check runs only with the clang version in clang-version.txt. If
+# that version is not installed, the script prints SKIP and exits with status 0.
 set -eu
 
 bpf=$(cd "$(dirname "$0")" && pwd)

@@ -1,10 +1,11 @@
-// Package bpf is the kernel side of mxshield. It loads the programs that drop packets, attaches them to interfaces,
-// writes the tables of blocked prefixes, and reads the counters. No other package speaks to the kernel about any of
-// this.
+// Package bpf is the kernel side of mxshield. It loads the eBPF programs that drop packets, attaches them to network
+// interfaces, writes the blocklist into BPF maps, and reads the counters. No other package accesses these programs or
+// maps directly.
 //
-// The programs drop TCP packets from blocked sources to the protected ports. They can also limit new connections,
-// hold the first one of an unknown source for a moment, and let in a part of the strangers only. They do not decide whom to block, and read nothing of a packet
-// beyond the ports. What they cannot read passes. A block that has ended lets packets pass, even if no agent runs.
+// The programs drop TCP packets from blocked sources to the protected ports. They can also rate limit new connections,
+// briefly delay the first SYN of a new source, and admit only a share of unknown clients during a flood. They do not
+// decide which sources to block, and read only packet headers. Packets that they cannot parse pass. Blocks expire in
+// the kernel, even if no agent is running.
 //
 //	shield, err := bpf.Open(bpf.Options{})
 //	...
@@ -13,22 +14,24 @@
 //
 // # Go files
 //
-//	shield.go     Shield and its methods; open.go and options.go create one
+//	shield.go     Shield and its main methods; open.go and options.go create one
 //	load*         loading the programs and maps (load.go), and explaining load and attach errors (load_error.go)
-//	map_*         the block tables: the choice of a table (map_tables.go), single and batched updates (map_entries.go,
-//	              map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes (map_cidrs.go), and resizing
-//	              (map_generation.go, map_grow.go)
-//	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go, attach_routes.go),
-//	              native XDP, tcx or clsact (attach_mode.go), one interface (attach_interface.go), existing attachments
-//	              (attach_hooks.go), and interface changes (attach_watch.go)
+//	map_*         the block tables: the choice of a table (map_tables.go), single and batched updates
+//	              (map_entries.go, map_bulk.go), IPv4 /32 and IPv6 /64 (map_exact.go), other prefixes
+//	              (map_cidrs.go), and resizing (map_generation.go, map_grow.go)
+//	attach*       attaching to interfaces: which ones (attach.go, attach_names.go, attach_devices.go,
+//	              attach_routes.go), native XDP, tcx or clsact (attach_mode.go), one interface
+//	              (attach_interface.go), existing attachments (attach_hooks.go), and changes (attach_watch.go)
 //	admission*    new connections: the allowlist, rate limits and the delay of the first SYN
-//	flood*        admission of unknown clients during a flood
+//	flood*        admission control for unknown clients during a flood
 //	pins*         the pin directory, and access to it without an agent (pins_read.go)
 //	sample*       samples of dropped packets
-//	answers.go    redirecting blocked sources to the SMTP responder; probe.go: probe connections
+//	responder.go  redirecting blocked sources to the SMTP responder
+//	probe.go      probe connections
 //	exempt.go     local addresses that are not protected
-//	off.go        Off and On, which need no agent
-//	reason.go     counters; clock.go: conversion between wall time and the time of the programs
+//	off_on.go     Off and On, which need no agent
+//	reason.go     verdict reasons and their counters
+//	clock.go      conversion between wall time and the clock of the programs
 //
 // requirements.go checks the kernel, the file system and the process. The *_bpfel* files are generated; see gen.go.
 //
@@ -36,56 +39,60 @@
 //
 // The C sources are in the directory c. After any change to them, run "make generate".
 //
-//	c/shield.c     the programs: for XDP; for tcx and clsact, with and without Ethernet header; and one that reads the clock
-//	c/shield.h     the steps for each packet: parse, check the port, decide, count
-//	c/packet.h     Ethernet, VLAN, IP and TCP headers; c/bare.h: packets without an Ethernet header
-//	c/classify.h   protected port -> scope; c/exempt.h: local addresses that are not protected
-//	c/decide.h     source and scope -> reason; c/table.h: the exact tables, and how they are read while they are written
-//	c/admit.h      a new connection; c/admission.h: the allowlist; c/rate.h: the limits; c/hold.h: the first SYN;
-//	               c/strangers.h, c/backlog.h: admission during a flood
-//	c/answer.h     redirection to the SMTP responder; c/visit.h: such a connection; c/answer.c: passes it to the agent
-//	c/maps.h       the maps and their formats, shared with Go; c/reason.h: reasons and scopes
-//	c/sample.h     one of 1024 dropped packets is reported; c/clock.h: the time; c/uapi.h: kernel definitions
+//	shield.c           the entry points for XDP, tcx and clsact, and a program that reads the clock
+//	verdict.h          the steps for each packet: parse, check the port, look up the source, count
+//	packet.h           Ethernet, VLAN, IP and TCP headers; packet_raw_ip.h: packets without an Ethernet header
+//	ports.h            the protected ports; exempt.h: local addresses that are not protected
+//	blocklist.h        the blocklist lookup; exact_table.h: the cuckoo hash tables and their lock-free reads
+//	new_connection.h   the checks for a SYN; admission.h: the allowlist; rate_limit.h: the rate limits
+//	syn_delay.h        the delay of the first SYN
+//	flood_admission.h  admission control during a flood; backlog.h: the length of the accept queue
+//	responder.h        connections to the SMTP responder; redirect_map.h: their map; responder.c: the redirection
+//	maps.h             the maps and their formats, shared with Go; reason.h: reasons and scopes
+//	sample.h           sampling of dropped packets; clock.h: the clock; uapi.h: kernel definitions
 //
 // The programs in c/test are used only by tests and benchmarks.
 //
 // # Pins
 //
-// Maps, programs and links are pinned. So blocks, counters and dropping outlive the agent, a crash and an upgrade.
-// [Options].Pins is a directory on a bpf file system, and has:
+// Maps, programs and links are pinned, so blocks, counters and filtering survive a restart, a crash and an upgrade of
+// the agent. [Options].Pins is a directory on a bpf file system that contains:
 //
-//	link-NAME             the link to interface NAME. bpffs allows no dots: '.' is written %2E, and '%' %25.
-//	                      A filter at clsact has no pin, and is found by its name
-//	new-...               exists for a moment while something is replaced. The next start removes what is left
-//	answer                the link of the program that hands connections of blocked sources to the agent
-//	gen-N/                a generation: tables and their programs. There are two for a moment while tables change
+//	link-NAME   the link to interface NAME. bpffs allows no dots, so '.' is written as %2E, and '%' as %25.
+//	            A clsact filter has no pin and is found by its name
+//	new-...     a temporary pin that is about to replace another. The next start removes leftovers
+//	answer      the link of the program that redirects blocked sources to the SMTP responder
+//	gen-N/      a generation: a set of maps and their programs. Two exist briefly while a table is rebuilt
 //
-// A generation has:
+// A generation contains:
 //
-//	exact-v4 exact-v6     ARRAY of lines of 64 bytes. A line has 5 IPv4 addresses, or the upper halves of 4 IPv6 addresses,
-//	                      with the end and the drops of each
-//	bloom-v4 bloom-v6     ARRAY of u64, the filters in front of them
-//	cidr-v4 cidr-v6       LPM_TRIE -> struct cidr_value
-//	cidr-near             ARRAY of u64, the bitmap in front of them
-//	state                 ARRAY[1]: seeds, sizes, moves, clock
-//	counters              PERCPU_ARRAY[64] of packets by reason
-//	seen                  LRU_HASH of the sources that the hold has seen. If it is missing or has another size, it is made anew
-//	prog-xdp prog-tc prog-ip  the programs, with the ports in them. The last two exist if they were ever needed
+//	exact-v4 exact-v6         ARRAY of 64-byte lines (hash buckets). A line holds 5 IPv4 addresses or 4 IPv6
+//	                          /64s, each with its expiry and drop counter
+//	bloom-v4 bloom-v6         ARRAY of u64: the Bloom filters that are checked before the exact tables
+//	cidr-v4 cidr-v6           LPM_TRIE -> struct cidr_value
+//	cidr-near                 ARRAY of u64: the bitmap that is checked before the tries
+//	state                     ARRAY[1]: hash seeds, table sizes, move counter, clock offset
+//	counters                  PERCPU_ARRAY[64]: packets by reason
+//	seen                      LRU_HASH of the sources that the first-SYN delay has seen. It is recreated if it
+//	                          is missing or has a different size
+//	prog-xdp prog-tc prog-ip  the programs, with the ports as constants. The last two exist only once needed
 //
-// The maps of limits and samples are not pinned: what they hold is worth nothing to another process.
+// The maps for rate limits and samples are not pinned, because their contents are useless to another process.
 //
-// Open takes over the maps and loads new programs, because the ports may have changed. The links get the new programs
-// without a gap. If a pinned map has another layout, Open returns an error that names it. The exact tables begin small
-// and grow up to [Options].MaxExact. While one grows, the old and the new one are in memory.
+// Open reuses the pinned maps and loads new programs, because the ports may have changed. The links switch to the new
+// programs atomically. If a pinned map has a different layout, Open returns an error that names it. The exact tables
+// start small and grow up to [Options].MaxExact. While a table grows, both the old and the new copy are in memory.
 //
 // # Units and keys
 //
-// Scopes say which ports an entry closes: [ScopeMX], [ScopeSubmission], [ScopeAll]; 0 is a hole. Times are wall time.
-// The kernel has units of half a second to a second, rounded up, and only this package converts them. Drops and
-// counters are packets. Prefixes are canonical: without host bits, and IPv4 not mapped into IPv6.
+// A scope selects the ports that an entry blocks: [ScopeMX], [ScopeSubmission] or [ScopeAll]. Scope 0 makes the entry
+// an exception (a "hole") to a wider block. Times are wall time. The kernel rounds them up to units of half a second to
+// a second, which only this package converts. Drops and counters count packets. Prefixes must be canonical: no host
+// bits, and no IPv4-mapped IPv6 addresses.
 //
 // # Concurrency
 //
-// All methods of [Shield] may be called from several goroutines. Only one process writes: Open locks the pin directory.
-// Off and On work beside it. Functions about interfaces and routes look at the network namespace of the calling thread.
+// All methods of [Shield] are safe for concurrent use. Open locks the pin directory, so only one process writes to it.
+// Off and On work without that lock. Functions that deal with interfaces and routes use the network namespace of the
+// calling thread.
 package bpf

@@ -8,11 +8,11 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// maxExempts is how many prefixes of each family there can be. The program compares all of them with every packet.
+// maxExempts is the maximum number of exempt prefixes per address family. The program searches them linearly.
 const maxExempts = 16
 
-// CheckExempt says what is wrong with a list of local prefixes for [Options]. There may be 16 of each family. A prefix
-// of all addresses is refused: it would switch off the shield without saying so.
+// CheckExempt validates a list of exempt local prefixes for [Options]. It allows 16 per address family. It rejects a /0
+// prefix, which would silently disable the shield.
 func CheckExempt(list []netip.Prefix) error {
 	v4, v6 := 0, 0
 	for _, p := range list {
@@ -20,7 +20,7 @@ func CheckExempt(list []netip.Prefix) error {
 		case !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() || p.Addr().Zone() != "":
 			return fmt.Errorf("exempt: %v is no canonical prefix", p)
 		case p.Bits() == 0:
-			return hint(fmt.Errorf("exempt: %s is every address", p), "`mxshieldctl off` switches the shield off")
+			return withHint(fmt.Errorf("exempt: %s is every address", p), "`mxshieldctl off` switches the shield off")
 		case p.Addr().Is4():
 			v4++
 		default:
@@ -28,13 +28,13 @@ func CheckExempt(list []netip.Prefix) error {
 		}
 	}
 	if v4 > maxExempts || v6 > maxExempts {
-		return hint(fmt.Errorf("exempt: %d IPv4 and %d IPv6 prefixes, at most %d of each can be", v4, v6, maxExempts),
+		return withHint(fmt.Errorf("exempt: %d IPv4 and %d IPv6 prefixes, at most %d of each can be", v4, v6, maxExempts),
 			"name a CIDR instead of its addresses")
 	}
 	return nil
 }
 
-// setExempt writes the list into the program's constants.
+// setExempt writes the exempt prefixes into the programs' constants.
 func setExempt(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
 	var (
 		v4     [maxExempts]shieldExemptV4
@@ -43,11 +43,11 @@ func setExempt(spec *ebpf.CollectionSpec, list []netip.Prefix) error {
 	)
 	words := func(b []byte, to []uint32) {
 		for i := range to {
-			to[i] = binary.NativeEndian.Uint32(b[4*i:]) // in network order, as in the packet
+			to[i] = binary.NativeEndian.Uint32(b[4*i:]) // keeps the bytes in network order
 		}
 	}
 	for _, p := range list {
-		// The mask is the prefix of an address that has only ones.
+		// Build the netmask by truncating an all-ones address to the prefix length.
 		ones := netip.AddrFrom4([4]byte{255, 255, 255, 255})
 		if p.Addr().Is6() {
 			ones = netip.AddrFrom16([16]byte{255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255})

@@ -15,10 +15,10 @@ func prefixes(list ...string) (out []netip.Prefix) {
 	return out
 }
 
-// A packet of a blocked source to an exempt address passes, to its neighbours it does not, on whatever side of the
-// prefix; packets that would pass anyway keep their reason if it comes earlier.
-func TestExempt(t *testing.T) {
-	l := newLabWith(t, Options{Exempt: labExempt}, labRules)
+// Packets of a blocked source pass if they are addressed to an exempt prefix, but not to the addresses on either side
+// of it. Packets that pass at an earlier check keep that reason.
+func TestExemptDestinationPassesBlockedSource(t *testing.T) {
+	l := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
 	const bad4, good4, bad6 = "198.18.0.2", "198.18.0.5", "2001:db8:0:2::1"
 	for _, c := range []struct {
 		src, dst string
@@ -33,7 +33,7 @@ func TestExempt(t *testing.T) {
 		{bad4, "198.18.243.255", 25, PassExempt},
 		{bad4, "198.18.244.0", 25, DropExact},
 		{bad4, "198.18.239.255", 25, DropExact},
-		{"198.18.1.1", "198.18.242.1", 25, PassExempt}, // of a blocked CIDR
+		{"198.18.1.1", "198.18.242.1", 25, PassExempt}, // source in a blocked CIDR
 		{good4, "198.18.255.7", 25, PassExempt},
 		{good4, "198.18.255.8", 25, PassNotBlocked},
 		{bad4, "198.18.255.7", 443, PassOtherPort},
@@ -48,23 +48,23 @@ func TestExempt(t *testing.T) {
 	} {
 		l.expect(t, c.want, frame{src: c.src, dst: c.dst, port: c.port}.bytes())
 	}
-	// Behind more extension headers than are walked the port is not known, the destination is.
-	var exts []ext
+	// With too many extension headers the port is unknown, but the destination can still be exempt.
+	var exts []extHeader
 	for range 7 {
-		exts = append(exts, ext{typ: protoDestOpts})
+		exts = append(exts, extHeader{typ: protoDestOpts})
 	}
 	for dst, want := range map[string]Reason{"2001:db8:25::7": PassExempt, "2001:db8:25::8": DropExtHeaders} {
 		l.expect(t, want, frame{src: bad6, dst: dst, port: 25, exts: exts}.bytes())
 	}
 }
 
-// All places of both families, and the last of them.
-func TestExemptFull(t *testing.T) {
+// All exempt slots of both address families work, and one more prefix is rejected.
+func TestExemptListCapacity(t *testing.T) {
 	var list []netip.Prefix
 	for i := range maxExempts {
 		list = append(list, prefixes(fmt.Sprintf("198.18.%d.0/24", 100+i), fmt.Sprintf("2001:db8:%x::/48", 0x100+i))...)
 	}
-	l := newLabWith(t, Options{Exempt: list}, labRules)
+	l := newVerdictFixtureWith(t, Options{Exempt: list}, testRules)
 	for i := range maxExempts {
 		for src, dst := range map[string]string{"198.18.0.2": fmt.Sprintf("198.18.%d.9", 100+i), "2001:db8:0:2::1": fmt.Sprintf("2001:db8:%x::9", 0x100+i)} {
 			l.expect(t, PassExempt, frame{src: src, dst: dst, port: 25}.bytes())
@@ -75,18 +75,17 @@ func TestExemptFull(t *testing.T) {
 	wantHint(t, CheckExempt(prefixes("0.0.0.0/0")), "mxshieldctl off")
 	for _, p := range []netip.Prefix{{}, netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 24), netip.MustParsePrefix("::ffff:192.0.2.1/128")} {
 		if CheckExempt([]netip.Prefix{p}) == nil {
-			t.Errorf("%v is no error", p)
+			t.Errorf("CheckExempt accepted %v", p)
 		}
 	}
 }
 
-// Without exempt addresses the verifier takes the whole test out: the program that runs has fewer instructions for
-// every place that is empty.
-func TestExemptCostsNothingUnused(t *testing.T) {
+// The verifier removes the code for unused exempt slots, and the whole check if there are no exempt addresses.
+func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
 	size := func(list []netip.Prefix) int {
-		s := openTest(t, Options{Exempt: list})
+		s := openTestShield(t, Options{Exempt: list})
 		defer s.Close()
-		info, err := xdpOf(s).Info()
+		info, err := xdpProgram(s).Info()
 		must(t, err)
 		insns, err := info.Instructions()
 		if err != nil {
@@ -99,11 +98,11 @@ func TestExemptCostsNothingUnused(t *testing.T) {
 		t.Errorf("instructions with 0, 1, 2 prefixes: %d, %d, %d", none, one, two)
 	}
 	if per := two - one; one-none > 4*per {
-		t.Errorf("the first prefix costs %d instructions, the second %d: something is left without any", one-none, per)
+		t.Errorf("the first prefix adds %d instructions and the second %d, want a similar cost", one-none, per)
 	}
 }
 
-func TestExemptLayout(t *testing.T) {
+func TestExemptConstantsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
 	must(t, err)
 	for name, want := range map[string]uintptr{
@@ -113,7 +112,7 @@ func TestExemptLayout(t *testing.T) {
 			t.Errorf("%s: %d bytes, want %d", name, got, want)
 		}
 	}
-	// 198.18.255.7/31 as it stands in the program: bytes in network order.
+	// The program's constants must hold the address and the mask in network order.
 	must(t, setExempt(spec, prefixes("198.18.255.6/31")))
 	var v4 [maxExempts]shieldExemptV4
 	must(t, spec.Variables[shieldVarExemptV4].Get(&v4))

@@ -16,31 +16,34 @@ import (
 )
 
 const (
-	// KnownSenders is how many sources [Shield.SetKnownSenders] takes.
+	// KnownSenders is the maximum number of sources that [Shield.SetKnownSenders] accepts.
 	KnownSenders = 1_100_000
 
-	leastSenders = 1 << 12 // for which a table has room
-	maxLetIn     = 10 * time.Second
+	minSenderMapSize  = 1 << 12 // smallest capacity of the map of known senders
+	maxAdmissionLease = 10 * time.Second
 )
 
-var errNoFlood = errors.New("this shield was opened without Flood")
+var errFloodDisabled = errors.New("this shield was opened without Flood")
 
-// KnowsFloods says whether the shield was opened with [Options].Flood.
+// HasAdmissionControl reports whether the shield was opened with [Options].Flood.
 func (s *Shield) KnowsFloods() bool { return s.builder.opts.Flood }
 
-// LetIn is [Shield.LetInAt] for the MX ports, however many connections wait.
+// AdmitMX calls [Shield.Admit] for the MX ports, without a limit on the accept queue.
 func (s *Shield) LetIn(share float64, until time.Time) error {
 	return s.LetInAt(ScopeMX, share, 0, until)
 }
 
-// LetInAt lets a share of strangers, from 0 to 1, connect to the ports of a scope until this time: [ScopeMX] or [ScopeSubmission]. In each
-// second it is another part of the sources (IPv4 addresses, IPv6 /64s). None of them comes in while so many connections wait for the mail
-// server to accept them; 0 is no limit. If there is one, those who have waited longer have more luck. Known senders and allowed sources do not wait. Call it every
-// second or so: after the time has passed, and after ten seconds at most, all pass. So they do at once if the time is past, or if the share is 1
-// and there is no limit.
+// Admit enables admission control for the ports of a scope, [ScopeMX] or [ScopeSubmission]. Only the given share, from
+// 0 to 1, of unknown clients (IPv4 addresses or IPv6 /64s) may connect, and the admitted set changes every second. No
+// unknown client is admitted while the MTA's accept queue holds at least waiting connections; 0 means no limit. With a
+// queue limit, the admission probability of a client grows the longer it waits. Known senders and allowlisted sources
+// are always admitted.
+//
+// Call Admit about once per second. The setting expires at until, and after ten seconds at most. A time in the past, or
+// a share of 1 without a queue limit, disables admission control immediately.
 func (s *Shield) LetInAt(scope uint8, share float64, waiting int, until time.Time) error {
 	if !s.builder.opts.Flood {
-		return errNoFlood
+		return errFloodDisabled
 	}
 	if scope != ScopeMX && scope != ScopeSubmission {
 		return fmt.Errorf("let in strangers: scope %d has no share", scope)
@@ -51,8 +54,8 @@ func (s *Shield) LetInAt(scope uint8, share float64, waiting int, until time.Tim
 	if waiting < 0 {
 		return fmt.Errorf("let in strangers: %d connections cannot wait", waiting)
 	}
-	return s.withTables(func(t *tables) error {
-		all, left := &t.gen.state.Strangers, min(time.Until(until), maxLetIn)
+	return s.withTables(func(t *blockTables) error {
+		all, left := &t.gen.state.Strangers, min(time.Until(until), maxAdmissionLease)
 		to := &all.Mx
 		if scope == ScopeSubmission {
 			to = &all.Submission
@@ -70,27 +73,28 @@ func (s *Shield) LetInAt(scope uint8, share float64, waiting int, until time.Tim
 		}
 		atomic.StoreUint32(&to.Share, uint32(share*math.MaxUint32))
 		atomic.StoreUint32(&to.Queue, uint32(min(waiting, math.MaxInt32)))
-		atomic.StoreUint64(&to.Until, now+scale(uint64(left), s.jiffies.hz, uint64(time.Second))+1)
+		atomic.StoreUint64(&to.Until, now+mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second))+1)
 		return nil
 	})
 }
 
-// SetKnownSenders replaces the list of sources that never wait when [Shield.LetIn] keeps strangers waiting. Beyond
-// [KnownSenders] it returns [ErrFull], and the rest of the list waits as strangers do.
+// SetKnownSenders replaces the list of sources that are exempt from [Shield.Admit]. If the list is longer than
+// [KnownSenders], it returns [ErrFull], and the remaining sources are treated as unknown clients.
 func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 	if !s.builder.opts.Flood {
-		return errNoFlood
+		return errFloodDisabled
 	}
 	return s.admission.setKnownSenders(list)
 }
 
-// ChangeKnownSenders takes sources off the list of [Shield.SetKnownSenders], and then adds others. If it returns [ErrFull], some are
-// missing: call SetKnownSenders with the whole list, which makes a larger table.
-func (s *Shield) ChangeKnownSenders(gone, known []netip.Addr) error {
+// ChangeKnownSenders removes sources from the list of [Shield.SetKnownSenders] and then adds others. If it returns
+// [ErrFull], some were not added. The caller should then pass the whole list to SetKnownSenders, which creates a larger
+// map.
+func (s *Shield) ChangeKnownSenders(removed, added []netip.Addr) error {
 	if !s.builder.opts.Flood {
-		return errNoFlood
+		return errFloodDisabled
 	}
-	return s.admission.changeKnownSenders(gone, known)
+	return s.admission.changeKnownSenders(removed, added)
 }
 
 func (a *admission) setKnownSenders(list []netip.Addr) error {
@@ -99,7 +103,7 @@ func (a *admission) setKnownSenders(list []netip.Addr) error {
 	if a.closed {
 		return os.ErrClosed
 	}
-	m, err := newSenders(len(list))
+	m, err := newSenderMap(len(list))
 	if err != nil {
 		return fmt.Errorf("make a table of known senders: %w", err)
 	}
@@ -112,40 +116,40 @@ func (a *admission) setKnownSenders(list []netip.Addr) error {
 		m.Close()
 		return fmt.Errorf("use a new table of known senders: %w", err)
 	}
-	a.closeSenders()
-	a.senders = m
+	a.closeSenderMap()
+	a.knownSenders = m
 	return full
 }
 
-func (a *admission) changeKnownSenders(gone, known []netip.Addr) error {
+func (a *admission) changeKnownSenders(removed, added []netip.Addr) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {
 	case a.closed:
 		return os.ErrClosed
-	case a.senders == nil:
-		return full(0, "set the whole list first")
+	case a.knownSenders == nil:
+		return tableFullError(0, "set the whole list first")
 	}
-	for _, addr := range gone {
-		key := sourceOf(addr)
-		if err := a.senders.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+	for _, addr := range removed {
+		key := sourceKey(addr)
+		if err := a.knownSenders.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return fmt.Errorf("forget a known sender: %w", err)
 		}
 	}
-	return addSenders(a.senders, known)
+	return addSenders(a.knownSenders, added)
 }
 
-func (a *admission) closeSenders() {
-	if a.senders != nil {
-		a.senders.Close()
-		a.senders = nil
+func (a *admission) closeSenderMap() {
+	if a.knownSenders != nil {
+		a.knownSenders.Close()
+		a.knownSenders = nil
 	}
 }
 
-// newSenders makes a table for n known senders and some more; see c/strangers.h. An inner map may be of another size than the one with
-// which the program was loaded since Linux 5.10 (commit 134fede4eecf).
-func newSenders(n int) (*ebpf.Map, error) {
-	size := leastSenders
+// newSenderMap creates a map for n known senders, with spare capacity; see c/flood_admission.h. Since Linux 5.10
+// (commit 134fede4eecf), an inner map may differ in size from the one with which the program was loaded.
+func newSenderMap(n int) (*ebpf.Map, error) {
+	size := minSenderMapSize
 	for size < n+n/4 {
 		size *= 2
 	}
@@ -157,8 +161,8 @@ func newSenders(n int) (*ebpf.Map, error) {
 
 func addSenders(m *ebpf.Map, list []netip.Addr) error {
 	for _, addr := range list {
-		key := sourceOf(addr)
-		if err := put(m, &key, uint32(1), "the rest waits in a flood, as strangers do"); err != nil {
+		key := sourceKey(addr)
+		if err := putMapEntry(m, &key, uint32(1), "the rest waits in a flood, as strangers do"); err != nil {
 			return fmt.Errorf("note known senders: %w", err)
 		}
 	}

@@ -6,12 +6,12 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// waitingSources is how many strangers are remembered who wait; 7 MB.
-const waitingSources = 1 << 16
+// maxWaitingSources is the capacity of the map of unknown clients that wait for admission. The map takes 7 MB.
+const maxWaitingSources = 1 << 16
 
-// backlogAt tells the programs where the kernel keeps how many connections wait for a listening socket. It is 0 if the kernel has no BTF; then
-// strangers do not wait for that.
-var backlogAt = sync.OnceValue(func() uint32 {
+// backlogOffset returns the offset of sk_ack_backlog, the accept queue length, in struct sock. It returns 0 if the
+// kernel has no BTF, and the queue limit is then not enforced.
+var backlogOffset = sync.OnceValue(func() uint32 {
 	spec, err := btf.LoadKernelSpec()
 	if err != nil {
 		return 0

@@ -8,20 +8,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// While four connections wait for the mail server, strangers do not come in at that port, and known senders do.
-func TestQueueKeepsPlaces(t *testing.T) {
-	ownNS(t)
+// While four connections are in the accept queue, unknown clients are dropped on that port and known senders pass.
+func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
+	enterNewNS(t)
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	defer unix.Close(fd)
 	must(t, unix.Bind(fd, &unix.SockaddrInet6{Port: 25}))
-	must(t, unix.Listen(fd, 8)) // and accepts nobody
-	if backlogAt() == 0 {
+	must(t, unix.Listen(fd, 8)) // never accepts, so that the queue fills up
+	if backlogOffset() == 0 {
 		t.Skip("skipped: this kernel has no BTF")
 	}
 	for _, name := range []string{"xdp", "tc", "ip"} {
-		l := newAdmitLab(t, Options{Flood: true}, nil).only(name)
-		l.know(t, "192.0.2.7")
+		l := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
+		l.setKnownSenders(t, "192.0.2.7")
 		expect := func(want Reason, pkt []byte) {
 			t.Helper()
 			if got, _ := l.run(t, name, pkt); got != want {
@@ -35,16 +35,16 @@ func TestQueueKeepsPlaces(t *testing.T) {
 			if i >= 4 {
 				want = DropStranger
 			}
-			expect(want, syn("192.0.2.1"))
-			expect(want, syn("2001:db8::1"))
-			expect(PassNotBlocked, syn("192.0.2.7"))
+			expect(want, synPacket("192.0.2.1"))
+			expect(want, synPacket("2001:db8::1"))
+			expect(PassNotBlocked, synPacket("192.0.2.7"))
 			c, err := net.Dial("tcp", "127.0.0.1:25")
 			must(t, err)
 			queue = append(queue, c)
 		}
-		expect(PassNotBlocked, frame{src: "192.0.2.1", port: 465}.bytes()) // nobody listens
+		expect(PassNotBlocked, frame{src: "192.0.2.1", port: 465}.bytes()) // this port has no listener
 		must(t, l.shield.LetInAt(ScopeMX, 1, 0, time.Now().Add(5*time.Second)))
-		expect(PassNotBlocked, syn("192.0.2.1"))
+		expect(PassNotBlocked, synPacket("192.0.2.1"))
 		for _, c := range queue {
 			served, _, err := unix.Accept(fd)
 			must(t, err)

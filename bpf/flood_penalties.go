@@ -10,34 +10,34 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// unluckySources is how many sources [Shield.Penalize] remembers. They take memory only while they are in the table.
-const unluckySources = 1 << 16
+// maxPenalizedSources is the number of entries that [Shield.Penalize] can store. Only existing entries use memory.
+const maxPenalizedSources = 1 << 16
 
-const networkKey = 2 // NETWORK in c/strangers.h
+const keyIsNetwork = 2 // KEY_IS_NETWORK in c/flood_admission.h
 
-// Penalize keeps strangers waiting until this time whenever [Shield.LetIn] keeps any waiting, however many it lets in: a source, which is an
-// IPv4 address or an IPv6 /64, or its network, an IPv4 /24 or IPv6 /48. Known senders and allowed sources do not wait all the same. When there
-// are too many of them it returns [ErrFull].
-func (s *Shield) Penalize(of netip.Prefix, until time.Time) error {
-	return s.withUnlucky(func(m *ebpf.Map) error {
+// Penalize excludes a prefix from admission until the given time whenever [Shield.Admit] is in effect, regardless of
+// the share. The prefix is a source (an IPv4 address or IPv6 /64) or a network (an IPv4 /24 or IPv6 /48). Known senders
+// and allowlisted sources are still admitted. Penalize returns [ErrFull] if there are too many penalties.
+func (s *Shield) Penalize(prefix netip.Prefix, until time.Time) error {
+	return s.withPenaltyMap(func(m *ebpf.Map) error {
 		now, err := s.admission.now()
 		if err != nil {
 			return err
 		}
-		key, err := unluckyKey(of)
+		key, err := penaltyKey(prefix)
 		if err != nil {
 			return err
 		}
 		left := max(0, time.Until(until))
-		return put(m, &key, now+scale(uint64(left), s.jiffies.hz, uint64(time.Second)), "the rest has luck now and then, as other strangers do")
+		return putMapEntry(m, &key, now+mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second)), "the rest has luck now and then, as other strangers do")
 	})
 }
 
-// Forgive undoes [Shield.Penalize].
+// RemovePenalties undoes [Shield.Penalize] for the given prefixes.
 func (s *Shield) Forgive(list []netip.Prefix) error {
-	return s.withUnlucky(func(m *ebpf.Map) error {
+	return s.withPenaltyMap(func(m *ebpf.Map) error {
 		for _, p := range list {
-			key, err := unluckyKey(p)
+			key, err := penaltyKey(p)
 			if err != nil {
 				return err
 			}
@@ -49,9 +49,9 @@ func (s *Shield) Forgive(list []netip.Prefix) error {
 	})
 }
 
-// unluckyKey is the key of a source or network in c/strangers.h.
-func unluckyKey(p netip.Prefix) (k shieldSource, err error) {
-	k = sourceOf(p.Masked().Addr())
+// penaltyKey returns the map key of a penalized source or network; see c/flood_admission.h.
+func penaltyKey(p netip.Prefix) (k shieldSource, err error) {
+	k = sourceKey(p.Masked().Addr())
 	source, network := 32, 24
 	if p.Addr().Is6() {
 		source, network = 64, 48
@@ -59,16 +59,16 @@ func unluckyKey(p netip.Prefix) (k shieldSource, err error) {
 	switch p.Bits() {
 	case source:
 	case network:
-		k.Ipv6 |= networkKey
+		k.Ipv6 |= keyIsNetwork
 	default:
 		return k, fmt.Errorf("take the luck of %s: it is neither a source nor its network", p)
 	}
 	return k, nil
 }
 
-func (s *Shield) withUnlucky(f func(*ebpf.Map) error) error {
+func (s *Shield) withPenaltyMap(f func(*ebpf.Map) error) error {
 	if !s.builder.opts.Flood {
-		return errNoFlood
+		return errFloodDisabled
 	}
 	s.admission.mu.Lock()
 	defer s.admission.mu.Unlock()
@@ -80,10 +80,12 @@ func (s *Shield) withUnlucky(f func(*ebpf.Map) error) error {
 
 // TakeLuck is the old name of [Shield.Penalize].
 //
-// Deprecated: it stays for programs that were written for 0.2.0.
-func (s *Shield) TakeLuck(of netip.Prefix, until time.Time) error { return s.Penalize(of, until) }
+// Deprecated: Use [Shield.Penalize].
+func (s *Shield) TakeLuck(prefix netip.Prefix, until time.Time) error {
+	return s.Penalize(prefix, until)
+}
 
-// GiveLuckBack is the old name of [Shield.Forgive].
+// GiveLuckBack is the old name of [Shield.RemovePenalties].
 //
-// Deprecated: it stays for programs that were written for 0.2.0.
+// Deprecated: Use [Shield.RemovePenalties].
 func (s *Shield) GiveLuckBack(list []netip.Prefix) error { return s.Forgive(list) }

@@ -1,12 +1,12 @@
 package bpf
 
-// The object is built with one clang, named here, and committed with its Go bindings, so that go build needs no clang.
-// check-generated.sh shows that the committed object is what the source gives.
+// The BPF objects are built with the clang version named here and are committed with their Go bindings, so that go
+// build does not need clang. check-generated.sh verifies that the committed objects match the source.
 //
-// -mcpu=v3 (kernels since 5.1) allows 32-bit instructions. With them the verifier sees the bounds of header lengths.
-// -g adds BTF, which has the types of the maps and the names of enums. DWARF is stripped.
-// bpf2go keeps the path of the builder's directory out of the object.
+// -mcpu=v3 (Linux 5.1 and later) enables 32-bit instructions, with which the verifier can track the bounds of header
+// lengths. -g adds BTF, which holds the map types and the enum names. DWARF is stripped, and bpf2go keeps the path of
+// the build directory out of the objects.
 
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" -type seeds shield c/shield.c
-//go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" answer c/answer.c
+//go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3" answer c/responder.c
 //go:generate sh -c "clang-19 --version | sed -n 1p > clang-version.txt"

@@ -14,22 +14,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// firstCapacity is how many entries each exact table of a first generation holds. Both take 2.7 MB, with their filters.
-const firstCapacity = 1 << 16
+// initialCapacity is the number of entries that each exact table of the first generation holds. The two tables and
+// their Bloom filters take 2.7 MB.
+const initialCapacity = 1 << 16
 
-// builder makes generations: it puts the options into the object, makes or opens the maps, and loads the programs.
-type builder struct {
-	opts    Options // MailboxPorts change, see Shield.SetMailboxPorts
+// generationBuilder creates generations: it applies the options to the ELF object, creates or opens the maps, and loads
+// the programs.
+type generationBuilder struct {
+	opts    Options // MailboxPorts can change at run time; see Shield.SetMailboxPorts
 	log     *slog.Logger
 	jiffies *jiffyClock
 	object  *ebpf.CollectionSpec
 }
 
-// spec returns a copy of the object with the options put in.
-func (b *builder) spec() (*ebpf.CollectionSpec, error) {
+// spec returns a copy of the ELF object with the options applied.
+func (b *generationBuilder) spec() (*ebpf.CollectionSpec, error) {
 	spec := b.object.Copy()
 	for _, name := range []string{shieldMapCidrV4, shieldMapCidrV6} {
-		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1 // see tables.putCIDR
+		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1 // one spare slot; see blockTables.putCIDR
 	}
 	if err := setPorts(spec, b.opts); err != nil {
 		return nil, err
@@ -43,15 +45,15 @@ func (b *builder) spec() (*ebpf.CollectionSpec, error) {
 	if err := setAdmission(spec, b.opts, b.jiffies.hz); err != nil {
 		return nil, err
 	}
-	if err := setAnswers(spec, b.opts, b.jiffies.hz); err != nil {
+	if err := setResponder(spec, b.opts, b.jiffies.hz); err != nil {
 		return nil, fmt.Errorf("set what blocked sources hear: %w", err)
 	}
 	return spec, nil
 }
 
-// load loads the program that is pinned under this name, onto the maps of a generation.
-func (b *builder) load(pin string, g *generation) (*ebpf.Program, error) {
-	name := objectNames[pin]
+// loadProgram loads the program with the given pin name, using the maps of generation g.
+func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Program, error) {
+	name := programNames[pin]
 	spec, err := b.spec()
 	if err != nil {
 		return nil, err
@@ -67,7 +69,7 @@ func (b *builder) load(pin string, g *generation) (*ebpf.Program, error) {
 	opts := ebpf.CollectionOptions{MapReplacements: g.maps}
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 	if prog := spec.Programs[name]; err != nil && prog.Flags&flagXDPFrags != 0 {
-		// Kernels before 5.18 do not know the flag. On them an interface has either jumbo frames or XDP.
+		// Kernels before 5.18 reject the flag. On them an interface cannot use both jumbo frames and XDP.
 		b.log.Debug("loading without support for jumbo frames", "program", name, "err", err)
 		prog.Flags &^= flagXDPFrags
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
@@ -83,16 +85,16 @@ func (b *builder) load(pin string, g *generation) (*ebpf.Program, error) {
 	return coll.DetachProgram(name), nil
 }
 
-// program returns a program of a generation. It loads and pins the program when it is first needed.
-func (b *builder) program(g *generation, pin string) (*ebpf.Program, error) {
+// program returns a program of a generation, loading and pinning it on first use.
+func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, error) {
 	if prog := g.progs[pin]; prog != nil {
 		return prog, nil
 	}
-	prog, err := b.load(pin, g)
+	prog, err := b.loadProgram(pin, g)
 	if err != nil {
 		return nil, err
 	}
-	if err := replacePin(prog, g.pin(pin)); err != nil {
+	if err := replaceProgramPin(prog, g.pinPath(pin)); err != nil {
 		prog.Close()
 		return nil, err
 	}
@@ -100,27 +102,27 @@ func (b *builder) program(g *generation, pin string) (*ebpf.Program, error) {
 	return prog, nil
 }
 
-// loadPinned loads the XDP program, and the others if an earlier process has needed them: `mxshieldctl on` must not
-// find programs with old ports.
-func (b *builder) loadPinned(g *generation) (err error) {
-	for pin := range objectNames {
-		if _, err := os.Lstat(g.pin(pin)); err != nil && pin != pinXDP {
+// loadPinned loads the XDP program, and each other program that an earlier process pinned, so that `mxshieldctl on`
+// never finds a program with outdated ports.
+func (b *generationBuilder) loadPinned(g *generation) (err error) {
+	for pin := range programNames {
+		if _, err := os.Lstat(g.pinPath(pin)); err != nil && pin != pinXDP {
 			continue
 		}
-		if g.progs[pin], err = b.load(pin, g); err != nil {
+		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (b *builder) newGeneration(n int) *generation {
-	return &generation{n: n, dir: filepath.Join(b.opts.Pins, genName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
+func (b *generationBuilder) newGeneration(n int) *generation {
+	return &generation{number: n, dir: filepath.Join(b.opts.Pins, genName(n)), maps: map[string]*ebpf.Map{}, progs: programs{}}
 }
 
-// create makes a generation whose exact tables have room for so many entries. It uses the maps that are given, and
-// makes the others. A given exact table keeps its seeds, which are in seeds; a new one draws its own.
-func (b *builder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.Map, seeds *shieldStateValue) (_ *generation, err error) {
+// create creates a generation whose exact tables have the given capacities. It reuses the maps in given and creates the
+// others. A reused exact table takes its hash seeds from seeds, and a new one gets random seeds.
+func (b *generationBuilder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.Map, seeds *shieldStateValue) (_ *generation, err error) {
 	spec, err := b.spec()
 	if err != nil {
 		return nil, err
@@ -148,7 +150,7 @@ func (b *builder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.M
 		}
 		g.maps[name] = m
 	}
-	if err := g.mapTables(); err != nil {
+	if err := g.mmapTables(); err != nil {
 		return nil, err
 	}
 	st := g.state
@@ -164,8 +166,8 @@ func (b *builder) create(n, capacityV4, capacityV6 int, given map[string]*ebpf.M
 	return g, nil
 }
 
-// open opens the pinned maps of a generation. It loads no program.
-func (b *builder) open(n int) (_ *generation, err error) {
+// open opens the pinned maps of a generation without loading any program.
+func (b *generationBuilder) open(n int) (_ *generation, err error) {
 	spec, err := b.spec()
 	if err != nil {
 		return nil, err
@@ -177,27 +179,27 @@ func (b *builder) open(n int) (_ *generation, err error) {
 		}
 	}()
 	for _, name := range mapNames {
-		m, err := openOrMake(g.pin(pinName(name)), name, spec.Maps[name])
+		m, err := openOrCreateMap(g.pinPath(pinName(name)), name, spec.Maps[name])
 		if err != nil {
 			return nil, err
 		}
 		g.maps[name] = m
 		if m.Type() == ebpf.LPMTrie && isPinned(name) && m.MaxEntries() != spec.Maps[name].MaxEntries {
 			b.log.Warn("a pinned table has another size than configured; it is kept, with its blocks",
-				"pin", g.pin(pinName(name)), "size", m.MaxEntries(), "configured", spec.Maps[name].MaxEntries, "hint", "to resize it: "+mendPins)
+				"pin", g.pinPath(pinName(name)), "size", m.MaxEntries(), "configured", spec.Maps[name].MaxEntries, "hint", "to resize it: "+resetPinsHint)
 		}
 	}
-	if err := g.mapTables(); err != nil {
+	if err := g.mmapTables(); err != nil {
 		return nil, err
 	}
-	if err := b.scanExact(g); err != nil {
+	if err := b.repairExactTables(g); err != nil {
 		return nil, err
 	}
 	return g, nil
 }
 
-// scanExact checks the exact tables of an earlier process, and mends what a kill left in them.
-func (b *builder) scanExact(g *generation) error {
+// repairExactTables validates the exact tables of an earlier process and repairs any damage from a kill during a write.
+func (b *generationBuilder) repairExactTables(g *generation) error {
 	for _, c := range []struct {
 		table        *exactTable
 		seeds        shieldSeeds
@@ -208,21 +210,21 @@ func (b *builder) scanExact(g *generation) error {
 		{g.v6, g.state.V6, g.state.LinesV6, shieldMapExactV6, shieldMapBloomV6},
 	} {
 		if e, b := g.maps[c.exact].MaxEntries(), g.maps[c.bloom].MaxEntries(); e != c.lines || b != c.lines {
-			return hint(fmt.Errorf("open pinned map %s: it has %d lines and its filter %d words, and should have %d",
-				g.pin(pinName(c.exact)), e, b, c.lines), mendPins)
+			return withHint(fmt.Errorf("open pinned map %s: it has %d lines and its filter %d words, and should have %d",
+				g.pinPath(pinName(c.exact)), e, b, c.lines), resetPinsHint)
 		}
 		c.table.seeds = c.seeds
-		if mended := c.table.scan(); mended > 0 {
-			b.log.Info("mended what a kill had left", "table", c.exact, "entries", mended)
+		if repaired := c.table.recountAndRepair(); repaired > 0 {
+			b.log.Info("mended what a kill had left", "table", c.exact, "entries", repaired)
 		}
 	}
 	return nil
 }
 
-// successor makes the generation after old, with another exact table for one family: it has this capacity and new
-// seeds, and holds all entries of the old one. All other tables are shared with old. The drops of the entries come
-// later, by takeDrops.
-func (b *builder) successor(old *generation, v4 bool, capacity int) (*generation, error) {
+// nextGeneration creates the generation after old. The exact table of one address family is replaced by a copy with the
+// given capacity and new seeds, and the other tables are shared with old. The drop counters are copied later, by
+// mergeDrops.
+func (b *generationBuilder) nextGeneration(old *generation, v4 bool, capacity int) (*generation, error) {
 	given := maps.Clone(old.maps)
 	delete(given, shieldMapState)
 	c4, c6 := old.v4.capacity(), old.v6.capacity()
@@ -235,38 +237,38 @@ func (b *builder) successor(old *generation, v4 bool, capacity int) (*generation
 		delete(given, shieldMapBloomV6)
 		c6 = capacity
 	}
-	g, err := b.create(old.n+1, c4, c6, given, old.state)
+	g, err := b.create(old.number+1, c4, c6, given, old.state)
 	if err != nil {
 		return nil, err
 	}
 	st := g.state
 	st.CidrsV4, st.CidrsV6, st.Clock, st.Skew = old.state.CidrsV4, old.state.CidrsV6, old.state.Clock, old.state.Skew
 	st.Strangers = old.state.Strangers
-	shared, was := g.exact(!v4), old.exact(!v4)
-	shared.used, shared.stale = was.used, was.stale
-	if err := g.exact(v4).fill(old.exact(v4)); err != nil {
+	shared, was := g.exactTableFor(!v4), old.exactTableFor(!v4)
+	shared.entryCount, shared.staleCount = was.entryCount, was.staleCount
+	if err := g.exactTableFor(v4).copyFrom(old.exactTableFor(v4)); err != nil {
 		g.close(given)
 		return nil, err
 	}
 	return g, nil
 }
 
-// replace puts g into the place of old: it loads and pins the programs, gives them to the links, and removes the old
-// pins. After an error the old generation is in use as before.
-func (b *builder) replace(old, g *generation) (err error) {
+// switchGeneration replaces old with g: it loads and pins the programs, installs them on the links, and removes the old
+// pins. After an error, the old generation remains in use.
+func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 	for pin := range old.progs {
-		if g.progs[pin], err = b.load(pin, g); err != nil {
+		if g.progs[pin], err = b.loadProgram(pin, g); err != nil {
 			return err
 		}
 	}
-	// If the pins were purged, Attach brings them back.
-	if _, statErr := os.Lstat(old.pin(pinName(shieldMapState))); statErr == nil {
+	// If the pins were purged, do not pin now. Attach restores them.
+	if _, statErr := os.Lstat(old.pinPath(pinName(shieldMapState))); statErr == nil {
 		if err := g.pinAll(); err != nil {
 			return err
 		}
 	}
-	if err := b.moveHooks(g); err != nil {
-		back := b.moveHooks(old)
+	if err := b.switchHooks(g); err != nil {
+		back := b.switchHooks(old)
 		if back == nil {
 			back = removeGeneration(g.dir)
 		}
@@ -276,21 +278,21 @@ func (b *builder) replace(old, g *generation) (err error) {
 		b.log.Warn("the pins of the old generation are left; the next start removes them", "err", err)
 	}
 	// `mxshieldctl on` may have attached the old program in the meantime.
-	if err := b.moveHooks(g); err != nil {
+	if err := b.switchHooks(g); err != nil {
 		b.log.Warn("a link was left behind", "err", err)
 	}
 	return nil
 }
 
-// openOrMake opens a pinned map. It makes a new one if the map is never pinned. The table of seen sources is also made
-// anew if it is missing or has another size: an older version had none, and the config may have changed.
-func openOrMake(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
+// openOrCreateMap opens a pinned map, or creates the map if it is never pinned. It also recreates the map of seen
+// sources if that is missing or has a different size, because older versions lacked it and the config may have changed.
+func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	if isPinned(name) {
 		m, err := openMap(path, name, want)
 		switch {
 		case name != shieldMapSeen:
 			if errors.Is(err, fs.ErrNotExist) {
-				err = hint(fmt.Errorf("open pinned map %s: it is missing", path), mendPins)
+				err = withHint(fmt.Errorf("open pinned map %s: it is missing", path), resetPinsHint)
 			}
 			return m, err
 		case err == nil && m.MaxEntries() == want.MaxEntries:
@@ -308,24 +310,24 @@ func openOrMake(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	return m, nil
 }
 
-// openMap opens a pinned map and checks that it is what we make. The error for a missing pin is fs.ErrNotExist.
+// openMap opens a pinned map and checks that it matches want. It returns fs.ErrNotExist if the pin is missing.
 func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	m, err := ebpf.LoadPinnedMap(path, nil)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
 		return nil, fmt.Errorf("open pinned map %s: %w", path, err)
 	}
 	if err != nil {
-		return nil, hint(fmt.Errorf("open pinned map %s: this is no map: %w", path, err), mendPins)
+		return nil, withHint(fmt.Errorf("open pinned map %s: this is no map: %w", path, err), resetPinsHint)
 	}
 	if diff := mapDifference(m, name, want); diff != "" {
 		m.Close()
-		return nil, hint(fmt.Errorf("open pinned map %s: made by another version or program: %s", path, diff), mendPins)
+		return nil, withHint(fmt.Errorf("open pinned map %s: made by another version or program: %s", path, diff), resetPinsHint)
 	}
 	return m, nil
 }
 
-// mapDifference says how a pinned map differs from ours, "" if it can be used. The exact tables and CIDR tables may have
-// any size.
+// mapDifference describes how a pinned map differs from want, or returns "" if the map is usable. The exact tables and
+// the CIDR tables may have any size.
 func mapDifference(m *ebpf.Map, name string, want *ebpf.MapSpec) string {
 	sized := slices.Contains([]string{shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6}, name)
 	switch {

@@ -18,8 +18,8 @@ import (
 
 const bpffs = "/sys/fs/bpf"
 
-// TestMain sees to a bpf file system. Where none is mounted, the tests run again in a mount namespace of their own that
-// has one, and the host's stays as it is.
+// TestMain provides a bpf file system. If none is mounted, it reruns the tests in a private mount namespace and mounts
+// one there, leaving the host unchanged.
 func TestMain(m *testing.M) {
 	const marker = "MXSHIELD_TEST_OWN_MOUNTS"
 	if os.Geteuid() == 0 && checkBPFFS(bpffs) != nil {
@@ -45,18 +45,18 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, "cannot mount a bpf file system:", err)
 		}
 	}
-	delete(againstDriver, "veth") // in tests veths stand for cards
+	delete(driverDrawbacks, "veth") // tests use veths in place of real NICs
 	os.Exit(m.Run())
 }
 
-// asVeth gives veths their own name back until the test ends.
-func asVeth(t *testing.T) {
-	againstDriver["veth"] = "it is a veth"
-	t.Cleanup(func() { delete(againstDriver, "veth") })
+// restoreVethDrawback makes Auto avoid native XDP on veths, as in production, until the test ends.
+func restoreVethDrawback(t *testing.T) {
+	driverDrawbacks["veth"] = "it is a veth"
+	t.Cleanup(func() { delete(driverDrawbacks, "veth") })
 }
 
-// needKernel skips where BPF cannot be used.
-func needKernel(t testing.TB) {
+// requireBPF skips the test if BPF cannot be used.
+func requireBPF(t testing.TB) {
 	t.Helper()
 	if err := checkCapabilities(); err != nil {
 		t.Skip("skipped:", err)
@@ -66,13 +66,13 @@ func needKernel(t testing.TB) {
 	}
 }
 
-// haveTCX says whether the kernel has the tcx hook. What needs it is skipped where it is not.
+// haveTCX reports whether the kernel has the tcx hook.
 func haveTCX() bool {
 	v, err := features.LinuxVersionCode()
 	return err == nil && v >= 6<<16|6<<8
 }
 
-func needTCX(t testing.TB) {
+func requireTCX(t testing.TB) {
 	t.Helper()
 	if !haveTCX() {
 		t.Skip("skipped: tcx needs kernel 6.6")
@@ -81,10 +81,10 @@ func needTCX(t testing.TB) {
 
 var pinCount atomic.Int32
 
-// testPins returns a pin directory that does not exist yet, and will not afterwards.
+// testPins returns the path of a pin directory that does not exist yet and is removed after the test.
 func testPins(t testing.TB) string {
 	t.Helper()
-	needKernel(t)
+	requireBPF(t)
 	dir := filepath.Join(bpffs, fmt.Sprintf("mxshield-test-%d-%d", os.Getpid(), pinCount.Add(1)))
 	t.Cleanup(func() {
 		if _, err := removeHooks(dir); err != nil {
@@ -97,8 +97,8 @@ func testPins(t testing.TB) string {
 	return dir
 }
 
-// openTest opens a small shield that is closed with the test.
-func openTest(t testing.TB, opts Options) *Shield {
+// openTestShield opens a small shield that is closed when the test ends.
+func openTestShield(t testing.TB, opts Options) *Shield {
 	t.Helper()
 	if opts.Pins == "" {
 		opts.Pins = testPins(t)
@@ -123,8 +123,8 @@ func openTest(t testing.TB, opts Options) *Shield {
 	return s
 }
 
-// xdpOf returns the XDP program of a shield.
-func xdpOf(s *Shield) *ebpf.Program { return s.tables.gen.progs[pinXDP] }
+// xdpProgram returns the XDP program of a shield.
+func xdpProgram(s *Shield) *ebpf.Program { return s.tables.gen.progs[pinXDP] }
 
 type testWriter struct{ t testing.TB }
 

@@ -8,101 +8,103 @@ import (
 	"time"
 )
 
-// bulkChunk is how many entries SetMany writes without giving back the lock, and how many memory accesses it starts at
-// once. That is more than any CPU can have under way, and the lines fit into the smallest cache.
+// bulkChunk is the number of entries that SetMany prefetches and writes per lock acquisition. It exceeds the number of
+// loads that any CPU can have in flight, and the prefetched lines still fit into the L1 cache.
 const bulkChunk = 128
 
-// bulk is a call of SetMany.
+// bulkEntry is one entry passed to SetMany.
 type bulkEntry struct {
 	prefix netip.Prefix
 	scope  uint8
 	until  time.Time
 }
 
-type bulk struct {
-	s      *Shield
-	about  int // entries still to come
-	failed func(netip.Prefix, error)
-	todo   []bulkEntry
+// bulkWriter holds the state of one call to SetMany.
+type bulkWriter struct {
+	shield    *Shield
+	remaining int // estimated number of entries that remain to be written
+	onError   func(netip.Prefix, error)
+	pending   []bulkEntry
 
-	refused []refusal
-	places  [bulkChunk]place
-	keys    [bulkChunk]uint64
-	touched uint64
+	failures    []bulkFailure
+	locations   [bulkChunk]keyLocation
+	keys        [bulkChunk]uint64
+	prefetchSum uint64
 }
 
-type refusal struct {
-	i   int
-	err error
+type bulkFailure struct {
+	index int
+	err   error
 }
 
-// flush writes what is in todo.
-func (b *bulk) flush() {
-	b.refused = b.refused[:0]
-	for done, grown := 0, -1; done < len(b.todo); {
-		room := 0
-		err := b.s.withTables(func(t *tables) (err error) {
-			if done, err = b.set(t, done); err != nil {
-				x, _ := t.exactTable(b.todo[done].prefix)
-				room = x.used + max(1, min(b.about-done, t.maxExact-x.used))
+// flush writes the pending entries.
+func (b *bulkWriter) flush() {
+	b.failures = b.failures[:0]
+	for done, grown := 0, -1; done < len(b.pending); {
+		needed := 0
+		err := b.shield.withTables(func(t *blockTables) (err error) {
+			if done, err = b.writePending(t, done); err != nil {
+				x, _ := t.exactTable(b.pending[done].prefix)
+				needed = x.entryCount + max(1, min(b.remaining-done, t.maxExact-x.entryCount))
 			}
 			return err
 		})
 		if err == nil {
 			break
 		}
-		e := b.todo[done]
+		e := b.pending[done]
 		switch {
 		case errors.Is(err, os.ErrClosed):
 			err = fmt.Errorf("set %s: %w", e.prefix, err)
 		case grown != done:
-			// There is no room for this one. The table grows for all that are still to come.
+			// The table has no room for this entry. Grow it once for all remaining entries.
 			grown = done
-			if err = b.s.grow(e.prefix.Addr().Is4(), room); err == nil {
+			if err = b.shield.grow(e.prefix.Addr().Is4(), needed); err == nil {
 				continue
 			}
-			err = cannotGrow(err)
+			err = growError(err)
 		default:
-			err = b.s.Set(e.prefix, e.scope, e.until) // the new table did not help, and Set tries some more
+			err = b.shield.Set(e.prefix, e.scope, e.until) // the rebuilt table did not help, so let Set retry
 		}
 		if err != nil {
-			b.refused = append(b.refused, refusal{done, err})
+			b.failures = append(b.failures, bulkFailure{done, err})
 		}
 		done++
 	}
-	b.about = max(0, b.about-len(b.todo))
-	for _, r := range b.refused {
-		b.failed(b.todo[r.i].prefix, r.err)
+	b.remaining = max(0, b.remaining-len(b.pending))
+	for _, r := range b.failures {
+		b.onError(b.pending[r.index].prefix, r.err)
 	}
-	b.todo = b.todo[:0]
+	b.pending = b.pending[:0]
 }
 
-// set writes todo from an index on. If the exact table must grow for an entry, it stops there and returns errNoRoom.
-func (b *bulk) set(t *tables, from int) (done int, err error) {
-	for i := from; i < len(b.todo); i++ {
-		if p := b.todo[i].prefix; p.IsValid() && isExactSize(p) {
+// writePending writes the pending entries, starting at index from. If the exact table must grow for an entry, it
+// returns the index of that entry and errNoRoom.
+func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error) {
+	for i := from; i < len(b.pending); i++ {
+		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
 			x, key := t.exactTable(p)
-			b.keys[i], b.places[i] = key, x.placeOf(key)
-			b.touched += x.touch(b.places[i : i+1])
+			b.keys[i], b.locations[i] = key, x.locate(key)
+			b.prefetchSum += x.prefetch(b.locations[i : i+1])
 		}
 	}
-	for i := from; i < len(b.todo); i++ {
-		e := &b.todo[i]
+	for i := from; i < len(b.pending); i++ {
+		e := &b.pending[i]
 		err := checkEntry(e.prefix, e.scope)
 		switch {
 		case err != nil:
-		case t.belongsIntoExact(e.prefix, e.scope):
+		case t.belongsInExact(e.prefix, e.scope):
 			x, _ := t.exactTable(e.prefix)
-			err = t.putExactAt(e.prefix, entry{word: t.word(e.scope, e.until)}, x, b.keys[i], b.places[i])
+			err = t.putExactAt(e.prefix, entry{expiryAndScope: t.packWord(e.scope, e.until)}, x, b.keys[i], b.locations[i])
 		default:
-			err = t.set(e.prefix, t.word(e.scope, e.until))
+			err = t.set(e.prefix, t.packWord(e.scope, e.until))
 		}
 		if errors.Is(err, errNoRoom) {
 			return i, err
 		}
 		if err != nil {
-			b.refused = append(b.refused, refusal{i, fmt.Errorf("set %s: %w", e.prefix, err)})
+			b.failures = append(b.failures, bulkFailure{i, fmt.Errorf("set %s: %w", e.prefix, err)})
 		}
 	}
-	return len(b.todo), nil
+	return len(b.pending), nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// someEntry draws an entry of any kind, from a space so small that they meet.
-func someEntry(r *rand.Rand) Rule {
+// randomRule returns a random valid or invalid rule, from an address range so small that rules often overlap.
+func randomRule(r *rand.Rand) Rule {
 	e := Rule{Scope: uint8(r.IntN(4)), Until: time.Now().Add(time.Duration(1+r.IntN(100)) * time.Hour)}
 	if r.IntN(4) == 0 {
 		e.Until = time.Time{}
@@ -26,7 +26,7 @@ func someEntry(r *rand.Rand) Rule {
 	case k < 1:
 		e.Prefix = netip.Prefix{}
 	case k < 2:
-		e.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 31) // may have host bits
+		e.Prefix = netip.PrefixFrom(netip.AddrFrom4(v4), 31) // may have host bits set, which is invalid
 	case k < 3:
 		e.Prefix, e.Scope = sourcePrefix(r.Uint32()), 4
 	case k < 50:
@@ -41,15 +41,15 @@ func someEntry(r *rand.Rand) Rule {
 	return e
 }
 
-// SetMany leaves the tables, and says of each entry, as Set does: growth, moves between the tables, a full table and bad
-// entries included.
-func TestSetMany(t *testing.T) {
+// SetMany produces the same tables and errors as Set, including for growth, moves between tables, a full table and
+// invalid entries.
+func TestSetManyMatchesSet(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
-	one, many := openTest(t, Options{MaxExact: 1500}), openTest(t, Options{MaxExact: 1500})
+	one, many := openTestShield(t, Options{MaxExact: 1500}), openTestShield(t, Options{MaxExact: 1500})
 	for range 6 {
 		all := make([]Rule, r.IntN(3000))
 		for i := range all {
-			all[i] = someEntry(r)
+			all[i] = randomRule(r)
 		}
 		var want, got []string
 		for _, e := range all {
@@ -82,22 +82,22 @@ func TestSetMany(t *testing.T) {
 	}
 }
 
-// A million entries grow the table once, and a closed shield refuses each.
-func TestSetManyGrows(t *testing.T) {
-	s := openTest(t, Options{MaxExact: 1 << 20})
-	gen, n := s.tables.gen.n, 3*firstCapacity
+// A large batch grows the table only once, and a closed shield rejects every entry.
+func TestSetManyGrowsTableOnce(t *testing.T) {
+	s := openTestShield(t, Options{MaxExact: 1 << 20})
+	gen, n := s.tables.gen.number, 3*initialCapacity
 	entries := func(yield func(netip.Prefix, uint8, time.Time) bool) {
 		for i := range n {
 			yield(sourcePrefix(uint32(i)), ScopeAll, time.Time{})
 		}
 	}
 	s.SetMany(n, entries, func(_ netip.Prefix, err error) { t.Fatal(err) })
-	if got := s.tables.gen.n - gen; got != 1 || s.tables.gen.v4.used != n {
-		t.Errorf("%d new generations for %d entries, %d are in; want 1", got, n, s.tables.gen.v4.used)
+	if got := s.tables.gen.number - gen; got != 1 || s.tables.gen.v4.entryCount != n {
+		t.Errorf("%d new generations for %d entries (%d stored), want 1", got, n, s.tables.gen.v4.entryCount)
 	}
 	want := map[uint64]uint32{}
 	for i := range n {
-		want[uint64(benchSource(uint32(i)))] = timeNoEnd<<timeShift | uint32(ScopeAll)
+		want[uint64(benchSource(uint32(i)))] = timeNoExpiry<<timeShift | uint32(ScopeAll)
 	}
 	s.tables.gen.v4.check(t, want)
 	s.Close()
@@ -109,6 +109,6 @@ func TestSetManyGrows(t *testing.T) {
 		}
 	})
 	if refused != n {
-		t.Errorf("%d of %d refused after Close", refused, n)
+		t.Errorf("%d of %d entries were rejected after Close", refused, n)
 	}
 }

@@ -6,80 +6,80 @@ import (
 	"net/netip"
 )
 
-// cidrSet is the bookkeeping of the CIDR tables: a trie can neither be counted nor asked for exactly one prefix.
+// cidrSet mirrors the contents of the CIDR tables, because an LPM trie supports neither counting nor exact lookups.
 type cidrSet struct {
-	all    map[netip.Prefix]struct{}
-	v4     int                  // how many of them are IPv4
-	longer map[netip.Prefix]int // by /64: how many of them are longer than that and inside
-	gone   int                  // how many were deleted since cidr_near was made
+	prefixes   map[netip.Prefix]struct{}
+	countV4    int                  // number of IPv4 prefixes
+	longerBy64 map[netip.Prefix]int // number of longer prefixes inside each /64
+	staleCount int                  // number of prefixes deleted since the cidr_near bitmap was rebuilt
 }
 
 func newCIDRSet() cidrSet {
-	return cidrSet{all: map[netip.Prefix]struct{}{}, longer: map[netip.Prefix]int{}}
+	return cidrSet{prefixes: map[netip.Prefix]struct{}{}, longerBy64: map[netip.Prefix]int{}}
 }
 
 func (c *cidrSet) has(p netip.Prefix) bool {
-	_, ok := c.all[p]
+	_, ok := c.prefixes[p]
 	return ok
 }
 
-// count returns how many there are of a family.
+// count returns the number of prefixes of one address family.
 func (c *cidrSet) count(v4 bool) int {
 	if v4 {
-		return c.v4
+		return c.countV4
 	}
-	return len(c.all) - c.v4
+	return len(c.prefixes) - c.countV4
 }
 
-// add notes a prefix that is not there.
+// add records a prefix that is not yet in the set.
 func (c *cidrSet) add(p netip.Prefix) {
-	c.all[p] = struct{}{}
+	c.prefixes[p] = struct{}{}
 	if p.Addr().Is4() {
-		c.v4++
+		c.countV4++
 	}
-	if isLonger(p) {
-		c.longer[net64(p)]++
+	if isLongerThan64(p) {
+		c.longerBy64[enclosing64(p)]++
 	}
 }
 
-// remove forgets a prefix that is there.
+// remove deletes a prefix that is in the set.
 func (c *cidrSet) remove(p netip.Prefix) {
-	delete(c.all, p)
-	c.gone++
+	delete(c.prefixes, p)
+	c.staleCount++
 	if p.Addr().Is4() {
-		c.v4--
+		c.countV4--
 	}
-	if isLonger(p) {
-		if c.longer[net64(p)]--; c.longer[net64(p)] == 0 {
-			delete(c.longer, net64(p))
+	if isLongerThan64(p) {
+		if c.longerBy64[enclosing64(p)]--; c.longerBy64[enclosing64(p)] == 0 {
+			delete(c.longerBy64, enclosing64(p))
 		}
 	}
 }
 
-// The bitmap cidr_near stands in front of the tries: a packet whose bit is not set is in no CIDR. See c/maps.h.
+// The programs check the bitmap cidr_near before the tries. A source whose bit is clear is in no CIDR. See c/maps.h.
 
 const (
-	nearV4Words = 1 << 18 // NEAR_V4_WORDS
-	nearV6Words = 1 << 14 // NEAR_V6_WORDS
+	bitmapV4Words = 1 << 18 // CIDR_BITMAP_V4_WORDS in c/maps.h
+	bitmapV6Words = 1 << 14 // CIDR_BITMAP_V6_WORDS in c/maps.h
 )
 
-// eachNear calls f with the words of cidr_near, and the bits in them, that belong to p.
-func eachNear(p netip.Prefix, f func(word int, mask uint64)) {
+// forEachBitmapWord calls f with each word of cidr_near that covers p, and the mask of p's bits in that word.
+func forEachBitmapWord(p netip.Prefix, f func(word int, mask uint64)) {
 	if p.Addr().Is6() {
 		if p.Bits() < 32 {
-			for w := range nearV6Words {
-				f(nearV4Words+w, math.MaxUint64)
+			for w := range bitmapV6Words {
+				f(bitmapV4Words+w, math.MaxUint64)
 			}
 			return
 		}
 		a := p.Addr().As16()
 		bit := binary.NativeEndian.Uint32(a[:4]) * 0x9e3779b1 >> 12
-		f(nearV4Words+int(bit>>6), 1<<(bit&63))
+		f(bitmapV4Words+int(bit>>6), 1<<(bit&63))
 		return
 	}
 	a := p.Addr().As4()
 	first := int(binary.BigEndian.Uint32(a[:]) >> 8)
-	n := 1 << max(0, 24-p.Bits()) // a power of two, and first is a multiple of it
+	n := 1 << max(0, 24-p.Bits()) // number of bits; a power of two that divides first
 	if n < 64 {
 		f(first>>6, (1<<n-1)<<(first&63))
 		return

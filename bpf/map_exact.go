@@ -9,90 +9,90 @@ import (
 	"sync/atomic"
 )
 
-// exactTable is an exact table with its Bloom filter. c/table.h describes both. The programs read this memory while it is
-// written, so every store is atomic and of one word, and c/table.h relies on their order. There is one writer: it holds
-// the lock of the Shield.
+// exactTable is a cuckoo hash table with a Bloom filter; c/exact_table.h describes both. The BPF programs read this
+// memory while it is written, so every store is a single atomic word, and the order of the stores matters. The only
+// writer holds the lock of the Shield.
 //
-// A key is an IPv4 address, or the upper half of an IPv6 address, in network order. The word of an entry has its end
-// and scope, see c/maps.h. It is 0 in an empty slot only.
+// A key is an IPv4 address or the upper half of an IPv6 address, in network order. An entry's word packs its expiry and
+// scope (see c/maps.h), and is 0 only in an empty slot.
 type exactTable struct {
-	v4    []shieldLineV4 // one of the two
-	v6    []shieldLineV6
-	bloom []uint64 // as many as lines
-	seeds shieldSeeds
-	moves *uint64
+	v4          []shieldLineV4 // only one of v4 and v6 is set
+	v6          []shieldLineV6
+	bloom       []uint64 // Bloom filter, with one word per line
+	seeds       shieldSeeds
+	moveCounter *uint64
 
-	used  int // entries
-	stale int // entries deleted since the filter was made
+	entryCount int // number of entries
+	staleCount int // number of entries deleted since the Bloom filter was rebuilt
 }
 
 const (
 	slotsV4 = len(shieldLineV4{}.Slot)
 	slotsV6 = len(shieldLineV6{}.Key)
 
-	// maxPath is in how many lines makeRoom looks for an empty slot. If three quarters of the slots are used, a dozen
-	// are enough.
-	maxPath = 400
+	// maxCuckooSearch is the number of lines that makeRoom searches for an empty slot. A dozen suffice at a load factor
+	// of three quarters.
+	maxCuckooSearch = 400
 )
 
-func (t *exactTable) slots() int {
+func (t *exactTable) slotsPerLine() int {
 	if t.v6 != nil {
 		return slotsV6
 	}
 	return slotsV4
 }
 
-func (t *exactTable) lines() int { return len(t.bloom) }
+func (t *exactTable) lineCount() int { return len(t.bloom) }
 
-// capacity returns how many entries a table of so many lines may hold: three quarters of its slots.
+// capacity returns the number of entries that a table of this size may hold, which is three quarters of its slots.
 func capacity(lines, slots int) int { return lines * slots * 3 / 4 }
 
-// linesFor returns how many lines a table for so many entries needs. There are at least 16: among fewer lines it
-// happens often that both lines of a key are full.
+// linesFor returns the number of lines that a table needs for the given number of entries. The minimum is 16, because
+// with fewer lines both lines of a key are often full.
 func linesFor(entries, slots int) int { return max(16, (entries*4+slots*3-1)/(slots*3)) }
 
-func (t *exactTable) capacity() int { return capacity(t.lines(), t.slots()) }
+func (t *exactTable) capacity() int { return capacity(t.lineCount(), t.slotsPerLine()) }
 
-// newSeeds draws the random numbers that make the hashes of a table unpredictable.
+// newSeeds returns random seeds, which make the hash of a table unpredictable.
 func newSeeds() shieldSeeds {
 	var b [24]byte
-	_, _ = rand.Read(b[:]) // never fails
+	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails
 	le := binary.LittleEndian
 	return shieldSeeds{AddLow: le.Uint64(b[:]), Mul: le.Uint64(b[8:]) | 1, Odd: le.Uint64(b[16:]) | 1}
 }
 
-// mix is the hash function, mix() of c/table.h.
-func mix(s *shieldSeeds, key uint64) uint64 {
+// hashKey is the hash function of the exact tables. It must match hash_key() in c/exact_table.h.
+func hashKey(s *shieldSeeds, key uint64) uint64 {
 	h := (s.AddLow + key&0xffffffff) * (s.Mul + key>>32)
 	h ^= h >> 32
 	h *= s.Odd
 	return h ^ h>>32
 }
 
-// place says where a key may be, and which bits it has in the filter.
-type place struct {
-	first, second int // lines; they may be the same
-	word          int
-	mask          uint64
+// keyLocation holds the two candidate lines of a key, and its word and bits in the Bloom filter.
+type keyLocation struct {
+	firstLine, secondLine int // indexes of the candidate lines, which may be equal
+	bloomWord             int
+	bloomMask             uint64
 }
 
-func (t *exactTable) placeOf(key uint64) place {
-	h, n := mix(&t.seeds, key), uint64(t.lines())
+func (t *exactTable) locate(key uint64) keyLocation {
+	h, n := hashKey(&t.seeds, key), uint64(t.lineCount())
 	g := h * 0x9e3779b97f4a7c15
-	return place{
-		first:  int(h >> 32 * n >> 32),
-		second: int(h & 0xffffffff * n >> 32),
-		word:   int(g >> 32 * n >> 32),
-		mask:   1<<(g&63) | 1<<(g>>6&63) | 1<<(g>>12&63) | 1<<(g>>18&63),
+	return keyLocation{
+		firstLine:  int(h >> 32 * n >> 32),
+		secondLine: int(h & 0xffffffff * n >> 32),
+		bloomWord:  int(g >> 32 * n >> 32),
+		bloomMask:  1<<(g&63) | 1<<(g>>6&63) | 1<<(g>>12&63) | 1<<(g>>18&63),
 	}
 }
 
-func (t *exactTable) linesOf(key uint64) (first, second int) {
-	at := t.placeOf(key)
-	return at.first, at.second
+func (t *exactTable) candidateLines(key uint64) (first, second int) {
+	at := t.locate(key)
+	return at.firstLine, at.secondLine
 }
 
-// get returns the entry in a slot. Its word is 0 if the slot is empty.
+// get returns the key and the word in a slot. The word is 0 if the slot is empty.
 func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	if t.v6 != nil {
 		l := &t.v6[line]
@@ -102,7 +102,7 @@ func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	return both & 0xffffffff, uint32(both >> 32)
 }
 
-// set writes an entry into a slot that is empty or has this key already.
+// set writes an entry into a slot that is empty or already holds this key.
 func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 	if t.v6 == nil {
 		atomic.StoreUint64(&t.v4[line].Slot[slot], uint64(word)<<32|key)
@@ -124,7 +124,7 @@ func (t *exactTable) erase(line, slot int) {
 	atomic.StoreUint64(&t.v4[line].Slot[slot], 0)
 }
 
-// drops returns the counter of a slot, to which the programs add.
+// drops returns the drop counter of a slot, which the BPF programs increment.
 func (t *exactTable) drops(line, slot int) *uint32 {
 	if t.v6 != nil {
 		return &t.v6[line].Drops[slot]
@@ -132,8 +132,8 @@ func (t *exactTable) drops(line, slot int) *uint32 {
 	return &t.v4[line].Drops[slot]
 }
 
-// free returns an empty slot of a line, -1 if there is none.
-func (t *exactTable) free(line int) int {
+// freeSlot returns an empty slot of a line, or -1 if the line is full.
+func (t *exactTable) freeSlot(line int) int {
 	if t.v6 == nil {
 		l := &t.v4[line]
 		for i := range l.Slot {
@@ -143,7 +143,7 @@ func (t *exactTable) free(line int) int {
 		}
 		return -1
 	}
-	for i := range t.slots() {
+	for i := range t.slotsPerLine() {
 		if _, word := t.get(line, i); word == 0 {
 			return i
 		}
@@ -151,9 +151,9 @@ func (t *exactTable) free(line int) int {
 	return -1
 }
 
-// inLine returns the slot of a key in a line, -1 if the key is not there.
-func (t *exactTable) inLine(line int, key uint64) int {
-	for i := range t.slots() {
+// findInLine returns the slot of a key in a line, or -1 if the key is not in it.
+func (t *exactTable) findInLine(line int, key uint64) int {
+	for i := range t.slotsPerLine() {
 		if k, word := t.get(line, i); k == key && word != 0 {
 			return i
 		}
@@ -161,78 +161,78 @@ func (t *exactTable) inLine(line int, key uint64) int {
 	return -1
 }
 
-// touch loads into the cache what inserts at these places need. A single insert waits for memory three times, and these
-// loads do not wait for each other. The sum has no meaning: without it the compiler would leave out the loads.
-func (t *exactTable) touch(places []place) (sum uint64) {
-	for i := range places {
-		p := &places[i]
-		sum += t.bloom[p.word]
+// prefetch loads the cache lines that inserts at these locations will need. A single insert stalls on memory three
+// times, whereas these loads run in parallel. The returned sum only keeps the compiler from removing the loads.
+func (t *exactTable) prefetch(locations []keyLocation) (sum uint64) {
+	for i := range locations {
+		p := &locations[i]
+		sum += t.bloom[p.bloomWord]
 		if t.v6 != nil {
-			sum += t.v6[p.first].Key[0] + t.v6[p.second].Key[0]
+			sum += t.v6[p.firstLine].Key[0] + t.v6[p.secondLine].Key[0]
 		} else {
-			sum += t.v4[p.first].Slot[0] + t.v4[p.second].Slot[0]
+			sum += t.v4[p.firstLine].Slot[0] + t.v4[p.secondLine].Slot[0]
 		}
 	}
 	return sum
 }
 
 // find returns the line and the slot of a key.
-func (t *exactTable) find(key uint64) (line, slot int, ok bool) { return t.findAt(t.placeOf(key), key) }
+func (t *exactTable) find(key uint64) (line, slot int, ok bool) { return t.findAt(t.locate(key), key) }
 
-func (t *exactTable) findAt(at place, key uint64) (line, slot int, ok bool) {
-	if t.bloom[at.word]&at.mask != at.mask {
+func (t *exactTable) findAt(at keyLocation, key uint64) (line, slot int, ok bool) {
+	if t.bloom[at.bloomWord]&at.bloomMask != at.bloomMask {
 		return 0, -1, false
 	}
 	return t.findInLines(at, key)
 }
 
-func (t *exactTable) findInLines(at place, key uint64) (line, slot int, ok bool) {
-	if i := t.inLine(at.first, key); i >= 0 {
-		return at.first, i, true
+func (t *exactTable) findInLines(at keyLocation, key uint64) (line, slot int, ok bool) {
+	if i := t.findInLine(at.firstLine, key); i >= 0 {
+		return at.firstLine, i, true
 	}
-	i := t.inLine(at.second, key)
-	return at.second, i, i >= 0
+	i := t.findInLine(at.secondLine, key)
+	return at.secondLine, i, i >= 0
 }
 
-// add puts in a key that is not there. It returns false if there is no room, not even after moving some entries.
+// add inserts a key that is not yet in the table. It returns false if no slot can be freed, even by moving entries.
 func (t *exactTable) add(key uint64, word, drops uint32) bool {
-	return t.addAt(t.placeOf(key), key, word, drops)
+	return t.addAt(t.locate(key), key, word, drops)
 }
 
-func (t *exactTable) addAt(at place, key uint64, word, drops uint32) bool {
-	line, slot := at.first, t.free(at.first)
+func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool {
+	line, slot := at.firstLine, t.freeSlot(at.firstLine)
 	if slot < 0 {
-		line, slot = at.second, t.free(at.second)
+		line, slot = at.secondLine, t.freeSlot(at.secondLine)
 	}
 	if slot < 0 {
 		var ok bool
-		if line, slot, ok = t.makeRoom(at.first, at.second); !ok {
+		if line, slot, ok = t.makeRoom(at.firstLine, at.secondLine); !ok {
 			return false
 		}
 	}
-	t.noteInFilter(at) // before the entry: the programs look only for keys that the filter knows
+	t.addToBloom(at) // must precede the entry, because the programs check the filter first
 	atomic.StoreUint32(t.drops(line, slot), drops)
 	t.set(line, slot, key, word)
-	t.used++
+	t.entryCount++
 	return true
 }
 
-func (t *exactTable) noteInFilter(at place) {
-	if was := t.bloom[at.word]; was&at.mask != at.mask {
-		atomic.StoreUint64(&t.bloom[at.word], was|at.mask)
+func (t *exactTable) addToBloom(at keyLocation) {
+	if was := t.bloom[at.bloomWord]; was&at.bloomMask != at.bloomMask {
+		atomic.StoreUint64(&t.bloom[at.bloomWord], was|at.bloomMask)
 	}
 }
 
-// makeRoom empties a slot in one of two full lines, and returns it. An entry of the line moves to its other line. If
-// that is full, an entry there must move first, and so on: makeRoom looks for the shortest such path. The moves are
-// made from the end of the path to its beginning, so that each entry is in the table all the time.
+// makeRoom frees a slot in one of two full lines and returns it. It moves an entry to that entry's alternate line,
+// which may require another entry to move first, and so on. It searches for the shortest such path and applies the
+// moves from the end of the path backwards, so that every entry is in the table at all times.
 func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	type step struct {
 		line int
-		from int // index of the step from whose line an entry would move here; -1 for the two lines at the beginning
-		slot int // where in that line it is
+		from int // index of the previous step in the path; -1 for the two starting lines
+		slot int // slot, in the previous step's line, of the entry that would move here
 	}
-	path := append(make([]step, 0, maxPath+slotsV4), step{first, -1, 0}, step{second, -1, 0})
+	path := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, -1, 0}, step{second, -1, 0})
 	beenIn := func(at, line int) bool {
 		for ; at >= 0; at = path[at].from {
 			if path[at].line == line {
@@ -241,9 +241,9 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 		}
 		return false
 	}
-	for at := 0; at < len(path) && len(path) < maxPath; at++ {
+	for at := 0; at < len(path) && len(path) < maxCuckooSearch; at++ {
 		here := path[at].line
-		if empty := t.free(here); empty >= 0 {
+		if empty := t.freeSlot(here); empty >= 0 {
 			for ; path[at].from >= 0; at = path[at].from {
 				from := path[path[at].from].line
 				t.move(from, path[at].slot, path[at].line, empty)
@@ -251,9 +251,9 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 			}
 			return path[at].line, empty, true
 		}
-		for i := range t.slots() {
+		for i := range t.slotsPerLine() {
 			key, _ := t.get(here, i)
-			a, b := t.linesOf(key)
+			a, b := t.candidateLines(key)
 			if a == here {
 				a = b
 			}
@@ -265,30 +265,30 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 	return 0, 0, false
 }
 
-// move copies an entry to an empty slot of its other line, counts the move so that the programs look again, and erases
-// the old copy.
+// move copies an entry to an empty slot of its alternate line, increments the move counter so that concurrent lookups
+// retry, and erases the old copy.
 func (t *exactTable) move(fromLine, fromSlot, toLine, toSlot int) {
 	key, word := t.get(fromLine, fromSlot)
 	was := atomic.LoadUint32(t.drops(fromLine, fromSlot))
 	atomic.StoreUint32(t.drops(toLine, toSlot), was)
 	t.set(toLine, toSlot, key, word)
-	atomic.AddUint64(t.moves, 1)
+	atomic.AddUint64(t.moveCounter, 1)
 	t.erase(fromLine, fromSlot)
-	// Add what was counted at the old place meanwhile. A program that counts there after this is not seen.
+	// Add the drops that were counted in the old slot during the move. Later increments of that slot are lost.
 	if more := atomic.LoadUint32(t.drops(fromLine, fromSlot)) - was; more > 0 {
 		atomic.AddUint32(t.drops(toLine, toSlot), more)
 	}
 }
 
-// remove erases a key, and says whether it was there.
+// remove erases a key and reports whether it was present.
 func (t *exactTable) remove(key uint64) bool {
-	at := t.placeOf(key)
-	if t.bloom[at.word]&at.mask != at.mask {
+	at := t.locate(key)
+	if t.bloom[at.bloomWord]&at.bloomMask != at.bloomMask {
 		return false
 	}
 	found := false
-	for _, line := range []int{at.first, at.second} {
-		for i := t.inLine(line, key); i >= 0; i = t.inLine(line, key) {
+	for _, line := range []int{at.firstLine, at.secondLine} {
+		for i := t.findInLine(line, key); i >= 0; i = t.findInLine(line, key) {
 			t.erase(line, i)
 			found = true
 		}
@@ -296,45 +296,45 @@ func (t *exactTable) remove(key uint64) bool {
 	if !found {
 		return false
 	}
-	t.used--
-	t.stale++
-	if t.stale > 4096 && t.stale > t.capacity()/4 {
-		t.refreshFilter()
+	t.entryCount--
+	t.staleCount++
+	if t.staleCount > 4096 && t.staleCount > t.capacity()/4 {
+		t.rebuildBloom()
 	}
 	return true
 }
 
-// refreshFilter clears the bits of deleted entries in the filter. The programs may read meanwhile: the bits of the
-// other entries are set in each old word and in each new one.
-func (t *exactTable) refreshFilter() {
+// rebuildBloom clears the Bloom filter bits of deleted entries. The programs may read concurrently, because the bits of
+// the remaining entries are set in both the old and the new value of each word.
+func (t *exactTable) rebuildBloom() {
 	fresh := make([]uint64, len(t.bloom))
-	t.each(func(_, _ int, key uint64, _ uint32) {
-		at := t.placeOf(key)
-		fresh[at.word] |= at.mask
+	t.forEach(func(_, _ int, key uint64, _ uint32) {
+		at := t.locate(key)
+		fresh[at.bloomWord] |= at.bloomMask
 	})
 	for i, w := range fresh {
 		atomic.StoreUint64(&t.bloom[i], w)
 	}
-	t.stale = 0
+	t.staleCount = 0
 }
 
-// fill puts in all entries of another table, without their drops.
-func (t *exactTable) fill(from *exactTable) error {
+// copyFrom inserts all entries of another table, without their drop counts.
+func (t *exactTable) copyFrom(from *exactTable) error {
 	failed := 0
-	from.each(func(_, _ int, key uint64, word uint32) {
+	from.forEach(func(_, _ int, key uint64, word uint32) {
 		if !t.add(key, word, 0) {
 			failed++
 		}
 	})
 	if failed > 0 {
-		return fmt.Errorf("fill the new tables: %d of %d entries found no room", failed, from.used)
+		return fmt.Errorf("fill the new tables: %d of %d entries found no room", failed, from.entryCount)
 	}
 	return nil
 }
 
-// takeDrops adds the drops of another table to the same entries here. No program may count in the other one any more.
-func (t *exactTable) takeDrops(from *exactTable) {
-	from.each(func(line, slot int, key uint64, _ uint32) {
+// mergeDrops adds the drop counts of another table to the same entries in t. No program may still use the other table.
+func (t *exactTable) mergeDrops(from *exactTable) {
+	from.forEach(func(line, slot int, key uint64, _ uint32) {
 		if n := atomic.LoadUint32(from.drops(line, slot)); n > 0 {
 			if at, i, ok := t.find(key); ok {
 				atomic.AddUint32(t.drops(at, i), n)
@@ -343,10 +343,10 @@ func (t *exactTable) takeDrops(from *exactTable) {
 	})
 }
 
-// each calls f with every entry.
-func (t *exactTable) each(f func(line, slot int, key uint64, word uint32)) {
-	for line := range t.lines() {
-		for i := range t.slots() {
+// forEach calls f for each entry.
+func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
+	for line := range t.lineCount() {
+		for i := range t.slotsPerLine() {
 			if key, word := t.get(line, i); word != 0 {
 				f(line, i, key, word)
 			}
@@ -354,45 +354,45 @@ func (t *exactTable) each(f func(line, slot int, key uint64, word uint32)) {
 	}
 }
 
-// scan counts the entries of a table that an earlier process wrote. If that was killed while it moved an entry, there
-// are two copies, and scan removes one. It returns how many entries were mended.
-func (t *exactTable) scan() (mended int) {
-	t.used, t.stale = 0, 0
-	t.each(func(line, slot int, key uint64, _ uint32) {
-		p := t.placeOf(key)
+// recountAndRepair counts the entries of a table that an earlier process wrote. If that process was killed during a
+// move, it left two copies of an entry, and one is removed. It returns the number of repaired entries.
+func (t *exactTable) recountAndRepair() (repaired int) {
+	t.entryCount, t.staleCount = 0, 0
+	t.forEach(func(line, slot int, key uint64, _ uint32) {
+		p := t.locate(key)
 		at, i, ok := t.findInLines(p, key)
 		switch {
-		case line != p.first && line != p.second || !ok:
-			// The entry is in a wrong line, where no program finds it. A kill does not lead to that.
+		case line != p.firstLine && line != p.secondLine || !ok:
+			// The entry is in the wrong line, where no program can find it. A kill cannot cause this.
 		case at == line && i == slot:
-			t.used++
-			if t.bloom[p.word]&p.mask == p.mask {
+			t.entryCount++
+			if t.bloom[p.bloomWord]&p.bloomMask == p.bloomMask {
 				return
 			}
-			t.noteInFilter(p)
-			mended++
+			t.addToBloom(p)
+			repaired++
 			return
 		default:
-			// There is another copy, which find and the programs meet first. This one is not needed.
+			// This is a duplicate. Lookups find the other copy first, so merge the drop counts and erase this one.
 			atomic.AddUint32(t.drops(at, i), atomic.LoadUint32(t.drops(line, slot)))
-			atomic.AddUint64(t.moves, 1)
+			atomic.AddUint64(t.moveCounter, 1)
 		}
 		t.erase(line, slot)
-		mended++
+		repaired++
 	})
-	// Nobody knows how many bits of the filter are stale. This is the share that should be set:
-	should := 1 - math.Exp(-4*float64(t.used)/float64(64*t.lines()))
-	if t.filterFill() > 1.25*should+0.01 {
-		t.refreshFilter()
+	// The number of stale filter bits is unknown, so compare the fraction of set bits with its expected value.
+	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))
+	if t.bloomFillRatio() > 1.25*expected+0.01 {
+		t.rebuildBloom()
 	}
-	return mended
+	return repaired
 }
 
-// filterFill returns which share of the filter's bits is set.
-func (t *exactTable) filterFill() float64 {
+// bloomFillRatio returns the fraction of the Bloom filter's bits that are set.
+func (t *exactTable) bloomFillRatio() float64 {
 	n := 0
 	for i := range t.bloom {
 		n += bits.OnesCount64(atomic.LoadUint64(&t.bloom[i]))
 	}
-	return float64(n) / float64(64*t.lines())
+	return float64(n) / float64(64*t.lineCount())
 }

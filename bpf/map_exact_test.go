@@ -7,9 +7,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// heapTable is a table that no program looks at.
-func heapTable(v6 bool, entries int) *exactTable {
-	t := &exactTable{seeds: newSeeds(), moves: new(uint64)}
+// newHeapTable returns an exact table in Go memory, which no BPF program reads.
+func newHeapTable(v6 bool, entries int) *exactTable {
+	t := &exactTable{seeds: newSeeds(), moveCounter: new(uint64)}
 	if v6 {
 		t.v6 = make([]shieldLineV6, linesFor(entries, slotsV6))
 		t.bloom = make([]uint64, len(t.v6))
@@ -21,15 +21,15 @@ func heapTable(v6 bool, entries int) *exactTable {
 }
 
 func (t *exactTable) inFilter(key uint64) bool {
-	at := t.placeOf(key)
-	return t.bloom[at.word]&at.mask == at.mask
+	at := t.locate(key)
+	return t.bloom[at.bloomWord]&at.bloomMask == at.bloomMask
 }
 
-// check compares a table with what should be in it.
+// check compares the table's contents with want.
 func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 	tb.Helper()
 	have := map[uint64]uint32{}
-	t.each(func(line, slot int, key uint64, word uint32) {
+	t.forEach(func(line, slot int, key uint64, word uint32) {
 		if _, twice := have[key]; twice {
 			tb.Errorf("%#x is there twice", key)
 		}
@@ -41,8 +41,8 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 			tb.Errorf("%#x is not in the filter", key)
 		}
 	})
-	if len(have) != len(want) || t.used != len(want) {
-		tb.Fatalf("%d entries, %d by count, want %d", len(have), t.used, len(want))
+	if len(have) != len(want) || t.entryCount != len(want) {
+		tb.Fatalf("%d entries, %d by count, want %d", len(have), t.entryCount, len(want))
 	}
 	for key, word := range want {
 		if have[key] != word {
@@ -51,10 +51,10 @@ func (t *exactTable) check(tb testing.TB, want map[uint64]uint32) {
 	}
 }
 
-func TestExactTable(t *testing.T) {
+func TestExactTableInsertRemoveAndRepair(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
 	for _, v6 := range []bool{false, true} {
-		x := heapTable(v6, 3000)
+		x := newHeapTable(v6, 3000)
 		want := map[uint64]uint32{}
 		var keys []uint64
 		for step := range 60_000 {
@@ -62,10 +62,10 @@ func TestExactTable(t *testing.T) {
 			if !v6 {
 				key = uint64(r.Uint32())
 			}
-			if len(keys) > 0 && (r.IntN(8) == 0 || x.used >= x.capacity()) {
+			if len(keys) > 0 && (r.IntN(8) == 0 || x.entryCount >= x.capacity()) {
 				i := r.IntN(len(keys))
 				if _, there := want[keys[i]]; x.remove(keys[i]) != there {
-					t.Fatal("remove tells the wrong thing")
+					t.Fatal("remove returned the wrong result")
 				}
 				delete(want, keys[i])
 				keys[i] = keys[len(keys)-1]
@@ -75,33 +75,33 @@ func TestExactTable(t *testing.T) {
 			if _, there := want[key]; !there {
 				word := r.Uint32() | 1
 				if !x.add(key, word, 0) {
-					t.Fatalf("step %d: no room at load %d of %d", step, x.used, x.capacity())
+					t.Fatalf("step %d: no room at load %d of %d", step, x.entryCount, x.capacity())
 				}
 				want[key], keys = word, append(keys, key)
 			}
 		}
 		x.check(t, want)
-		x.refreshFilter()
+		x.rebuildBloom()
 		x.check(t, want)
 		wrong := 0
-		const asked = 100_000
-		for range asked {
+		const lookups = 100_000
+		for range lookups {
 			if x.inFilter(r.Uint64() >> 32) {
 				wrong++
 			}
 		}
-		t.Logf("v6 %v: %d of %d slots, filter wrong in %.2f%%", v6, x.used, x.lines()*x.slots(), 100*float64(wrong)/asked)
-		if wrong > asked/50 {
-			t.Errorf("the filter takes %d of %d strangers for known", wrong, asked)
+		t.Logf("v6 %v: %d of %d slots, false positive rate %.2f%%", v6, x.entryCount, x.lineCount()*x.slotsPerLine(), 100*float64(wrong)/lookups)
+		if wrong > lookups/50 {
+			t.Errorf("the Bloom filter has %d false positives in %d lookups", wrong, lookups)
 		}
 
-		// What a kill in the middle of a move leaves, and an entry whose filter bits are missing.
+		// Simulate duplicates left by a kill during a move, and entries whose Bloom filter bits are missing.
 		n := 0
 		for key, word := range want {
-			first, second := x.linesOf(key)
+			first, second := x.candidateLines(key)
 			line, slot, _ := x.find(key)
 			other := first + second - line
-			if empty := x.free(other); other != line && empty >= 0 {
+			if empty := x.freeSlot(other); other != line && empty >= 0 {
 				*x.drops(line, slot), *x.drops(other, empty) = 3, 4
 				x.set(other, empty, key, word)
 				n++
@@ -110,17 +110,18 @@ func TestExactTable(t *testing.T) {
 		for i := range x.bloom[:10] {
 			x.bloom[i] = 0
 		}
-		if mended := x.scan(); mended < n || n == 0 {
-			t.Errorf("%d copies, %d mended", n, mended)
+		if repaired := x.recountAndRepair(); repaired < n || n == 0 {
+			t.Errorf("%d duplicates, %d repaired", n, repaired)
 		}
 		x.check(t, want)
 	}
 }
 
-// Whoever owns an IPv6 /32 chooses which of its 2^32 networks attack. Without the seeds, no choice fills two lines.
-func TestChosenKeys(t *testing.T) {
+// The owner of an IPv6 /32 can choose any of its 2^32 networks as sources. Without the seeds, no pattern of keys may
+// make an insert fail.
+func TestExactTableResistsChosenKeys(t *testing.T) {
 	const n = 100_000
-	prefix := uint64(0xb80d0120) // 2001:db8::/32 as it stands in memory; the upper half is the attacker's
+	prefix := uint64(0xb80d0120) // 2001:db8::/32 in memory order; the attacker chooses the upper half
 	patterns := map[string]func(i uint64) uint64{
 		"in order":         func(i uint64) uint64 { return prefix | i<<32 },
 		"in network order": func(i uint64) uint64 { return prefix | (i>>16|i>>8&0xff<<8|i&0xff<<16)<<40 },
@@ -132,12 +133,12 @@ func TestChosenKeys(t *testing.T) {
 		"palindromes":      func(i uint64) uint64 { return prefix | (i&0xffff|i<<16)<<32 },
 	}
 	draws := 1
-	if long() {
+	if longTests() {
 		draws = 20
 	}
 	for name, key := range patterns {
 		for range draws {
-			x := heapTable(true, n)
+			x := newHeapTable(true, n)
 			want := 0
 			seen := map[uint64]bool{}
 			for i := range uint64(n) {
@@ -149,13 +150,13 @@ func TestChosenKeys(t *testing.T) {
 					}
 				}
 			}
-			if x.used != want {
-				t.Errorf("%s: %d of %d", name, x.used, want)
+			if x.entryCount != want {
+				t.Errorf("%s: %d of %d", name, x.entryCount, want)
 			}
 		}
 	}
-	// The same for all of a /15 in IPv4.
-	x := heapTable(false, 1<<17)
+	// Repeat the check with as many IPv4 addresses as a /15 has.
+	x := newHeapTable(false, 1<<17)
 	for i := range uint64(1 << 17) {
 		if !x.add(i<<15&0xffffffff|i>>17, 1, 0) {
 			t.Fatalf("IPv4: no room for number %d", i)
@@ -163,21 +164,21 @@ func TestChosenKeys(t *testing.T) {
 	}
 }
 
-// What the tables weigh at the sizes they grow to, beside what they hold.
-func TestGrowthSteps(t *testing.T) {
-	const perLine = 64 + 8 // and a word of the filter
+// An empty shield and a table that has grown to 10 million entries stay within their memory limits.
+func TestTableGrowthStaysWithinMemoryLimits(t *testing.T) {
+	const perLine = 64 + 8 // a line and its word of the Bloom filter
 	bytes := func(entries, slots int) int { return linesFor(entries, slots) * perLine }
-	c, copied, steps := firstCapacity, 0, 0
+	c, copied, steps := initialCapacity, 0, 0
 	for c < 10_000_000 {
 		copied += c
 		c = capacity(linesFor(nextCapacity(c), slotsV4), slotsV4)
 		steps++
 	}
-	t.Logf("10 million entries: %d MB after %d steps, %.1f copies an entry", bytes(c, slotsV4)/1e6, steps, float64(copied)/1e7)
+	t.Logf("10 million entries: %d MB after %d steps, %.1f copies per entry", bytes(c, slotsV4)/1e6, steps, float64(copied)/1e7)
 	if n := bytes(c, slotsV4); n > 200e6 {
 		t.Errorf("10 million IPv4 entries take %d bytes", n)
 	}
-	if n := bytes(firstCapacity, slotsV4) + bytes(firstCapacity, slotsV6); n > 3e6 {
+	if n := bytes(initialCapacity, slotsV4) + bytes(initialCapacity, slotsV6); n > 3e6 {
 		t.Errorf("an empty shield takes %d bytes", n)
 	}
 }

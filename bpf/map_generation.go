@@ -15,38 +15,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A generation is a set of tables together with the programs that use them. There is one, and a second one for a moment
-// while the tables change: an exact table can neither grow nor get other seeds in place. The new generation is built
-// while the old one goes on dropping. It is filled, it is pinned, and then each link gets its program. What does not
-// change (the CIDRs, the counters, the other exact table) is the same map in both.
+// A generation is a set of maps together with the programs that use them. An exact table cannot be resized or reseeded
+// in place, so a second generation exists briefly during such a change. The new generation is filled and pinned while
+// the old one keeps filtering, and then each link is switched to its program. Unchanged maps (the CIDR tables, the
+// counters and the other exact table) are shared by both.
 //
-// Nothing is written to the tables meanwhile, so both generations say the same. A process may be killed at any moment: it
-// leaves two generations at most, and either is right. These rules make it so:
+// The tables are not written during the change, so both generations have the same contents. A process that is killed at
+// any point leaves at most two generations, and either is correct. These rules ensure that:
 //
-//   - A directory is called gen-N only when all its pins are there.
-//   - The next start goes on with the newest generation that a link runs on, or with the newest if there is no link. It
-//     gives the program of that generation to all links, and removes the other generation.
-//   - The maps of a link's program tell the generation. The program itself does not: a start with other ports loads a new
-//     program onto the same tables.
+//   - A directory is renamed to gen-N only after all its pins exist.
+//   - The next start continues with the newest generation that a link uses, or with the newest one if there are no
+//     links. It installs that generation's programs on all links and removes the other generation.
+//   - A link's generation is identified by the maps of its program, not by the program itself, because a start with
+//     different ports loads a new program for the same maps.
 type generation struct {
-	n     int    // of gen-N
-	dir   string // its pins
-	maps  map[string]*ebpf.Map
-	progs programs // those that were needed so far; there is always pinXDP
+	number int    // the N in the directory name gen-N
+	dir    string // directory of the generation's pins
+	maps   map[string]*ebpf.Map
+	progs  programs // programs loaded so far; always includes pinXDP
 
-	// Memory of the maps, which the programs read at the same time.
-	v4, v6 *exactTable
-	near   []uint64
-	state  *shieldStateValue
-	mapped [][]byte
+	// These fields point into memory-mapped maps, which the BPF programs read concurrently.
+	v4, v6     *exactTable
+	cidrBitmap []uint64
+	state      *shieldStateValue
+	mappings   [][]byte
 }
 
 const genPrefix = "gen-"
 
-// step is called between any two changes of pins and links. Tests kill the process there.
-var step = func() {}
+// testHookStep is called between any two changes to pins and links. Tests use it to kill the process at that point.
+var testHookStep = func() {}
 
-// mapNames are the maps of the object, without .rodata.
+// mapNames lists the maps of the ELF object, except .rodata.
 var mapNames = []string{
 	shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6, shieldMapCidrV4, shieldMapCidrV6,
 	shieldMapCidrNear, shieldMapState, shieldMapCounters,
@@ -54,25 +54,25 @@ var mapNames = []string{
 	shieldMapKnownSenders, shieldMapUnlucky, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits,
 }
 
-// notPinned are the maps that each process makes anew: what they hold is worth nothing to the next one.
-var notPinned = []string{
+// unpinnedMaps lists the maps that each process recreates, because their contents are useless to the next process.
+var unpinnedMaps = []string{
 	shieldMapAdmission, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts, shieldMapSamples, shieldMapSamplesLost,
 	shieldMapKnownSenders, shieldMapUnlucky, shieldMapAnswering, shieldMapVisits, shieldMapKnocks, shieldMapWaits,
 }
 
-func isPinned(mapName string) bool { return !slices.Contains(notPinned, mapName) }
+func isPinned(mapName string) bool { return !slices.Contains(unpinnedMaps, mapName) }
 
 func genName(n int) string { return genPrefix + strconv.Itoa(n) }
 
-// genNumber returns the N of gen-N; false if the name is another one.
+// genNumber parses a name of the form gen-N and returns N. It returns false for any other name.
 func genNumber(name string) (int, bool) {
 	digits, ok := strings.CutPrefix(name, genPrefix)
 	n, err := strconv.Atoi(digits)
 	return n, ok && err == nil && n > 0 && genName(n) == name
 }
 
-// generations returns the numbers of the pinned generations, sorted.
-func generations(pins string) ([]int, error) {
+// listGenerations returns the sorted numbers of the pinned generations.
+func listGenerations(pins string) ([]int, error) {
 	entries, err := os.ReadDir(pins)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read pin directory: %w", err)
@@ -87,9 +87,9 @@ func generations(pins string) ([]int, error) {
 	return all, nil
 }
 
-// currentGeneration returns the number of the generation to go on with, 0 if none is pinned.
+// currentGeneration returns the number of the generation to continue with, or 0 if none is pinned.
 func currentGeneration(pins string) (int, error) {
-	all, err := generations(pins)
+	all, err := listGenerations(pins)
 	if err != nil || len(all) == 0 {
 		return 0, err
 	}
@@ -97,20 +97,20 @@ func currentGeneration(pins string) (int, error) {
 	if len(all) == 1 {
 		return newest, nil
 	}
-	links, err := linksByState(pins)
+	links, err := countHooksByMap(pins)
 	if err != nil {
 		return 0, err
 	}
 	for _, n := range slices.Backward(all) {
-		if links[stateID(filepath.Join(pins, genName(n)))] > 0 {
+		if links[stateMapID(filepath.Join(pins, genName(n)))] > 0 {
 			return n, nil
 		}
 	}
 	return newest, nil
 }
 
-// stateID returns the id of the state map that is pinned in dir. It is 0 if there is none: no map has that id.
-func stateID(dir string) ebpf.MapID {
+// stateMapID returns the ID of the state map that is pinned in dir. If there is none, it returns 0, which no map has.
+func stateMapID(dir string) ebpf.MapID {
 	m, err := ebpf.LoadPinnedMap(filepath.Join(dir, pinName(shieldMapState)), nil)
 	if err != nil {
 		return 0
@@ -123,9 +123,9 @@ func stateID(dir string) ebpf.MapID {
 	return id
 }
 
-// removeGenerations removes the pins of all generations but one.
-func removeGenerations(pins string, keep int) error {
-	all, err := generations(pins)
+// removeOtherGenerations removes the pins of all generations except keep.
+func removeOtherGenerations(pins string, keep int) error {
+	all, err := listGenerations(pins)
 	if err != nil {
 		return err
 	}
@@ -140,8 +140,8 @@ func removeGenerations(pins string, keep int) error {
 	return nil
 }
 
-// removeGeneration removes the pins of a generation, and their directory, whatever that is called. Pins that are not ours
-// stay, and so does the directory then.
+// removeGeneration removes the pins of a generation and their directory, which may have any name. It leaves foreign
+// pins in place, and in that case also the directory.
 func removeGeneration(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -150,7 +150,7 @@ func removeGeneration(dir string) error {
 	if err != nil {
 		return fmt.Errorf("remove generation: %w", err)
 	}
-	// The state map goes first. Without it nobody takes the rest for a whole generation.
+	// Remove the state map first, so that the remaining pins cannot be mistaken for a complete generation.
 	slices.SortFunc(entries, func(a, b os.DirEntry) int {
 		if a.Name() == pinName(shieldMapState) {
 			return -1
@@ -166,7 +166,7 @@ func removeGeneration(dir string) error {
 		if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
 			return fmt.Errorf("remove generation: %w", err)
 		}
-		step()
+		testHookStep()
 	}
 	if left {
 		return nil
@@ -177,18 +177,18 @@ func removeGeneration(dir string) error {
 	return nil
 }
 
-// isGenPin says whether mxshield gives this name to a pin of a generation.
+// isGenPin reports whether name is one that mxshield uses for a pin in a generation directory.
 func isGenPin(name string) bool {
-	name = strings.TrimPrefix(name, newPrefix)
-	return objectNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool { return isPinned(m) && pinName(m) == name })
+	name = strings.TrimPrefix(name, tempPinPrefix)
+	return programNames[name] != "" || slices.ContainsFunc(mapNames, func(m string) bool { return isPinned(m) && pinName(m) == name })
 }
 
-// pin returns the path of a pin.
-func (g *generation) pin(name string) string { return filepath.Join(g.dir, name) }
+// pinPath returns the path of one of the generation's pins.
+func (g *generation) pinPath(name string) string { return filepath.Join(g.dir, name) }
 
-// pinAll pins a complete generation: first under another name, which then becomes gen-N in one step.
+// pinAll pins a complete generation in a temporary directory and then atomically renames that to gen-N.
 func (g *generation) pinAll() (err error) {
-	tmp := filepath.Join(filepath.Dir(g.dir), newPrefix+genName(g.n))
+	tmp := filepath.Join(filepath.Dir(g.dir), tempPinPrefix+genName(g.number))
 	if err := errors.Join(removeGeneration(tmp), removeGeneration(g.dir)); err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (g *generation) pinAll() (err error) {
 			_ = removeGeneration(tmp)
 		}
 	}()
-	step()
+	testHookStep()
 	for name, m := range g.maps {
 		if !isPinned(name) {
 			continue
@@ -208,31 +208,31 @@ func (g *generation) pinAll() (err error) {
 		if err := pinMap(m, filepath.Join(tmp, pinName(name))); err != nil {
 			return err
 		}
-		step()
+		testHookStep()
 	}
 	for pin, prog := range g.progs {
-		if err := replacePin(prog, filepath.Join(tmp, pin)); err != nil {
+		if err := replaceProgramPin(prog, filepath.Join(tmp, pin)); err != nil {
 			return err
 		}
-		step()
+		testHookStep()
 	}
 	if err := os.Rename(tmp, g.dir); err != nil {
 		return fmt.Errorf("pin generation: %w", err)
 	}
-	step()
+	testHookStep()
 	return nil
 }
 
-// replacePins pins what this process has made anew for a pinned generation.
+// replacePins replaces the pins of the objects that this process recreated for an already pinned generation.
 func (g *generation) replacePins() error {
-	err := replaceMapPin(g.maps[shieldMapSeen], g.pin(pinName(shieldMapSeen)))
+	err := replaceMapPin(g.maps[shieldMapSeen], g.pinPath(pinName(shieldMapSeen)))
 	for pin, prog := range g.progs {
-		err = errors.Join(err, replacePin(prog, g.pin(pin)))
+		err = errors.Join(err, replaceProgramPin(prog, g.pinPath(pin)))
 	}
 	return err
 }
 
-// pinMissing pins again what is not pinned any more: somebody may have purged the pins while the agent runs.
+// pinMissing restores missing pins, because an operator may have purged them while the agent was running.
 func (g *generation) pinMissing() error {
 	if err := os.MkdirAll(filepath.Dir(g.dir), 0o700); err != nil {
 		return fmt.Errorf("make pin directory: %w", err)
@@ -245,15 +245,15 @@ func (g *generation) pinMissing() error {
 		return g.pinAll()
 	}
 	for name, m := range g.maps {
-		if path := g.pin(pinName(name)); isPinned(name) && isMissing(path) {
+		if path := g.pinPath(pinName(name)); isPinned(name) && isMissing(path) {
 			if err := pinMap(m, path); err != nil {
 				return err
 			}
 		}
 	}
 	for pin, prog := range g.progs {
-		if path := g.pin(pin); isMissing(path) {
-			if err := replacePin(prog, path); err != nil {
+		if path := g.pinPath(pin); isMissing(path) {
+			if err := replaceProgramPin(prog, path); err != nil {
 				return err
 			}
 		}
@@ -261,16 +261,16 @@ func (g *generation) pinMissing() error {
 	return nil
 }
 
-// exact returns one of the two exact tables.
-func (g *generation) exact(v4 bool) *exactTable {
+// exactTableFor returns the exact table of one address family.
+func (g *generation) exactTableFor(v4 bool) *exactTable {
 	if v4 {
 		return g.v4
 	}
 	return g.v6
 }
 
-// mapMemory maps an array map into this process. The programs see every store at once.
-func mapMemory(m *ebpf.Map, name string) ([]byte, error) {
+// mmapArray maps an array map into this process's memory. Stores are immediately visible to the BPF programs.
+func mmapArray(m *ebpf.Map, name string) ([]byte, error) {
 	size := int(m.MaxEntries()) * int(m.ValueSize())
 	page := os.Getpagesize()
 	mem, err := unix.Mmap(m.FD(), 0, (size+page-1)/page*page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
@@ -280,42 +280,42 @@ func mapMemory(m *ebpf.Map, name string) ([]byte, error) {
 	return mem, nil
 }
 
-// mapTables maps the tables that are written as memory.
-func (g *generation) mapTables() error {
+// mmapTables memory-maps the tables that the agent writes directly.
+func (g *generation) mmapTables() error {
 	at := map[string]unsafe.Pointer{}
 	for _, name := range []string{shieldMapState, shieldMapCidrNear, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
-		mem, err := mapMemory(g.maps[name], name)
+		mem, err := mmapArray(g.maps[name], name)
 		if err != nil {
 			return err
 		}
-		g.mapped = append(g.mapped, mem)
+		g.mappings = append(g.mappings, mem)
 		at[name] = unsafe.Pointer(&mem[0])
 	}
 	g.state = (*shieldStateValue)(at[shieldMapState])
-	g.near = unsafe.Slice((*uint64)(at[shieldMapCidrNear]), g.maps[shieldMapCidrNear].MaxEntries())
+	g.cidrBitmap = unsafe.Slice((*uint64)(at[shieldMapCidrNear]), g.maps[shieldMapCidrNear].MaxEntries())
 	lines4, lines6 := g.maps[shieldMapExactV4].MaxEntries(), g.maps[shieldMapExactV6].MaxEntries()
 	g.v4 = &exactTable{
-		v4:    unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
-		bloom: unsafe.Slice((*uint64)(at[shieldMapBloomV4]), lines4),
-		moves: &g.state.Moves,
+		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
+		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV4]), lines4),
+		moveCounter: &g.state.Moves,
 	}
 	g.v6 = &exactTable{
-		v6:    unsafe.Slice((*shieldLineV6)(at[shieldMapExactV6]), lines6),
-		bloom: unsafe.Slice((*uint64)(at[shieldMapBloomV6]), lines6),
-		moves: &g.state.Moves,
+		v6:          unsafe.Slice((*shieldLineV6)(at[shieldMapExactV6]), lines6),
+		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV6]), lines6),
+		moveCounter: &g.state.Moves,
 	}
 	return nil
 }
 
-// close gives back the memory, the programs and the maps. Maps that are also in keep stay open.
+// close unmaps the memory and closes the programs and maps, except for the maps that are also in keep.
 func (g *generation) close(keep map[string]*ebpf.Map) {
 	if g == nil {
 		return
 	}
-	for _, mem := range g.mapped {
+	for _, mem := range g.mappings {
 		_ = unix.Munmap(mem)
 	}
-	g.mapped, g.v4, g.v6, g.near, g.state = nil, nil, nil, nil, nil
+	g.mappings, g.v4, g.v6, g.cidrBitmap, g.state = nil, nil, nil, nil, nil
 	g.progs.close()
 	for name, m := range g.maps {
 		if keep[name] != m {

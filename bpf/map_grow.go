@@ -8,69 +8,69 @@ import (
 	"time"
 )
 
-// The exact tables change their size by getting a new generation, see map_generation.go.
+// An exact table is resized by creating a new generation; see map_generation.go.
 
-// withRoom runs a change of the tables. If the exact table has no room for p, it makes room and runs the change again.
-func (s *Shield) withRoom(p netip.Prefix, change func(t *tables) error) error {
+// withGrowth applies a change to the tables. If the exact table has no room for p, it grows the table and retries.
+func (s *Shield) withGrowth(p netip.Prefix, change func(t *blockTables) error) error {
 	for try := 0; ; try++ {
 		err := s.withTables(change)
 		if !errors.Is(err, errNoRoom) || try == 8 {
 			return err
 		}
 		if err := s.grow(p.Addr().Is4(), 0); err != nil {
-			return cannotGrow(err)
+			return growError(err)
 		}
 	}
 }
 
-func cannotGrow(err error) error {
-	return hint(fmt.Errorf("%w: it cannot grow: %w", ErrFull, err), "let blocks end earlier")
+func growError(err error) error {
+	return withHint(fmt.Errorf("%w: it cannot grow: %w", ErrFull, err), "let blocks end earlier")
 }
 
-// grow makes an exact table larger if it is full, or if so many entries are known to come. If it is not full, an insert
-// has found no room between other entries: then the table gets other seeds and keeps its size.
+// grow enlarges an exact table if it is full or must hold the given number of entries. Otherwise an insert has failed
+// because of hash collisions, and the table is rebuilt at the same size with new seeds.
 func (s *Shield) grow(v4 bool, entries int) error {
 	return s.rebuild(v4, func(x *exactTable) int { return grownCapacity(x, entries, s.tables.maxExact) })
 }
 
-// rebuild replaces an exact table by one of another capacity, or of the same with other seeds. It asks next for the
-// capacity while nobody else can write; 0 means that the table stays as it is.
+// rebuild replaces an exact table with a copy that has new seeds. It calls next, with all writers locked out, to get
+// the new capacity. A capacity of 0 leaves the table unchanged.
 func (s *Shield) rebuild(v4 bool, next func(x *exactTable) int) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
-	return s.withTables(func(t *tables) error {
+	return s.withTables(func(t *blockTables) error {
 		old := t.gen
-		capacity := next(old.exact(v4))
+		capacity := next(old.exactTableFor(v4))
 		if capacity == 0 {
 			return nil
 		}
-		g, err := s.builder.successor(old, v4, capacity)
+		g, err := s.builder.nextGeneration(old, v4, capacity)
 		if err != nil {
 			return err
 		}
-		if err := s.builder.replace(old, g); err != nil {
+		if err := s.builder.switchGeneration(old, g); err != nil {
 			g.close(old.maps)
 			return err
 		}
 		t.gen = g
-		g.exact(v4).takeDrops(old.exact(v4))
+		g.exactTableFor(v4).mergeDrops(old.exactTableFor(v4))
 		old.close(g.maps)
 		return nil
 	})
 }
 
-// grownCapacity is the capacity that a table should have next, if so many entries are known to come.
-func grownCapacity(x *exactTable, entries, most int) int {
+// grownCapacity returns the next capacity of a table that must hold the given number of entries.
+func grownCapacity(x *exactTable, entries, limit int) int {
 	c := x.capacity()
-	if max(x.used+1, entries) <= c {
+	if max(x.entryCount+1, entries) <= c {
 		return c
 	}
-	return max(c, min(max(nextCapacity(c), entries), most))
+	return max(c, min(max(nextCapacity(c), entries), limit))
 }
 
-// nextCapacity is the step by which a table grows. A small table costs little memory. It takes large steps, so that
-// programs are loaded and entries copied less often. A large table must not be mostly empty: 10 million IPv4 entries
-// are to fit into 200 MB.
+// nextCapacity returns the capacity after one growth step. Small tables use little memory, so they grow in large steps,
+// which reduces program loads and copying. Large tables grow in small steps, so that 10 million IPv4 entries fit into
+// 200 MB.
 func nextCapacity(c int) int {
 	switch {
 	case c < 1<<19:
@@ -81,23 +81,23 @@ func nextCapacity(c int) int {
 	return c + c/4
 }
 
-// trimAfter is how long a table must have been mostly empty before it is made smaller. A list that is read anew fills it
-// again before that, and so does an agent that starts without its state file.
-const trimAfter = 10 * time.Minute
+// shrinkDelay is how long a table must be mostly empty before it shrinks. A reloaded list refills the table sooner than
+// that, as does an agent that starts without its state file.
+const shrinkDelay = 10 * time.Minute
 
-// trim makes tables smaller that are mostly empty after a wave of blocks. That frees memory, and the filter lies in fewer
-// cache lines.
-func (s *Shield) trim(now time.Time) {
+// shrinkTables shrinks the exact tables that are mostly empty after a wave of blocks. This frees memory, and the Bloom
+// filter occupies fewer cache lines.
+func (s *Shield) shrinkTables(now time.Time) {
 	for i, v4 := range []bool{true, false} {
 		isDue := false
-		_ = s.withTables(func(t *tables) error {
+		_ = s.withTables(func(t *blockTables) error {
 			switch {
-			case trimmedCapacity(t.gen.exact(v4), t.maxExact) == 0:
-				t.roomy[i] = time.Time{}
-			case t.roomy[i].IsZero():
-				t.roomy[i] = now
+			case shrunkCapacity(t.gen.exactTableFor(v4), t.maxExact) == 0:
+				t.sparseSince[i] = time.Time{}
+			case t.sparseSince[i].IsZero():
+				t.sparseSince[i] = now
 			default:
-				isDue = now.Sub(t.roomy[i]) >= trimAfter
+				isDue = now.Sub(t.sparseSince[i]) >= shrinkDelay
 			}
 			return nil
 		})
@@ -106,8 +106,8 @@ func (s *Shield) trim(now time.Time) {
 		}
 		was, smaller := 0, 0
 		err := s.rebuild(v4, func(x *exactTable) int {
-			was, smaller = x.capacity(), trimmedCapacity(x, s.tables.maxExact)
-			s.tables.roomy[i] = time.Time{} // if it fails, it is tried again after as long
+			was, smaller = x.capacity(), shrunkCapacity(x, s.tables.maxExact)
+			s.tables.sparseSince[i] = time.Time{} // after a failure, wait shrinkDelay before retrying
 			return smaller
 		})
 		switch {
@@ -120,11 +120,11 @@ func (s *Shield) trim(now time.Time) {
 	}
 }
 
-// trimmedCapacity is the capacity that a mostly empty table should have, 0 if it is not mostly empty. It is twice what
-// is used, and at most a quarter of what there is. So a trimmed table grows only after its entries have doubled, and is
-// trimmed again only after three quarters of them have gone.
-func trimmedCapacity(x *exactTable, most int) int {
-	c := max(2*x.used, min(firstCapacity, most))
+// shrunkCapacity returns the new capacity for a mostly empty table, or 0 if the table should not shrink. The result is
+// twice the number of entries and at most a quarter of the current capacity. A table that has shrunk therefore grows
+// only after its entries have doubled, and shrinks again only after three quarters of them are removed.
+func shrunkCapacity(x *exactTable, limit int) int {
+	c := max(2*x.entryCount, min(initialCapacity, limit))
 	if 4*c > x.capacity() {
 		return 0
 	}

@@ -7,34 +7,34 @@ import (
 	"net/netip"
 )
 
-// Prefixes and the keys that the tables have for them. Keys are in network order, as in the packet.
+// This file converts between prefixes and map keys. Keys are in network order, as in the packet.
 
-// isExactSize says whether blocks of this size belong into an exact table.
+// isExactSize reports whether p is an IPv4 /32 or an IPv6 /64, the sizes that the exact tables hold.
 func isExactSize(p netip.Prefix) bool {
 	return p.Addr().Is4() && p.Bits() == 32 || p.Addr().Is6() && p.Bits() == 64
 }
 
-// isLonger says whether p is a part of a /64.
-func isLonger(p netip.Prefix) bool { return p.Addr().Is6() && p.Bits() > 64 }
+// isLongerThan64 reports whether p is an IPv6 prefix longer than /64.
+func isLongerThan64(p netip.Prefix) bool { return p.Addr().Is6() && p.Bits() > 64 }
 
-func net64(p netip.Prefix) netip.Prefix { return netip.PrefixFrom(p.Addr(), 64).Masked() }
+func enclosing64(p netip.Prefix) netip.Prefix { return netip.PrefixFrom(p.Addr(), 64).Masked() }
 
-// checkPrefix refuses a prefix that is not in its canonical form.
+// checkPrefix returns an error if p is not in canonical form.
 func checkPrefix(p netip.Prefix) error {
 	switch {
 	case p.Addr().Is4() && p.Bits() == 32:
-		return nil // nearly all
+		return nil // fast path for nearly all entries
 	case !p.IsValid():
-		return hint(errors.New("invalid prefix"), "give an address and a length, like 192.0.2.7/32 or 2001:db8::/64")
+		return withHint(errors.New("invalid prefix"), "give an address and a length, like 192.0.2.7/32 or 2001:db8::/64")
 	case p.Addr().Is4In6():
-		return hint(fmt.Errorf("prefix %s is an IPv4-mapped IPv6 prefix", p), "unmap it: packets carry the IPv4 address")
+		return withHint(fmt.Errorf("prefix %s is an IPv4-mapped IPv6 prefix", p), "unmap it: packets carry the IPv4 address")
 	case p.Masked() != p:
-		return hint(fmt.Errorf("prefix %s has host bits set", p), fmt.Sprintf("did you mean %s?", p.Masked()))
+		return withHint(fmt.Errorf("prefix %s has host bits set", p), fmt.Sprintf("did you mean %s?", p.Masked()))
 	}
 	return nil
 }
 
-// exactKey is for a prefix of an exact size.
+// exactKey returns the exact table key of an IPv4 /32 or IPv6 /64.
 func exactKey(p netip.Prefix) uint64 {
 	if p.Addr().Is4() {
 		a := p.Addr().As4()

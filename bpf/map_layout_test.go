@@ -10,8 +10,8 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// checkEnum compares the names of the C enum with the words of Go.
-func checkEnum(t *testing.T, spec *ebpf.CollectionSpec) {
+// checkReasonEnum compares the names in the C enum with the strings of Reason.
+func checkReasonEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 	t.Helper()
 	var enum *btf.Enum
 	if err := spec.Types.TypeByName("reason", &enum); err != nil {
@@ -22,7 +22,7 @@ func checkEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 			continue
 		}
 		if got := Reason(v.Value).String(); got != strings.ToLower(v.Name) {
-			t.Errorf("C says %s, Go says %s", v.Name, got)
+			t.Errorf("C name is %s, Go name is %s", v.Name, got)
 		}
 	}
 	if n := len(enum.Values) - 1; n != reasonCount {
@@ -30,8 +30,8 @@ func checkEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 	}
 }
 
-// What Go writes is what C reads: sizes of the shared structs.
-func TestLayout(t *testing.T) {
+// The structs that Go and C share must have the same sizes.
+func TestGoStructsMatchCLayout(t *testing.T) {
 	spec, err := loadShield()
 	if err != nil {
 		t.Fatal(err)
@@ -61,12 +61,12 @@ func TestLayout(t *testing.T) {
 	if got, want := spec.Variables[shieldVarClock].Size(), uint32(unsafe.Sizeof(shieldClock{})); got != want {
 		t.Errorf("clock: %d bytes, want %d", got, want)
 	}
-	if got := spec.Maps[shieldMapCidrNear].MaxEntries; got != nearV4Words+nearV6Words {
-		t.Errorf("cidr_near: %d words, want %d", got, nearV4Words+nearV6Words)
+	if got := spec.Maps[shieldMapCidrNear].MaxEntries; got != bitmapV4Words+bitmapV6Words {
+		t.Errorf("cidr_near: %d words, want %d", got, bitmapV4Words+bitmapV6Words)
 	}
 	for name := range spec.Maps {
 		if !strings.HasPrefix(name, ".") && !slices.Contains(mapNames, name) {
-			t.Errorf("map %s is in no generation", name)
+			t.Errorf("map %s is missing from mapNames", name)
 		}
 	}
 }

@@ -11,64 +11,64 @@ import (
 	"time"
 )
 
-// Scopes say which ports an entry closes. Each closes the ports of those before it, too. Scope 0 is a hole: the addresses
-// pass although a wider prefix is blocked.
+// A scope selects the ports that an entry blocks. Each scope includes the ports of the lower ones. Scope 0 makes the
+// entry an exception: its addresses pass although a wider prefix is blocked.
 const (
-	ScopeMX         uint8 = 1 // the mx ports
-	ScopeSubmission uint8 = 2 // the submission ports
-	ScopeAll        uint8 = 3 // the mailbox ports, and so all
+	ScopeMX         uint8 = 1 // blocks the MX ports
+	ScopeSubmission uint8 = 2 // also blocks the submission ports
+	ScopeAll        uint8 = 3 // also blocks the mailbox ports (IMAP, POP3)
 )
 
-// ErrFull is returned by Set when the table has no room.
+// ErrFull is returned by Set when the table is full.
 var ErrFull = errors.New("table is full")
 
-// Rule is an entry as the kernel has it.
+// Rule is a blocklist entry as stored in the kernel.
 type Rule struct {
 	Prefix netip.Prefix
-	Scope  uint8     // 0 is a hole
-	Until  time.Time // zero: no end
-	Drops  uint64    // packets dropped because of it
+	Scope  uint8     // 0 marks an exception to a wider block
+	Until  time.Time // expiry; the zero time means never
+	Drops  uint64    // number of packets that this entry has dropped
 }
 
-// tables is the writer of the block tables, with the bookkeeping that it needs. Its methods are called with the lock of
-// the Shield held.
+// blockTables writes the blocklist to the BPF maps and keeps the necessary bookkeeping. Its methods are called with
+// Shield.mu held.
 //
-// Blocks of an IPv4 /32 or an IPv6 /64 are nearly all there are. They are in the exact tables. All other blocks, and
-// all holes, are in the CIDR tables, which are tries. The programs ask the exact table first, and it would hide longer
-// prefixes inside a /64. So a /64 with something longer inside is in the trie, for as long as that is there.
+// Nearly all blocks are IPv4 /32s or IPv6 /64s, which are stored in the exact tables. All other blocks and all
+// exceptions are stored in the CIDR tables, which are LPM tries. The programs check the exact table first, where a /64
+// would hide longer prefixes inside it. A /64 is therefore kept in the trie while it contains a longer prefix.
 //
-// When an entry moves from one table to the other, it is written at the new place before it is deleted at the old one.
-// So a blocked source stays blocked. The number of drops is read and written with it, and drops in the microseconds
-// between are not counted. The same is true when Set changes a CIDR.
-type tables struct {
+// An entry that moves between tables is written to the new table before it is deleted from the old one, so a blocked
+// source stays blocked. Its drop count is copied, and drops in the microseconds between the read and the write are
+// lost. The same applies when Set updates a CIDR.
+type blockTables struct {
 	log      *slog.Logger
 	jiffies  *jiffyClock
-	maxExact int // entries that an exact table may grow to
+	maxExact int // maximum number of entries per exact table
 
-	gen       *generation             // changed only with attachMu held, too
-	cidrs     cidrSet                 // what the tries hold
-	carried   map[netip.Prefix]uint64 // drops of exact entries that their counters no longer hold
-	collected time.Time               // when the counters were last emptied into carried
-	clock     int64                   // wall time minus jiffies, in ns, with which the entries were written
-	roomy     [2]time.Time            // since when exact_v4 and exact_v6 are mostly empty; zero: they are not
+	gen           *generation             // current generation; changing it also requires attachMu
+	cidrs         cidrSet                 // prefixes in the tries
+	overflowDrops map[netip.Prefix]uint64 // drop counts drained from the 32-bit counters of exact entries
+	lastCollected time.Time               // when the counters were last drained into overflowDrops
+	clockOffset   int64                   // wall time minus jiffies, in ns, used to write the entries
+	sparseSince   [2]time.Time            // when exact_v4 and exact_v6 became mostly empty, or zero
 }
 
-func newTables(o Options, jiffies *jiffyClock) tables {
-	return tables{
+func newBlockTables(o Options, jiffies *jiffyClock) blockTables {
+	return blockTables{
 		log: o.Log, jiffies: jiffies, maxExact: o.MaxExact,
-		cidrs: newCIDRSet(), carried: map[netip.Prefix]uint64{}, collected: time.Now(),
+		cidrs: newCIDRSet(), overflowDrops: map[netip.Prefix]uint64{}, lastCollected: time.Now(),
 	}
 }
 
-// entry is what a table says about a prefix.
+// entry is the value that a table stores for a prefix.
 type entry struct {
-	word  uint32 // end and scope, see c/maps.h
-	drops uint64
+	expiryAndScope uint32 // packed expiry and scope; see c/maps.h
+	drops          uint64
 }
 
-func (e entry) scope() uint8 { return uint8(e.word) & ScopeAll }
+func (e entry) scope() uint8 { return uint8(e.expiryAndScope) & ScopeAll }
 
-// errNoRoom says that the exact table must be rebuilt before the entry fits in.
+// errNoRoom means that the exact table must be rebuilt before the entry can be inserted.
 var errNoRoom = errors.New("no room in the exact table")
 
 func checkEntry(p netip.Prefix, scope uint8) error {
@@ -78,19 +78,19 @@ func checkEntry(p netip.Prefix, scope uint8) error {
 	return checkPrefix(p)
 }
 
-// word packs the end and the scope of an entry, see c/maps.h.
-func (t *tables) word(scope uint8, until time.Time) uint32 {
-	return t.jiffies.toUnits(until, t.clock)<<timeShift | uint32(scope)
+// packWord packs the expiry and the scope of an entry; see c/maps.h.
+func (t *blockTables) packWord(scope uint8, until time.Time) uint32 {
+	return t.jiffies.toUnits(until, t.clockOffset)<<timeShift | uint32(scope)
 }
 
-// rule is what people see of an entry that was written with this clock. It needs no lock.
-func (t *tables) rule(p netip.Prefix, e entry, clock int64) Rule {
-	return Rule{Prefix: p, Scope: e.scope(), Until: t.jiffies.toWall(e.word>>timeShift, clock), Drops: e.drops}
+// toRule converts an entry that was written with the given clock offset to a Rule. It needs no lock.
+func (t *blockTables) toRule(p netip.Prefix, e entry, clock int64) Rule {
+	return Rule{Prefix: p, Scope: e.scope(), Until: t.jiffies.toWall(e.expiryAndScope>>timeShift, clock), Drops: e.drops}
 }
 
-// set writes an entry into the table where it belongs.
-func (t *tables) set(p netip.Prefix, word uint32) error {
-	e := entry{word: word}
+// set writes an entry to the appropriate table, moving it from the other table if necessary.
+func (t *blockTables) set(p netip.Prefix, word uint32) error {
+	e := entry{expiryAndScope: word}
 	inCIDRs := t.cidrs.has(p)
 	if inCIDRs {
 		old, _, err := t.getCIDR(p)
@@ -100,13 +100,13 @@ func (t *tables) set(p netip.Prefix, word uint32) error {
 		e.drops = old.drops
 	}
 	if !isExactSize(p) {
-		if isLonger(p) && !inCIDRs {
+		if isLongerThan64(p) && !inCIDRs {
 			return t.setInside64(p, e)
 		}
 		return t.putCIDR(p, e)
 	}
 
-	if e.scope() == 0 || t.cidrs.longer[p] > 0 {
+	if e.scope() == 0 || t.cidrs.longerBy64[p] > 0 {
 		old, inExact := t.getExact(p)
 		e.drops += old.drops
 		if err := t.putCIDR(p, e); err != nil {
@@ -128,8 +128,8 @@ func (t *tables) set(p netip.Prefix, word uint32) error {
 }
 
 // setInside64 adds a prefix longer than /64. If its /64 is in the exact table, the /64 moves to the trie first.
-func (t *tables) setInside64(p netip.Prefix, e entry) error {
-	around := net64(p)
+func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
+	around := enclosing64(p)
 	old, inExact := t.getExact(around)
 	if inExact {
 		if err := t.putCIDR(around, old); err != nil {
@@ -137,7 +137,7 @@ func (t *tables) setInside64(p netip.Prefix, e entry) error {
 		}
 	}
 	if err := t.putCIDR(p, e); err != nil {
-		if inExact { // go back: the exact entry is still there and decides
+		if inExact { // roll back; the exact entry is still in effect
 			return errors.Join(err, t.deleteCIDR(around))
 		}
 		return err
@@ -148,7 +148,7 @@ func (t *tables) setInside64(p netip.Prefix, e entry) error {
 	return nil
 }
 
-func (t *tables) remove(p netip.Prefix) error {
+func (t *blockTables) remove(p netip.Prefix) error {
 	if isExactSize(p) {
 		t.deleteExact(p)
 	}
@@ -157,14 +157,14 @@ func (t *tables) remove(p netip.Prefix) error {
 			return err
 		}
 	}
-	if isLonger(p) && t.cidrs.longer[net64(p)] == 0 {
-		return t.moveBack(net64(p))
+	if isLongerThan64(p) && t.cidrs.longerBy64[enclosing64(p)] == 0 {
+		return t.moveToExact(enclosing64(p))
 	}
 	return nil
 }
 
-// moveBack moves a blocked /64 back to the exact table, after the last longer prefix inside it has gone.
-func (t *tables) moveBack(p netip.Prefix) error {
+// moveToExact moves a blocked /64 back to the exact table after the last longer prefix inside it was removed.
+func (t *blockTables) moveToExact(p netip.Prefix) error {
 	if !t.cidrs.has(p) {
 		return nil
 	}
@@ -174,7 +174,7 @@ func (t *tables) moveBack(p netip.Prefix) error {
 	}
 	if err := t.putExact(p, e); err != nil {
 		if errors.Is(err, ErrFull) {
-			return nil // the trie is slower, and as right
+			return nil // the entry stays in the trie, which is slower but equally correct
 		}
 		return err
 	}
@@ -182,12 +182,12 @@ func (t *tables) moveBack(p netip.Prefix) error {
 	return t.deleteCIDR(p)
 }
 
-// announceMove is called when an entry is in both tables and is about to leave the trie. A program may have looked into
-// the exact table before the entry came there. The new number makes it look again, see c/decide.h.
-func (t *tables) announceMove() { atomic.AddUint64(&t.gen.state.Moves, 1) }
+// announceMove increments the move counter while an entry is in both tables and is about to leave the trie. A program
+// that read the exact table before the entry arrived then retries its lookup; see c/blocklist.h.
+func (t *blockTables) announceMove() { atomic.AddUint64(&t.gen.state.Moves, 1) }
 
-// get returns the entry of exactly p, from whichever table it is in.
-func (t *tables) get(p netip.Prefix) (e entry, found bool, err error) {
+// get returns the entry for exactly p, from either table.
+func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 	if isExactSize(p) {
 		e, found = t.getExact(p)
 	}
@@ -197,36 +197,36 @@ func (t *tables) get(p netip.Prefix) (e entry, found bool, err error) {
 	return e, found, nil
 }
 
-// belongsIntoExact says that p belongs into the exact table, and that the tries hold nothing of it.
-func (t *tables) belongsIntoExact(p netip.Prefix, scope uint8) bool {
-	return isExactSize(p) && scope != 0 && (len(t.cidrs.all) == 0 || !t.cidrs.has(p) && t.cidrs.longer[p] == 0)
+// belongsInExact reports whether p belongs in the exact table and the tries hold neither p nor a longer prefix in it.
+func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
+	return isExactSize(p) && scope != 0 && (len(t.cidrs.prefixes) == 0 || !t.cidrs.has(p) && t.cidrs.longerBy64[p] == 0)
 }
 
-// takeOver makes the bookkeeping from the tables of an earlier process. It also mends what is left when that process was
-// killed in the middle of a move: the same prefix in both tables.
-func (t *tables) takeOver() error {
-	if t.clock = t.gen.state.Clock; t.clock == 0 {
+// restore rebuilds the bookkeeping from the maps of an earlier process. It also repairs prefixes that are in both
+// tables because that process was killed during a move.
+func (t *blockTables) restore() error {
+	if t.clockOffset = t.gen.state.Clock; t.clockOffset == 0 {
 		var err error
-		if t.clock, err = t.jiffies.wallMinusJiffies(); err != nil {
+		if t.clockOffset, err = t.jiffies.measureOffset(); err != nil {
 			return err
 		}
-		atomic.StoreInt64(&t.gen.state.Clock, t.clock)
+		atomic.StoreInt64(&t.gen.state.Clock, t.clockOffset)
 	}
 	if err := t.readCIDRs(); err != nil {
 		return err
 	}
-	t.refreshNear()
-	t.tellCIDRs()
+	t.rebuildBitmap()
+	t.storeCIDRCounts()
 
-	for p := range t.cidrs.all {
+	for p := range t.cidrs.prefixes {
 		if isExactSize(p) {
-			if err := t.mend(p); err != nil {
+			if err := t.repairDuplicate(p); err != nil {
 				return fmt.Errorf("mend %s: %w", p, err)
 			}
 		}
 	}
-	// A longer prefix was set, and its /64 is still in the exact table.
-	for p := range t.cidrs.longer {
+	// Move each /64 that contains a longer prefix but is still in the exact table.
+	for p := range t.cidrs.longerBy64 {
 		e, found := t.getExact(p)
 		if !found {
 			continue
@@ -239,8 +239,8 @@ func (t *tables) takeOver() error {
 	return nil
 }
 
-// readCIDRs notes what the tries hold.
-func (t *tables) readCIDRs() error {
+// readCIDRs loads the prefixes in the tries into t.cidrs.
+func (t *blockTables) readCIDRs() error {
 	var v shieldCidrValue
 	var k4 shieldCidrV4Key
 	it := t.gen.maps[shieldMapCidrV4].Iterate()
@@ -261,15 +261,15 @@ func (t *tables) readCIDRs() error {
 	return nil
 }
 
-// mend leaves a prefix of an exact size, which is in a trie, in one table only. Which of two entries is the newer one
-// is not known, and the agent sets all entries again after its start. Until then a hole wins, so that nobody is blocked
-// by mistake, and a /64 stays in the trie if something longer is inside it.
-func (t *tables) mend(p netip.Prefix) error {
+// repairDuplicate ensures that a /32 or /64 found in a trie is in only one table. It is unknown which of two copies is
+// newer, but the agent rewrites all entries after it starts. Until then an exception wins, to avoid false positives,
+// and a /64 stays in the trie if it contains a longer prefix.
+func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	e, _, err := t.getCIDR(p)
 	if err != nil {
 		return err
 	}
-	if e.scope() == 0 || t.cidrs.longer[p] > 0 {
+	if e.scope() == 0 || t.cidrs.longerBy64[p] > 0 {
 		t.deleteExact(p)
 		return nil
 	}
@@ -277,51 +277,51 @@ func (t *tables) mend(p netip.Prefix) error {
 		t.announceMove()
 		return t.deleteCIDR(p)
 	}
-	if err := t.moveBack(p); !errors.Is(err, errNoRoom) {
+	if err := t.moveToExact(p); !errors.Is(err, errNoRoom) {
 		return err
 	}
-	return nil // the trie is as right
+	return nil // the entry can stay in the trie
 }
 
-// exactCopy is an entry of an exact table as it was at one moment.
-type exactCopy struct {
-	key   uint64
-	word  uint32
-	drops uint32
+// exactEntrySnapshot is a snapshot of one entry of an exact table.
+type exactEntrySnapshot struct {
+	key            uint64
+	expiryAndScope uint32
+	drops          uint32
 }
 
-// contents is a copy of what the tables hold. Entries move about in an exact table, so a walk without the lock would miss
-// some. The copy takes 16 bytes for each exact entry.
-type contents struct {
-	v4, v6  []exactCopy
-	carried map[netip.Prefix]uint64
-	cidrs   []netip.Prefix
-	clock   int64
+// tableSnapshot is a copy of the tables' contents. Entries move within an exact table, so iterating over it without the
+// lock would miss some. The copy takes 16 bytes per exact entry.
+type tableSnapshot struct {
+	v4, v6        []exactEntrySnapshot
+	overflowDrops map[netip.Prefix]uint64
+	cidrs         []netip.Prefix
+	clockOffset   int64
 }
 
-func (t *tables) snapshot() contents {
-	entries := func(x *exactTable) []exactCopy {
-		all := make([]exactCopy, 0, x.used)
-		x.each(func(line, slot int, key uint64, word uint32) {
-			all = append(all, exactCopy{key, word, atomic.LoadUint32(x.drops(line, slot))})
+func (t *blockTables) snapshot() tableSnapshot {
+	entries := func(x *exactTable) []exactEntrySnapshot {
+		all := make([]exactEntrySnapshot, 0, x.entryCount)
+		x.forEach(func(line, slot int, key uint64, word uint32) {
+			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(x.drops(line, slot))})
 		})
 		return all
 	}
-	return contents{
+	return tableSnapshot{
 		v4: entries(t.gen.v4), v6: entries(t.gen.v6),
-		carried: maps.Clone(t.carried), cidrs: slices.Collect(maps.Keys(t.cidrs.all)), clock: t.clock,
+		overflowDrops: maps.Clone(t.overflowDrops), cidrs: slices.Collect(maps.Keys(t.cidrs.prefixes)), clockOffset: t.clockOffset,
 	}
 }
 
-// eachExact calls f with the exact entries until f returns false, which it returns then.
-func (c *contents) eachExact(f func(p netip.Prefix, e entry) bool) bool {
+// forEachExact calls f for each exact entry. It stops and returns false if f returns false.
+func (c *tableSnapshot) forEachExact(f func(p netip.Prefix, e entry) bool) bool {
 	for _, e := range c.v4 {
-		if p := exactV4Prefix(uint32(e.key)); !f(p, entry{e.word, uint64(e.drops) + c.carried[p]}) {
+		if p := exactV4Prefix(uint32(e.key)); !f(p, entry{e.expiryAndScope, uint64(e.drops) + c.overflowDrops[p]}) {
 			return false
 		}
 	}
 	for _, e := range c.v6 {
-		if p := exactV6Prefix(e.key); !f(p, entry{e.word, uint64(e.drops) + c.carried[p]}) {
+		if p := exactV6Prefix(e.key); !f(p, entry{e.expiryAndScope, uint64(e.drops) + c.overflowDrops[p]}) {
 			return false
 		}
 	}

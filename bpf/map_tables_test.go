@@ -17,16 +17,16 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// The Sink that the agent's block table writes to; it is declared there, and must fit.
+// Shield must implement the Sink interface of the agent's block table.
 var _ interface {
 	Set(p netip.Prefix, scope uint8, until time.Time) error
 	Remove(p netip.Prefix) error
 } = (*Shield)(nil)
 
-// model is the contract in its plainest form: the longest prefix that contains an address decides.
-type model map[netip.Prefix]uint8
+// prefixModel is the simplest model of the blocklist: the longest prefix that contains an address decides.
+type prefixModel map[netip.Prefix]uint8
 
-func (m model) decide(a netip.Addr) (scope uint8) {
+func (m prefixModel) matchingScope(a netip.Addr) (scope uint8) {
 	best := -1
 	for p, s := range m {
 		if p.Contains(a) && p.Bits() > best {
@@ -36,7 +36,7 @@ func (m model) decide(a netip.Addr) (scope uint8) {
 	return scope
 }
 
-// Prefixes from a small part of the space, so that they nest.
+// randomPrefix returns a prefix from a small address range, so that prefixes often nest.
 func randomPrefix(r *rand.Rand) netip.Prefix {
 	if r.IntN(2) == 0 {
 		a := [4]byte{198, 18, byte(r.IntN(2)), byte(r.IntN(4) * 37)}
@@ -50,13 +50,13 @@ func randomPrefix(r *rand.Rand) netip.Prefix {
 
 func TestLongestPrefixDecides(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
-	l := newLab(t, nil)
+	l := newVerdictFixture(t, nil)
 	s := l.shield
-	m := model{}
+	m := prefixModel{}
 	untils := map[netip.Prefix]time.Time{}
 	drops := map[netip.Prefix]uint64{}
 	steps := 1000
-	if long() {
+	if longTests() {
 		steps = 30_000
 	}
 	for step := range steps {
@@ -72,7 +72,7 @@ func TestLongestPrefixDecides(t *testing.T) {
 			scope := uint8(r.IntN(4))
 			until := time.Time{}
 			if r.IntN(2) == 0 {
-				until = future.Add(time.Duration(r.IntN(1e9)))
+				until = futureTime.Add(time.Duration(r.IntN(1e9)))
 			}
 			if err := s.Set(p, scope, until); err != nil {
 				t.Fatal(err)
@@ -80,12 +80,12 @@ func TestLongestPrefixDecides(t *testing.T) {
 			m[p], untils[p] = scope, until
 		}
 
-		// What a packet gets, from some address, on each port.
+		// Check the verdict for random addresses on each port.
 		for range 2 {
 			a := randomPrefix(r).Addr()
 			for _, port := range []uint16{25, 587, 143} {
 				got, _ := l.run(t, "xdp", frame{src: a.String(), port: port}.bytes())
-				want := m.decide(a) >= labPorts[port]
+				want := m.matchingScope(a) >= testPorts[port]
 				if got.Drop() != want {
 					t.Fatalf("step %d: %s to %d: %s, the model drops: %v\n%v", step, a, port, got, want, m)
 				}
@@ -119,7 +119,7 @@ func TestLongestPrefixDecides(t *testing.T) {
 		}
 		for p, scope := range m {
 			got := have[p]
-			if got.Scope != scope || !sameUntil(s, got.Until, untils[p]) || got.Drops != drops[p] {
+			if got.Scope != scope || !expiryMatches(s, got.Until, untils[p]) || got.Drops != drops[p] {
 				t.Fatalf("step %d: %+v; want scope %d until %s drops %d", step, got, scope, untils[p], drops[p])
 			}
 			one, ok, err := s.Lookup(p)
@@ -133,48 +133,48 @@ func TestLongestPrefixDecides(t *testing.T) {
 				t.Fatalf("step %d: Lookup(%s) = %v, %v", step, p, ok, err)
 			}
 		}
-		checkPlaces(t, s)
+		checkTablePlacement(t, s)
 	}
 
-	// The next process sees the same, to the unit.
-	before := collect(t, s)
+	// After a restart, the rules must be exactly the same.
+	before := collectRules(t, s)
 	opts := s.builder.opts
 	s.Close()
-	again := openTest(t, opts)
-	if after := collect(t, again); !maps.Equal(before, after) {
+	again := openTestShield(t, opts)
+	if after := collectRules(t, again); !maps.Equal(before, after) {
 		t.Errorf("after a restart the rules are %v, were %v", after, before)
 	}
-	if !maps.Equal(again.tables.cidrs.longer, s.tables.cidrs.longer) || !maps.Equal(again.tables.cidrs.all, s.tables.cidrs.all) || again.tables.cidrs.v4 != s.tables.cidrs.v4 {
-		t.Error("the bookkeeping is not what it was")
+	if !maps.Equal(again.tables.cidrs.longerBy64, s.tables.cidrs.longerBy64) || !maps.Equal(again.tables.cidrs.prefixes, s.tables.cidrs.prefixes) || again.tables.cidrs.countV4 != s.tables.cidrs.countV4 {
+		t.Error("the CIDR bookkeeping differs after a restart")
 	}
 	for p := range m {
 		if err := again.Remove(p); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if left := collect(t, again); len(left) != 0 {
+	if left := collectRules(t, again); len(left) != 0 {
 		t.Errorf("left after removing all: %v", left)
 	}
 	var st shieldStateValue
 	if err := again.tables.gen.maps[shieldMapState].Lookup(uint32(0), &st); err != nil || st.CidrsV4 != 0 || st.CidrsV6 != 0 {
-		t.Errorf("state says %+v, %v", st, err)
+		t.Errorf("state map is %+v, %v; want no CIDRs", st, err)
 	}
 }
 
-// unit is what times in the kernel are rounded up to.
-func unit(s *Shield) time.Duration {
+// clockUnit returns the duration to which the kernel's expiry times are rounded up.
+func clockUnit(s *Shield) time.Duration {
 	return time.Duration(uint64(time.Second) << s.jiffies.shift / s.jiffies.hz)
 }
 
-// sameUntil says whether an end that was read back is what was set: the same, or less than a unit later.
-func sameUntil(s *Shield, got, set time.Time) bool {
+// expiryMatches reports whether an expiry that was read back equals the one that was set, rounded up to a clock unit.
+func expiryMatches(s *Shield, got, set time.Time) bool {
 	if got.IsZero() || set.IsZero() {
 		return got.IsZero() == set.IsZero()
 	}
-	return !got.Before(set) && got.Sub(set) < unit(s)
+	return !got.Before(set) && got.Sub(set) < clockUnit(s)
 }
 
-func collect(t testing.TB, s *Shield) map[netip.Prefix]Rule {
+func collectRules(t testing.TB, s *Shield) map[netip.Prefix]Rule {
 	t.Helper()
 	all := map[netip.Prefix]Rule{}
 	if err := s.Each(func(r Rule) bool { all[r.Prefix] = r; return true }); err != nil {
@@ -183,10 +183,10 @@ func collect(t testing.TB, s *Shield) map[netip.Prefix]Rule {
 	return all
 }
 
-// checkPlaces: blocks of an exact size are in the hash unless something longer needs them in the trie.
-func checkPlaces(t *testing.T, s *Shield) {
+// checkTablePlacement checks that each /32 or /64 block is in the exact table, unless it contains a longer prefix.
+func checkTablePlacement(t *testing.T, s *Shield) {
 	t.Helper()
-	for p := range collect(t, s) {
+	for p := range collectRules(t, s) {
 		if !isExactSize(p) {
 			continue
 		}
@@ -194,10 +194,10 @@ func checkPlaces(t *testing.T, s *Shield) {
 		if inExact == s.tables.cidrs.has(p) {
 			t.Errorf("%s: in exact table %v, in CIDR table %v", p, inExact, s.tables.cidrs.has(p))
 		}
-		if inExact && (s.tables.cidrs.longer[p] > 0 || e.scope() == 0) {
-			t.Errorf("%s is in the exact table, with %d longer ones, scope %d", p, s.tables.cidrs.longer[p], e.scope())
+		if inExact && (s.tables.cidrs.longerBy64[p] > 0 || e.scope() == 0) {
+			t.Errorf("%s is in the exact table, with %d longer ones, scope %d", p, s.tables.cidrs.longerBy64[p], e.scope())
 		}
-		if !inExact && s.tables.cidrs.longer[p] == 0 {
+		if !inExact && s.tables.cidrs.longerBy64[p] == 0 {
 			if e, _, _ := s.tables.getCIDR(p); e.scope() != 0 {
 				t.Errorf("%s is in the CIDR table for no reason", p)
 			}
@@ -205,9 +205,9 @@ func checkPlaces(t *testing.T, s *Shield) {
 	}
 }
 
-// A blocked /64 stays blocked at every moment of its moves between the tables.
-func TestMoveHasNoGap(t *testing.T) {
-	l := newLab(t, nil)
+// A blocked /64 stays blocked throughout its moves between the tables.
+func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
+	l := newVerdictFixture(t, nil)
 	s := l.shield
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
 	hole := netip.MustParsePrefix("2001:db8:0:1::7/128")
@@ -231,10 +231,10 @@ func TestMoveHasNoGap(t *testing.T) {
 			}
 		}
 	}()
-	// Many runs per system call, so that runs meet every moment of a move. The counters tell of each.
+	// Run many packets per system call, so that they hit every phase of a move. The counters record each verdict.
 	const packets = 2_000_000
 	for range 40 {
-		if _, err := xdpOf(s).Run(&ebpf.RunOptions{Data: pkt, Repeat: packets / 40}); err != nil {
+		if _, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: pkt, Repeat: packets / 40}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -244,7 +244,7 @@ func TestMoveHasNoGap(t *testing.T) {
 	}
 	c, err := s.Counters()
 	must(t, err)
-	if c.Packets() < packets || c.Drops() != c.Packets() { // an interrupted system call runs some again
+	if c.Packets() < packets || c.Drops() != c.Packets() { // an interrupted system call repeats some packets
 		t.Errorf("%d of %d packets of the blocked /64 passed while the /64 was moved", c.Packets()-c.Drops(), c.Packets())
 	}
 	t.Logf("%d moves, %d drops from the exact table, %d from the trie", s.tables.gen.state.Moves, c[DropExact], c[DropCIDR])
@@ -253,9 +253,9 @@ func TestMoveHasNoGap(t *testing.T) {
 	}
 }
 
-// A kill in the middle of a move leaves the prefix in both tables.
-func TestRecoverHalfAMove(t *testing.T) {
-	l := newLab(t, nil)
+// Open repairs a prefix that a kill during a move left in both tables.
+func TestOpenRepairsInterruptedMove(t *testing.T) {
+	l := newVerdictFixture(t, nil)
 	s := l.shield
 	set := func(p string, scope uint8) {
 		t.Helper()
@@ -264,26 +264,26 @@ func TestRecoverHalfAMove(t *testing.T) {
 		}
 	}
 	set("2001:db8:0:1::/64", ScopeAll)
-	set("2001:db8:0:1::7/128", 0) // the /64 is in the trie now
+	set("2001:db8:0:1::7/128", 0) // moves the /64 to the trie
 	set("2001:db8:0:2::/64", ScopeAll)
 	set("198.18.0.1/32", 0)
-	e := entry{word: timeNoEnd<<timeShift | uint32(ScopeAll)}
+	e := entry{expiryAndScope: timeNoExpiry<<timeShift | uint32(ScopeAll)}
 	for _, err := range []error{
 		s.tables.putExact(netip.MustParsePrefix("2001:db8:0:1::/64"), e),
 		s.tables.putCIDR(netip.MustParsePrefix("2001:db8:0:2::/64"), e),
 		s.tables.putExact(netip.MustParsePrefix("198.18.0.1/32"), e),
-		// Put into the exact table before the longer one came; never moved.
+		// This /64 was not moved to the trie when the longer prefix was added.
 		s.tables.putExact(netip.MustParsePrefix("2001:db8:0:3::/64"), e),
-		s.tables.putCIDR(netip.MustParsePrefix("2001:db8:0:3::9/128"), entry{word: timeNoEnd << timeShift}),
+		s.tables.putCIDR(netip.MustParsePrefix("2001:db8:0:3::9/128"), entry{expiryAndScope: timeNoExpiry << timeShift}),
 	} {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	s.Close()
-	l.shield = openTest(t, s.builder.opts)
-	l.progs = map[string]*ebpf.Program{"xdp": xdpOf(l.shield)}
-	checkPlaces(t, l.shield)
+	l.shield = openTestShield(t, s.builder.opts)
+	l.progs = map[string]*ebpf.Program{"xdp": xdpProgram(l.shield)}
+	checkTablePlacement(t, l.shield)
 	for src, want := range map[string]Reason{
 		"2001:db8:0:1::1": DropCIDR, "2001:db8:0:1::7": PassHole, "2001:db8:0:2::1": DropExact, "198.18.0.1": PassHole,
 		"2001:db8:0:3::1": DropCIDR, "2001:db8:0:3::9": PassHole,
@@ -294,8 +294,8 @@ func TestRecoverHalfAMove(t *testing.T) {
 	}
 }
 
-func TestUntil(t *testing.T) {
-	l := newLab(t, nil)
+func TestBlockExpiresOnTime(t *testing.T) {
+	l := newVerdictFixture(t, nil)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	pkt := frame{src: "198.18.0.1", port: 25}.bytes()
 	for _, c := range []struct {
@@ -318,24 +318,24 @@ func TestUntil(t *testing.T) {
 		}
 	}
 
-	// Right within two seconds: it drops until then and passes soon after. The test moves the programs' clock, by the
-	// skew of the state that is there for this, over the end of an entry; and once the real clock has to do it.
+	// Expiry must be accurate to two seconds. The test first skews the programs' clock past an entry's expiry, and then
+	// checks a short block against the real clock.
 	until := time.Now().Add(time.Hour)
 	if err := l.shield.Set(p, ScopeMX, until); err != nil {
 		t.Fatal(err)
 	}
-	if r, _, _ := l.shield.Lookup(p); !sameUntil(l.shield, r.Until, until) {
-		t.Errorf("until %s is read back as %s", until, r.Until)
+	if r, _, _ := l.shield.Lookup(p); !expiryMatches(l.shield, r.Until, until) {
+		t.Errorf("expiry %s is read back as %s", until, r.Until)
 	}
 	skew := &l.shield.tables.gen.state.Skew
-	units := uint64(time.Hour / unit(l.shield))
+	units := uint64(time.Hour / clockUnit(l.shield))
 	atomic.StoreUint64(skew, units-2)
 	if got, _ := l.run(t, "xdp", pkt); got != DropExact {
-		t.Errorf("two units before the end: %s", got)
+		t.Errorf("two units before the expiry: %s", got)
 	}
 	atomic.StoreUint64(skew, units+2)
 	if got, _ := l.run(t, "xdp", pkt); got != PassExpired {
-		t.Errorf("two units after the end: %s", got)
+		t.Errorf("two units after the expiry: %s", got)
 	}
 	atomic.StoreUint64(skew, 0)
 
@@ -359,11 +359,11 @@ func TestUntil(t *testing.T) {
 	}
 }
 
-func TestClock(t *testing.T) {
+func TestClockConversionAndStepDetection(t *testing.T) {
 	const offset = 1_700_000_000_000_000_000
-	// By the source of the kernel: HZ -> shift.
+	// The table maps each HZ value to its expected shift.
 	for hz, shift := range map[uint64]uint32{100: 6, 128: 6, 250: 7, 300: 8, 500: 8, 600: 9, 750: 9, 1000: 9} {
-		c := &jiffyClock{hz: hz, shift: shiftFor(hz)}
+		c := &jiffyClock{hz: hz, shift: unitShift(hz)}
 		if c.shift != shift {
 			t.Errorf("HZ %d: shift %d, want %d", hz, c.shift, shift)
 		}
@@ -372,90 +372,91 @@ func TestClock(t *testing.T) {
 			t     time.Time
 			units uint32
 		}{
-			{time.Time{}, timeNoEnd},
+			{time.Time{}, timeNoExpiry},
 			{time.Unix(0, offset), 0},
 			{time.Unix(0, offset+1), 1},
 			{time.Unix(0, offset+int64(unit)), 1},
 			{time.Unix(0, offset+int64(unit)+1), 2},
 			{time.Unix(0, offset-5), 0},
 			{time.Unix(0, math.MinInt64), 0},
-			{time.Unix(0, math.MaxInt64), timeNoEnd - 1},
-			{time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), timeNoEnd - 1},
+			{time.Unix(0, math.MaxInt64), timeNoExpiry - 1},
+			{time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC), timeNoExpiry - 1},
 			{time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), 0},
 		} {
 			if got := c.toUnits(x.t, offset); got != x.units {
 				t.Errorf("HZ %d: toUnits(%s) = %d, want %d", hz, x.t, got, x.units)
 			}
 		}
-		if got := c.toUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != timeNoEnd-1 {
+		if got := c.toUnits(time.Unix(0, math.MaxInt64), math.MinInt64+1); got != timeNoExpiry-1 {
 			t.Errorf("HZ %d: an overflow gives %d", hz, got)
 		}
 		for range 1000 {
-			units := uint32(rand.Uint64N(timeNoEnd))
+			units := uint32(rand.Uint64N(timeNoExpiry))
 			if back := c.toUnits(c.toWall(units, offset), offset); back != units {
 				t.Fatalf("HZ %d: %d units come back as %d", hz, units, back)
 			}
 		}
-		if !c.toWall(timeNoEnd, offset).IsZero() {
-			t.Error("no end comes back as an end")
+		if !c.toWall(timeNoExpiry, offset).IsZero() {
+			t.Error("timeNoExpiry did not convert to the zero time")
 		}
-		// HZ is found from the uptime, before and after the low half of jiffies has wrapped, or said to be doubtful.
+		// HZ is derived from the uptime both before and after the low 32 bits of jiffies wrap. Near the wrap, the
+		// result must be flagged as unreliable.
 		for _, up := range []float64{1, 30, 200, 290, 300, 301, 400, 600, 86400, 1e8} {
 			j, ns := bootJiffies(hz)+uint64(up*float64(hz)), uint64(up*1e9)
-			got, doubt := hzByUptime(j, ns+200e6)
-			if sure := up < 50 || up > 550; sure != (doubt <= maxDoubt) {
-				t.Errorf("HZ %d after %.0f s: doubt %g", hz, up, doubt)
+			got, relErr := hzFromUptime(j, ns+200e6)
+			if sure := up < 50 || up > 550; sure != (relErr <= maxHZError) {
+				t.Errorf("HZ %d after %.0f s: relative error %g", hz, up, relErr)
 			}
-			if rounded := roundHZ(got, doubt); rounded != hz && doubt <= maxDoubt && (hz%50 == 0 || up > 86000) {
+			if rounded := roundHZ(got, relErr); rounded != hz && relErr <= maxHZError && (hz%50 == 0 || up > 86000) {
 				t.Errorf("HZ %d after %.0f s: %d (%g)", hz, up, rounded, got)
 			}
 		}
-		if got := roundHZ(float64(hz)*1.015, maxDoubt); hz%50 == 0 && got != hz {
-			t.Errorf("HZ %d, measured badly: %d", hz, got)
+		if got := roundHZ(float64(hz)*1.015, maxHZError); hz%50 == 0 && got != hz {
+			t.Errorf("HZ %d with a measurement error is rounded to %d", hz, got)
 		}
 	}
 
-	s := openTest(t, Options{})
+	s := openTestShield(t, Options{})
 	if j, mono, err := s.jiffies.read(); err != nil {
 		t.Error(err)
 	} else if up := float64(j-bootJiffies(s.jiffies.hz)) / float64(s.jiffies.hz); math.Abs(up-float64(mono)/1e9) > 5 {
 		t.Errorf("HZ %d: by jiffies the machine is up for %.1f s, by the clock for %.1f s", s.jiffies.hz, up, float64(mono)/1e9)
 	}
 	if s.ClockStepped() {
-		t.Error("the clock was stepped, says a fresh shield")
+		t.Error("a new shield reports a clock step")
 	}
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	if err := s.Set(p, ScopeMX, future); err != nil {
+	if err := s.Set(p, ScopeMX, futureTime); err != nil {
 		t.Fatal(err)
 	}
 	for _, step := range []time.Duration{time.Hour, -2 * time.Hour} {
-		was := s.tables.clock
-		if s.tables.setClock(was + int64(step)/int64(time.Hour)*int64(900*time.Millisecond)/2) {
-			t.Error("half a second is no step")
+		was := s.tables.clockOffset
+		if s.tables.updateClockOffset(was + int64(step)/int64(time.Hour)*int64(900*time.Millisecond)/2) {
+			t.Error("half a second was reported as a step")
 		}
-		if !s.tables.setClock(was + int64(step)) {
+		if !s.tables.updateClockOffset(was + int64(step)) {
 			t.Errorf("a step of %s was not seen", step)
 		}
-		if s.tables.setClock(was + int64(step)) {
+		if s.tables.updateClockOffset(was + int64(step)) {
 			t.Error("one step was seen twice")
 		}
 	}
-	if err := s.Set(p, ScopeMX, future); err != nil {
+	if err := s.Set(p, ScopeMX, futureTime); err != nil {
 		t.Fatal(err)
 	}
-	if r, _, _ := s.Lookup(p); !sameUntil(s, r.Until, future) {
-		t.Errorf("after the step: %s, want %s", r.Until, future)
+	if r, _, _ := s.Lookup(p); !expiryMatches(s, r.Until, futureTime) {
+		t.Errorf("after the step: %s, want %s", r.Until, futureTime)
 	}
-	// The clock was "stepped", or the machine suspended, while no agent ran: the next one sees it, once.
+	// A clock step or a suspend while no agent was running is reported once by the next agent.
 	s.Close()
-	s = openTest(t, s.builder.opts)
+	s = openTestShield(t, s.builder.opts)
 	if !s.ClockStepped() || s.ClockStepped() {
 		t.Error("a step between two processes must be reported once")
 	}
 }
 
-func TestBadPrefix(t *testing.T) {
-	s := openTest(t, Options{})
+func TestInvalidPrefixIsRejected(t *testing.T) {
+	s := openTestShield(t, Options{})
 	for _, p := range []netip.Prefix{
 		{},
 		netip.PrefixFrom(netip.MustParseAddr("192.0.2.1"), 33),
@@ -470,37 +471,37 @@ func TestBadPrefix(t *testing.T) {
 			t.Errorf("Set(%v) = %v", p, err)
 		}
 		if err := s.Remove(p); err == nil {
-			t.Errorf("Remove(%v) is no error", p)
+			t.Errorf("Remove(%v) succeeded, want an error", p)
 		}
 		if _, _, err := s.Lookup(p); err == nil {
-			t.Errorf("Lookup(%v) is no error", p)
+			t.Errorf("Lookup(%v) succeeded, want an error", p)
 		}
 	}
 	if err := s.Set(netip.MustParsePrefix("192.0.2.1/32"), 4, time.Time{}); err == nil {
-		t.Error("an unknown scope is no error")
+		t.Error("Set accepted an unknown scope")
 	}
 	if err := s.Remove(netip.MustParsePrefix("192.0.2.0/24")); err != nil {
 		t.Errorf("removing what is not set: %v", err)
 	}
-	if left := collect(t, s); len(left) != 0 {
-		t.Errorf("set after all: %v", left)
+	if left := collectRules(t, s); len(left) != 0 {
+		t.Errorf("invalid entries were stored: %v", left)
 	}
-	// The widest and the narrowest.
+	// The shortest and the longest prefixes are valid.
 	for _, p := range []string{"0.0.0.0/0", "::/0", "255.255.255.255/32", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff/128"} {
 		if err := s.Set(netip.MustParsePrefix(p), ScopeMX, time.Time{}); err != nil {
 			t.Error(err)
 		}
 	}
-	if n := len(collect(t, s)); n != 4 {
+	if n := len(collectRules(t, s)); n != 4 {
 		t.Errorf("%d of 4 extreme prefixes are there", n)
 	}
 }
 
-func TestFull(t *testing.T) {
-	s := openTest(t, Options{MaxExact: 4, MaxCIDRs: 4})
+func TestFullTableReturnsErrFull(t *testing.T) {
+	s := openTestShield(t, Options{MaxExact: 4, MaxCIDRs: 4})
 	fill := func(bits int, base string) error {
 		a := netip.MustParseAddr(base)
-		for range 64 { // a hash may take a few more than asked for
+		for range 64 { // a table may accept a few more entries than configured
 			if err := s.Set(netip.PrefixFrom(a, bits), ScopeMX, time.Time{}); err != nil {
 				return err
 			}
@@ -517,15 +518,15 @@ func TestFull(t *testing.T) {
 			t.Errorf("%s/%d: %v", base, bits, err)
 		}
 	}
-	// A longer prefix under an exact /64 needs two places in the full trie: all stays as it was.
-	before := collect(t, s)
+	// A longer prefix inside an exact /64 needs two slots in the full trie, so it must fail without changing anything.
+	before := collectRules(t, s)
 	if err := s.Set(netip.MustParsePrefix("2001:db8::7/128"), 0, time.Time{}); !errors.Is(err, ErrFull) {
 		t.Errorf("%v", err)
 	}
-	if !maps.Equal(before, collect(t, s)) {
+	if !maps.Equal(before, collectRules(t, s)) {
 		t.Error("a Set that failed changed something")
 	}
-	checkPlaces(t, s)
+	checkTablePlacement(t, s)
 	// Existing entries can be changed in a full table.
 	for p := range before {
 		if err := s.Set(p, ScopeAll, time.Time{}); err != nil {
@@ -534,9 +535,9 @@ func TestFull(t *testing.T) {
 	}
 }
 
-// Writing, reading and dropping at the same time: for the race detector, and for Each while the hash changes.
-func TestConcurrent(t *testing.T) {
-	l := newLab(t, nil)
+// This test exercises concurrent reads and writes for the race detector, and checks Each while the tables change.
+func TestConcurrentReadsAndWrites(t *testing.T) {
+	l := newVerdictFixture(t, nil)
 	s := l.shield
 	fixed := netip.MustParsePrefix("192.0.2.1/32")
 	if err := s.Set(fixed, ScopeMX, time.Time{}); err != nil {
@@ -567,7 +568,7 @@ func TestConcurrent(t *testing.T) {
 			t.Error(err)
 		}
 		if !slices.Contains(seen, fixed) {
-			t.Error("Each missed an entry that nobody touched")
+			t.Error("Each missed an unchanged entry")
 		}
 		if _, err := s.Counters(); err != nil {
 			t.Error(err)
@@ -580,19 +581,19 @@ func TestConcurrent(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	checkPlaces(t, s)
+	checkTablePlacement(t, s)
 	n := 0
 	if err := s.Each(func(Rule) bool { n++; return false }); err != nil || n != 1 {
 		t.Errorf("Each went on after false: %d, %v", n, err)
 	}
 }
 
-// The bitmap in front of the tries: bits of every CIDR are set, of any width, and go when the CIDRs do.
-func TestNear(t *testing.T) {
-	l := newLab(t, nil)
+// The CIDR bitmap has the right bits set for prefixes of any length, and they are cleared after a removal.
+func TestCIDRBitmapTracksPrefixes(t *testing.T) {
+	l := newVerdictFixture(t, nil)
 	s := l.shield
 	bitsSet := func() (n int) {
-		for _, w := range s.tables.gen.near {
+		for _, w := range s.tables.gen.cidrBitmap {
 			n += bits.OnesCount64(w)
 		}
 		return n
@@ -634,12 +635,12 @@ func TestNear(t *testing.T) {
 		if got, _ := l.run(t, "xdp", frame{src: c.in, port: 25}.bytes()); got != PassNotBlocked {
 			t.Errorf("%s after %s was removed: %s", c.in, p, got)
 		}
-		s.tables.refreshNear()
+		s.tables.rebuildBitmap()
 		if n := bitsSet(); n != 0 {
 			t.Errorf("%s leaves %d bits", p, n)
 		}
 	}
-	// Many come and go: stale bits do not pile up, those of the living stay.
+	// After many additions and removals, stale bits have not accumulated and live bits are still set.
 	stay := netip.MustParsePrefix("198.18.3.0/24")
 	must(t, s.Set(stay, ScopeAll, time.Time{}))
 	for i := range 1000 {
@@ -650,12 +651,12 @@ func TestNear(t *testing.T) {
 		t.Errorf("%d bits for one CIDR", n)
 	}
 	s.Close()
-	l.shield = openTest(t, s.builder.opts)
+	l.shield = openTestShield(t, s.builder.opts)
 	s = l.shield
 	if n := bitsSet(); n != 1 {
 		t.Errorf("%d bits for one CIDR after a restart", n)
 	}
-	l.progs = map[string]*ebpf.Program{"xdp": xdpOf(s)}
+	l.progs = map[string]*ebpf.Program{"xdp": xdpProgram(s)}
 	if got, _ := l.run(t, "xdp", frame{src: "198.18.3.7", port: 25}.bytes()); got != DropCIDR {
 		t.Errorf("after a restart: %s", got)
 	}

@@ -8,15 +8,14 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 )
 
-// Open loads the programs. It takes over the pinned tables, or makes and pins new ones. Entries of an earlier process
-// are there. Open attaches nothing, but interfaces that an earlier process has attached to stay shielded, by the new
-// programs.
+// Open loads the programs. It reuses the pinned tables, including the entries of an earlier process, or creates and
+// pins new ones. It does not attach to any interface, but existing attachments are switched to the new programs.
 func Open(opts Options) (_ *Shield, err error) {
 	opts = opts.withDefaults()
-	if err := opts.check(); err != nil {
+	if err := opts.validate(); err != nil {
 		return nil, fmt.Errorf("open shield: %w", err)
 	}
-	if err := checkKernelWidth(); err != nil {
+	if err := check64BitKernel(); err != nil {
 		return nil, err
 	}
 	if err := checkCapabilities(); err != nil {
@@ -26,7 +25,8 @@ func Open(opts Options) (_ *Shield, err error) {
 		return nil, err
 	}
 	if err := rlimit.RemoveMemlock(); err != nil {
-		// This needs CAP_SYS_RESOURCE. It matters before kernel 5.11 only: later ones charge the cgroup.
+		// Raising the limit requires CAP_SYS_RESOURCE. It matters only before Linux 5.11; later kernels charge the
+		// cgroup.
 		opts.Log.Debug("cannot raise the memlock limit, going on", "err", err)
 	}
 
@@ -44,23 +44,23 @@ func Open(opts Options) (_ *Shield, err error) {
 		return nil, err
 	}
 	if s.jiffies, err = openClock(object.Programs[shieldProgMxshieldClock]); err != nil {
-		return nil, notPermitted(err)
+		return nil, explainEPERM(err)
 	}
-	s.builder = builder{opts: opts, log: s.log, jiffies: s.jiffies, object: object}
-	s.tables = newTables(opts, s.jiffies)
-	s.interfaces = newInterfaces(opts, s.program)
+	s.builder = generationBuilder{opts: opts, log: s.log, jiffies: s.jiffies, object: object}
+	s.tables = newBlockTables(opts, s.jiffies)
+	s.interfaces = newInterfaceManager(opts, s.program)
 	if err := s.openTables(); err != nil {
-		return nil, notPermitted(err)
+		return nil, explainEPERM(err)
 	}
 	return s, nil
 }
 
-// program returns a program of the current generation. attachMu is held.
+// program returns a program of the current generation. The caller must hold attachMu.
 func (s *Shield) program(pin string) (*ebpf.Program, error) {
 	return s.builder.program(s.tables.gen, pin)
 }
 
-// openTables opens the generation to go on with, or makes the first one, and gives its programs to all links.
+// openTables opens the current generation, or creates the first one, and installs its programs on all links.
 func (s *Shield) openTables() error {
 	pins := s.builder.opts.Pins
 	n, err := currentGeneration(pins)
@@ -71,16 +71,16 @@ func (s *Shield) openTables() error {
 	if n > 0 {
 		g, err = s.builder.open(n)
 	} else {
-		c := min(firstCapacity, s.builder.opts.MaxExact)
+		c := min(initialCapacity, s.builder.opts.MaxExact)
 		g, err = s.builder.create(1, c, c, nil, nil)
 	}
 	if err != nil {
 		return err
 	}
 	s.tables.gen = g
-	atomic.StoreUint64(&g.state.Strangers.Mx.Until, 0) // an earlier agent's
+	atomic.StoreUint64(&g.state.Strangers.Mx.Until, 0) // ends the previous agent's admission control
 	atomic.StoreUint64(&g.state.Strangers.Submission.Until, 0)
-	if err := s.tables.takeOver(); err != nil {
+	if err := s.tables.restore(); err != nil {
 		return fmt.Errorf("recover tables: %w", err)
 	}
 	if s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps); err != nil {
@@ -97,11 +97,11 @@ func (s *Shield) openTables() error {
 	if err != nil {
 		return err
 	}
-	if err := s.builder.moveHooks(g); err != nil {
+	if err := s.builder.switchHooks(g); err != nil {
 		return err
 	}
-	if err := removeAnswer(pins); err != nil {
+	if err := detachResponder(pins); err != nil {
 		return err
 	}
-	return removeGenerations(pins, g.n)
+	return removeOtherGenerations(pins, g.number)
 }

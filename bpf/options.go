@@ -11,30 +11,30 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-const maxPorts = 16 // of all groups together: the program walks them
+const maxPorts = 16 // limit for all port groups together; the program searches them linearly
 
-// Options of Open. The zero value of a field means its default.
+// Options configures Open. A zero field selects its default.
 type Options struct {
-	Pins            string         // directory on a bpf file system; DefaultPins
-	Interfaces      []string       // names, globs, "auto"; {"auto"}
-	Attach          Mode           // Auto
-	MXPorts         []uint16       // {25}
-	SubmissionPorts []uint16       // {465, 587}
-	MailboxPorts    []uint16       // none; see [Shield.SetMailboxPorts]. All ports together: at most 16
+	Pins            string         // directory on a bpf file system; default DefaultPins
+	Interfaces      []string       // interface names, globs or "auto"; default "auto"
+	Attach          Mode           // attach mode; default Auto
+	MXPorts         []uint16       // ports for incoming mail; default 25
+	SubmissionPorts []uint16       // ports for mail submission; default 465 and 587
+	MailboxPorts    []uint16       // IMAP and POP3 ports; default none. At most 16 ports in all groups
 	Exempt          []netip.Prefix // local addresses whose ports are not protected; see [CheckExempt]
-	MaxExact        int            // how many entries each exact table, IPv4 and IPv6, may grow to; 1 << 24
-	MaxCIDRs        int            // how many entries each CIDR table has room for; 1 << 18
-	SYNPerSource    int            // new connections a second from one source; 0: no limit; see [CheckLimits]
-	SYNTotal        int            // new connections a second from all sources together; 0: no limit
-	Hold            bool           // hold first SYNs for as long as [Shield.HoldAlive] allows it
-	Flood           bool           // let [Shield.LetIn] keep strangers waiting
-	Answers         bool           // let [Shield.Invite] tell blocked sources why they are blocked
-	Chances         bool           // let [Shield.Chance] let known sources prove themselves although they are blocked
-	HoldBudget      int            // at most so many first SYNs a second are held, the others pass; 200
-	Log             *slog.Logger   // none
+	MaxExact        int            // maximum entries per exact table (IPv4, IPv6); default 1 << 24
+	MaxCIDRs        int            // capacity of each CIDR table; default 1 << 18
+	SYNPerSource    int            // new connections per second per source, or 0; see [CheckLimits]
+	SYNTotal        int            // new connections per second from all sources; 0 means no limit
+	Hold            bool           // enables the first-SYN delay; see [Shield.HoldAlive]
+	Flood           bool           // enables admission control; see [Shield.Admit]
+	Answers         bool           // enables redirection to the SMTP responder; see [Shield.Invite]
+	Chances         bool           // enables probe connections; see [Shield.AllowProbe]
+	HoldBudget      int            // maximum first SYNs held per second, the rest pass; default 200
+	Log             *slog.Logger   // logger; by default, log output is discarded
 }
 
-// withDefaults fills in the fields that are zero.
+// withDefaults returns o with the defaults applied to its zero fields.
 func (o Options) withDefaults() Options {
 	o.Pins = pinDir(o.Pins)
 	if len(o.Interfaces) == 0 {
@@ -64,10 +64,10 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// check says what is wrong with options that have their defaults.
-func (o Options) check() error {
+// validate checks options to which the defaults have been applied.
+func (o Options) validate() error {
 	if !slices.Contains(Modes, o.Attach) {
-		return hint(fmt.Errorf("unknown attach mode %q", o.Attach), "use auto, native, tcx, clsact or generic")
+		return withHint(fmt.Errorf("unknown attach mode %q", o.Attach), "use auto, native, tcx, clsact or generic")
 	}
 	if o.MaxExact < 0 || o.MaxCIDRs < 0 {
 		return errors.New("a table cannot have a negative size")
@@ -84,18 +84,18 @@ func (o Options) check() error {
 	return CheckLimits(o.SYNPerSource, o.SYNTotal)
 }
 
-// asksNew says whether the programs must look at every new connection.
-func (o *Options) asksNew() bool { return o.Hold || o.SYNPerSource > 0 || o.SYNTotal > 0 }
+// checksNewConnections reports whether the programs must inspect every new connection.
+func (o *Options) checksNewConnections() bool { return o.Hold || o.SYNPerSource > 0 || o.SYNTotal > 0 }
 
-// hasAllowed says whether the programs look into the list of [Shield.SetAllowed].
-func (o *Options) hasAllowed() bool { return o.asksNew() || o.Flood }
+// usesAllowlist reports whether the programs consult the allowlist of [Shield.SetAllowed].
+func (o *Options) usesAllowlist() bool { return o.checksNewConnections() || o.Flood }
 
-// portTable lays out the protected ports for the program.
+// portTable returns the protected ports in the layout that the programs expect.
 func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 	if n := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts); n > maxPorts {
 		return table, fmt.Errorf("%d ports are to be protected, at most %d can be", n, maxPorts)
 	} else if n == 0 {
-		return table, hint(errors.New("no port is to be protected"), "set ports: {mx: [25]}")
+		return table, withHint(errors.New("no port is to be protected"), "set ports: {mx: [25]}")
 	}
 	seen := map[uint16]bool{}
 	i := 0
@@ -108,7 +108,7 @@ func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 				return table, errors.New("port 0 cannot be protected")
 			}
 			if seen[port] {
-				return table, hint(fmt.Errorf("port %d is given twice", port), "a port is in one group: mx, submission or mailbox")
+				return table, withHint(fmt.Errorf("port %d is given twice", port), "a port is in one group: mx, submission or mailbox")
 			}
 			seen[port] = true
 			table[i] = shieldPort{Port: bits.ReverseBytes16(port), Scope: group.scope}
@@ -124,7 +124,7 @@ func setPorts(spec *ebpf.CollectionSpec, opts Options) error {
 	if err != nil {
 		return err
 	}
-	var bits uint64 // see maybe_protected() in c/classify.h
+	var bits uint64 // see maybe_protected() in c/ports.h
 	for _, p := range ports {
 		if p.Scope != 0 {
 			bits |= 1 << (p.Port >> 8 & 63)

@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// DefaultPins is the pin directory if Options name no other.
+	// DefaultPins is the default pin directory.
 	DefaultPins = "/sys/fs/bpf/mxshield"
 
-	newPrefix  = "new-" // of a pin that is about to replace another one
-	linkPrefix = "link-"
+	tempPinPrefix = "new-" // marks a temporary pin that is about to replace another
+	linkPinPrefix = "link-"
 
-	mendPins = "`mxshieldctl off --purge && mxshieldctl on` (blocks come back from the agent's state file)"
+	resetPinsHint = "`mxshieldctl off --purge && mxshieldctl on` (blocks come back from the agent's state file)"
 )
 
-// pinDir returns the pin directory in its one spelling: filters at clsact carry it in their names.
+// pinDir returns the canonical path of the pin directory. The names of clsact filters contain it, so it must be unique.
 func pinDir(pins string) string {
 	if pins == "" {
 		return DefaultPins
@@ -33,8 +33,8 @@ func pinDir(pins string) string {
 
 func pinName(mapName string) string { return strings.ReplaceAll(mapName, "_", "-") }
 
-// lockPins makes the pin directory if there is none, locks it, and removes what a killed process left half done. The lock
-// lasts until the file is closed. Two agents on one directory would spoil each other's bookkeeping.
+// lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The
+// lock is held until the file is closed. Two agents on one directory would corrupt each other's bookkeeping.
 func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	if err := os.MkdirAll(pins, 0o700); err != nil {
 		return nil, fmt.Errorf("make pin directory: %w", err)
@@ -50,7 +50,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	}()
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, hint(fmt.Errorf("lock %s: another agent uses it", pins),
+			return nil, withHint(fmt.Errorf("lock %s: another agent uses it", pins),
 				"stop the other mxshield-agent, or give this one its own pin directory")
 		}
 		return nil, fmt.Errorf("lock %s: %w", pins, err)
@@ -62,15 +62,15 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	for _, name := range names {
 		path := filepath.Join(pins, name)
 		switch {
-		case strings.HasPrefix(name, newPrefix+linkPrefix):
-			// Attach finds out which of the two links is in use.
-		case strings.HasPrefix(name, newPrefix):
+		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
+			// Keep temporary links. Attach determines which of the two links is in use.
+		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing a leftover pin", "pin", path)
 			if err := removeLeftover(path); err != nil {
 				return nil, fmt.Errorf("remove leftover pin: %w", err)
 			}
 		case name == "maps.debug" || name == "progs.debug":
-			// The kernel's own files, at the root of every bpf file system.
+			// The kernel creates these files at the root of every bpf file system.
 		case !IsPin(name):
 			log.Warn("there is an object in the pin directory that is not mxshield's; it is left alone", "pin", path)
 		}
@@ -78,21 +78,21 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	return dir, nil
 }
 
-// removeLeftover removes a pin, or a directory of pins, whose process died before it replaced another one.
+// removeLeftover removes a temporary pin or generation directory that a killed process left behind.
 func removeLeftover(path string) error {
-	if _, ok := genNumber(strings.TrimPrefix(filepath.Base(path), newPrefix)); ok {
+	if _, ok := genNumber(strings.TrimPrefix(filepath.Base(path), tempPinPrefix)); ok {
 		return removeGeneration(path)
 	}
 	return os.Remove(path)
 }
 
-// IsPin says whether mxshield gives this name to something in the pin directory.
+// IsPin reports whether name is one that mxshield uses in the pin directory.
 func IsPin(name string) bool {
 	_, gen := genNumber(name)
-	return gen || name == pinAnswer || strings.HasPrefix(name, linkPrefix) || strings.HasPrefix(name, newPrefix)
+	return gen || name == pinResponder || strings.HasPrefix(name, linkPinPrefix) || strings.HasPrefix(name, tempPinPrefix)
 }
 
-// pinMap pins a map that may be pinned elsewhere too. It pins a clone, which does not know of the other pin.
+// pinMap pins a map that may also be pinned elsewhere. It pins a clone, so that the other pin is not moved.
 func pinMap(m *ebpf.Map, path string) error {
 	clone, err := m.Clone()
 	if err != nil {
@@ -105,7 +105,7 @@ func pinMap(m *ebpf.Map, path string) error {
 	return nil
 }
 
-// replaceMapPin pins a map, and removes the pin that is there.
+// replaceMapPin pins a map, replacing any existing pin at path.
 func replaceMapPin(m *ebpf.Map, path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("pin map %s: %w", path, err)
@@ -113,10 +113,10 @@ func replaceMapPin(m *ebpf.Map, path string) error {
 	return pinMap(m, path)
 }
 
-// replacePin pins a program. If the path is taken, a reader finds either the old program or the new one.
-func replacePin(prog *ebpf.Program, path string) error {
+// replaceProgramPin pins a program, atomically replacing any existing pin at path.
+func replaceProgramPin(prog *ebpf.Program, path string) error {
 	dir, name := filepath.Split(path)
-	tmp := filepath.Join(dir, newPrefix+name)
+	tmp := filepath.Join(dir, tempPinPrefix+name)
 	clone, err := prog.Clone()
 	if err != nil {
 		return fmt.Errorf("pin %s: %w", path, err)

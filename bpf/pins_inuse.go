@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrInUse says that an agent is using the pins.
+// ErrInUse means that a running agent has locked the pin directory.
 var ErrInUse = errors.New("an agent is using these pins")
 
 // InUse returns ErrInUse, with a hint, if an agent is using a pin directory. It returns nil if none does, or if there
@@ -22,9 +22,9 @@ func InUse(pins string) error {
 	if err != nil {
 		return fmt.Errorf("open pin directory: %w", err)
 	}
-	defer dir.Close() // and with it the lock
+	defer dir.Close() // also releases the lock
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-		return hint(fmt.Errorf("%s: %w", pins, ErrInUse), "stop the other mxshield-agent, or give this one its own pin directory")
+		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), "stop the other mxshield-agent, or give this one its own pin directory")
 	}
 	return nil
 }

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// TestPinned ends blocks beside a Shield that does nothing, as an agent that hangs.
-func TestPinned(t *testing.T) {
+// Pinned can unblock sources while an idle Shield is open, as with a hung agent.
+func TestPinnedUnblocksWithoutAgent(t *testing.T) {
 	until := time.Now().Add(time.Hour)
 	pins := testPins(t)
-	l := newLabWith(t, Options{Pins: pins}, []Rule{
+	l := newVerdictFixtureWith(t, Options{Pins: pins}, []Rule{
 		rule("198.18.0.1/32", ScopeMX, until), rule("198.18.0.2/32", ScopeMX, until), rule("198.18.1.0/24", ScopeMX, time.Time{}),
 		rule("2001:db8:1::/64", ScopeMX, until), rule("2001:db8:2::/64", ScopeMX, until), rule("2001:db8:3::/48", ScopeMX, until),
 	})
@@ -41,7 +41,7 @@ func TestPinned(t *testing.T) {
 	drops(false, "198.18.0.1", "2001:db8:1::7")
 	drops(true, "198.18.0.2", "198.18.1.7", "2001:db8:2::7", "2001:db8:3::7")
 
-	// A hole in a CIDR; and the /64 of an address that is let in.
+	// Pass adds an exception to a CIDR, and unblocks the whole /64 for a single IPv6 address.
 	for _, prefix := range []string{"198.18.1.7/32", "2001:db8:2::7/128", "2001:db8:3:1::/64"} {
 		must(t, p.Pass(netip.MustParsePrefix(prefix), until))
 	}
@@ -51,14 +51,14 @@ func TestPinned(t *testing.T) {
 	must(t, p.End(netip.MustParsePrefix("198.18.1.0/24")))
 	drops(false, "198.18.1.8")
 
-	// The agent goes on: what it says counts again.
+	// When the agent resumes, its writes take effect again.
 	must(t, l.shield.Set(netip.MustParsePrefix("198.18.0.1/32"), ScopeMX, until))
 	must(t, l.shield.Set(netip.MustParsePrefix("198.18.1.0/24"), ScopeMX, until))
 	drops(true, "198.18.0.1", "198.18.1.8")
 }
 
-func TestPinnedNothing(t *testing.T) {
-	needKernel(t)
+func TestOpenPinnedFailsWithoutPins(t *testing.T) {
+	requireBPF(t)
 	if _, err := OpenPinned(filepath.Join(bpffs, "mxshield-test-none")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("without pins: %v", err)
 	}

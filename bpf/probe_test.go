@@ -10,54 +10,54 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// TestChance: of a blocked source that has a chance one connection passes, from its SYN to its end, and no other one.
-func TestChance(t *testing.T) {
+// A probe lets exactly one connection of a blocked source pass, from its SYN to its FIN.
+func TestProbeAllowsOneConnection(t *testing.T) {
 	for _, prog := range []string{"xdp", "tc", "ip"} {
 		for _, src := range []string{"198.18.0.1", "198.18.1.1", "2001:db8:0:1::9", "2001:db8:1::9"} {
 			t.Run(prog+" "+src, func(t *testing.T) {
-				l := newAdmitLab(t, Options{Chances: true}, labRules).only(prog)
-				v := &visitor{l, prog, src, 40001}
-				other := &visitor{l, prog, src, 40002}
-				blocked := v.sends(t, tcpSYN)
+				l := newAdmissionFixture(t, Options{Chances: true}, testRules).onlyProgram(prog)
+				v := &blockedClient{l, prog, src, 40001}
+				other := &blockedClient{l, prog, src, 40002}
+				blocked := v.send(t, tcpSYN)
 				must(t, l.shield.Chance(v.peer().Addr(), time.Minute))
-				v.want(t, tcpSYN, blocked) // no agent looks after it
+				v.expectVerdict(t, tcpSYN, blocked) // dropped without the agent's heartbeat
 				must(t, l.shield.Answering(time.Now().Add(30*time.Second)))
-				other.want(t, tcpACK, blocked) // no SYN came yet
-				if yes, err := l.shield.Taken(v.peer().Addr()); yes || err != nil {
-					t.Errorf("taken before: %v, %v", yes, err)
+				other.expectVerdict(t, tcpACK, blocked) // no SYN has been sent yet
+				if found, err := l.shield.Taken(v.peer().Addr()); found || err != nil {
+					t.Errorf("ProbeUsed before the SYN = %v, %v", found, err)
 				}
-				none := &visitor{l, prog, src, 0}
-				none.want(t, tcpSYN, blocked) // 0 stands for "not taken yet"
-				none.want(t, tcpACK, blocked)
-				v.want(t, tcpSYN, PassHole)
-				other.want(t, tcpSYN, blocked)
-				if yes, err := l.shield.Taken(v.peer().Addr()); !yes || err != nil {
-					t.Errorf("taken after: %v, %v", yes, err)
+				none := &blockedClient{l, prog, src, 0}
+				none.expectVerdict(t, tcpSYN, blocked) // port 0 marks an unused probe and must not match
+				none.expectVerdict(t, tcpACK, blocked)
+				v.expectVerdict(t, tcpSYN, PassHole)
+				other.expectVerdict(t, tcpSYN, blocked)
+				if found, err := l.shield.Taken(v.peer().Addr()); !found || err != nil {
+					t.Errorf("ProbeUsed after the SYN = %v, %v", found, err)
 				}
-				v.want(t, tcpSYN, PassHole) // the answer was lost
-				v.want(t, tcpACK, PassHole)
-				other.want(t, tcpACK, blocked)
-				v.want(t, tcpACK|tcpFIN, PassHole)
+				v.expectVerdict(t, tcpSYN, PassHole) // retransmission after a lost SYN-ACK
+				v.expectVerdict(t, tcpACK, PassHole)
+				other.expectVerdict(t, tcpACK, blocked)
+				v.expectVerdict(t, tcpACK|tcpFIN, PassHole)
 				must(t, l.shield.Ignore(v.peer().Addr(), time.Hour))
-				v.want(t, tcpACK, blocked)
-				v.want(t, tcpSYN, blocked)
+				v.expectVerdict(t, tcpACK, blocked)
+				v.expectVerdict(t, tcpSYN, blocked)
 				must(t, l.shield.Chance(v.peer().Addr(), time.Second))
-				l.sleep(2 * l.model.hz)
-				v.want(t, tcpSYN, blocked) // it was over
-				if l.run(t, prog, syn("192.0.2.1")); l.shield.AnswerAt(nil, nil) == nil {
-					t.Error("without Answers it tells why")
+				l.advanceClock(2 * l.model.hz)
+				v.expectVerdict(t, tcpSYN, blocked) // the probe has expired
+				if l.run(t, prog, synPacket("192.0.2.1")); l.shield.AnswerAt(nil, nil) == nil {
+					t.Error("AnswerAt succeeded without Options.Answers")
 				}
 			})
 		}
 	}
 }
 
-// TestChanceOnTheWire: of a hundred connections at one time one reaches the mail server.
-func TestChanceOnTheWire(t *testing.T) {
-	st := newStreet(t, Options{Chances: true})
-	must(t, st.s.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, future))
-	must(t, st.s.Answering(time.Now().Add(time.Minute)))
-	must(t, st.s.Chance(netip.MustParseAddr(attackerIP), time.Minute))
+// Of a hundred simultaneous connections, exactly one reaches the MTA.
+func TestProbeAllowsOneOfManyConcurrentConnections(t *testing.T) {
+	st := newTCPTestbed(t, Options{Chances: true})
+	must(t, st.shield.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, futureTime))
+	must(t, st.shield.Answering(time.Now().Add(time.Minute)))
+	must(t, st.shield.Chance(netip.MustParseAddr(attackerIP), time.Minute))
 	var all sync.WaitGroup
 	var mu sync.Mutex
 	served := 0
@@ -83,15 +83,16 @@ func TestChanceOnTheWire(t *testing.T) {
 	}
 }
 
-// BenchmarkChances measures a dropped SYN: without chances, with them while nobody has one, and while another source has one. In turns, so that the ratio counts.
+// BenchmarkChances measures a dropped SYN with probes disabled, enabled but unused, and in use by another source. The
+// measurements are interleaved, so that their ratios are meaningful.
 func BenchmarkChances(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	names := []string{"off", "nobody", "other"}
 	took := map[string]time.Duration{}
-	labs := map[string]*admitLab{}
+	labs := map[string]*admissionFixture{}
 	for _, n := range names {
-		labs[n] = newAdmitLab(b, Options{Chances: n != "off"}, labRules).only("xdp")
+		labs[n] = newAdmissionFixture(b, Options{Chances: n != "off"}, testRules).onlyProgram("xdp")
 	}
 	must(b, labs["other"].shield.Chance(netip.MustParseAddr("198.18.0.1"), time.Hour))
 	for range b.N {
@@ -100,7 +101,7 @@ func BenchmarkChances(b *testing.B) {
 				must(b, labs[n].shield.Answering(time.Now().Add(30*time.Second)))
 			}
 			start := threadTime(b)
-			_, err := labs[n].progs["xdp"].Run(&ebpf.RunOptions{Data: syn("198.18.0.2"), Repeat: 300_000})
+			_, err := labs[n].progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: 300_000})
 			must(b, err)
 			took[n] += threadTime(b) - start
 		}

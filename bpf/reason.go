@@ -6,8 +6,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// Reason says why a packet passed or was dropped. Every packet is counted under exactly one reason. The list of them is
-// in c/reason.h.
+// Reason is the reason why a packet passed or was dropped. Every packet is counted under exactly one reason. c/reason.h
+// describes them.
 type Reason uint32
 
 const (
@@ -60,7 +60,7 @@ var reasonNames = [reasonCount]string{
 	PassAnswered:      "pass_answered",
 }
 
-// String returns the word used in JSON, metrics and logs.
+// String returns the name of the reason as used in JSON, metrics and logs.
 func (r Reason) String() string {
 	if int(r) < len(reasonNames) {
 		return reasonNames[r]
@@ -77,12 +77,13 @@ func (r Reason) Drop() bool {
 	return false
 }
 
-// Counters are packets by [Reason], since the maps were made (they outlive agent and program). Index by Reason:
+// Counters holds the number of packets per [Reason] since the maps were created. The counts survive restarts of the
+// agent. The index is the Reason:
 //
 //	for i, n := range c { fmt.Println(bpf.Reason(i), n) }
 type Counters [reasonCount]uint64
 
-// Drops is the number of packets dropped.
+// Drops returns the number of dropped packets.
 func (c Counters) Drops() (n uint64) {
 	for r, v := range c {
 		if Reason(r).Drop() {
@@ -92,7 +93,7 @@ func (c Counters) Drops() (n uint64) {
 	return n
 }
 
-// Packets is the number of packets seen.
+// Packets returns the total number of packets.
 func (c Counters) Packets() (n uint64) {
 	for _, v := range c {
 		n += v

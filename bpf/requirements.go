@@ -12,15 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrPermission is in the errors of a process that lacks a right.
+// ErrPermission is wrapped by errors that result from missing privileges.
 var ErrPermission = errors.New("permission denied")
 
-// CheckHost returns the reasons why this process could not load the programs and pin them to the directory pins. It changes nothing.
+// CheckHost returns the reasons why this process could not load the programs and pin them to the directory pins. It
+// changes nothing.
 func CheckHost(pins string) []error {
-	return slices.DeleteFunc([]error{checkKernelWidth(), checkCapabilities(), checkBPFFS(pins)}, func(err error) bool { return err == nil })
+	return slices.DeleteFunc([]error{check64BitKernel(), checkCapabilities(), checkBPFFS(pins)}, func(err error) bool { return err == nil })
 }
 
-// checkCapabilities names the capabilities this process lacks for loading and attaching.
+// checkCapabilities returns an error that names the capabilities this process lacks to load and attach programs.
 func checkCapabilities() error {
 	hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
@@ -29,7 +30,7 @@ func checkCapabilities() error {
 	}
 	has := func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 }
 	var missing []string
-	// CAP_SYS_ADMIN contains CAP_BPF and CAP_PERFMON, but not CAP_NET_ADMIN.
+	// CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, but not CAP_NET_ADMIN.
 	for _, c := range []struct {
 		name     string
 		bit      int
@@ -50,14 +51,14 @@ func checkCapabilities() error {
 	if err != nil {
 		self = "PROGRAM"
 	}
-	return hint(fmt.Errorf("load BPF programs: %w: this process lacks %s", ErrPermission, strings.Join(missing, ", ")),
+	return withHint(fmt.Errorf("load BPF programs: %w: this process lacks %s", ErrPermission, strings.Join(missing, ", ")),
 		fmt.Sprintf("run as root, or in the systemd unit set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON, "+
 			"or `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", self))
 }
 
-// checkKernelWidth refuses 32-bit kernels. There the programs would read an entry in two steps, the address and the
-// end, and might get halves of two different entries. A 32-bit agent on a 64-bit kernel works.
-func checkKernelWidth() error {
+// check64BitKernel rejects 32-bit kernels. On them the programs would read the address and the expiry of an entry in
+// two steps, and could combine halves of different entries. A 32-bit agent on a 64-bit kernel works.
+func check64BitKernel() error {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return fmt.Errorf("ask the kernel for its name: %w", err)
@@ -66,16 +67,16 @@ func checkKernelWidth() error {
 }
 
 func checkMachine(machine string) error {
-	// 32-bit kernels say i386 to i686, armv5tel to armv7l, mips or mipsel. armv8l is a 64-bit kernel that speaks to a
-	// 32-bit program.
+	// 32-bit kernels report i386 to i686, armv5tel to armv7l, mips or mipsel. A 64-bit kernel reports armv8l to a
+	// 32-bit process.
 	if ok, err := regexp.MatchString(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`, machine); !ok {
 		return err
 	}
-	return hint(fmt.Errorf("load BPF programs: this kernel has 32 bits (%s), and 64 are needed", machine),
+	return withHint(fmt.Errorf("load BPF programs: this kernel has 32 bits (%s), and 64 are needed", machine),
 		"install a 64-bit kernel; with dry_run: true, and as `mxshield-agent replay`, the agent works on this one, and drops nothing")
 }
 
-// checkBPFFS returns an error unless dir is, or would be made, on a bpf file system.
+// checkBPFFS returns an error unless dir, or its nearest existing ancestor, is on a bpf file system.
 func checkBPFFS(dir string) error {
 	if !filepath.IsAbs(dir) {
 		return fmt.Errorf("pin to %q: not an absolute path", dir)
@@ -91,19 +92,19 @@ func checkBPFFS(dir string) error {
 		if err != nil {
 			return fmt.Errorf("pin to %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
 		}
-		if uint32(st.Type) == unix.BPF_FS_MAGIC { // on 32-bit hosts the field is signed
+		if uint32(st.Type) == unix.BPF_FS_MAGIC { // the conversion is needed because the field is signed on 32-bit hosts
 			return nil
 		}
-		return hint(fmt.Errorf("pin to %s: %s is not on a bpf file system", dir, at),
+		return withHint(fmt.Errorf("pin to %s: %s is not on a bpf file system", dir, at),
 			"`mount -t bpf bpf /sys/fs/bpf`, or in the systemd unit RequiresMountsFor=/sys/fs/bpf")
 	}
 }
 
-// notPermitted explains EPERM. The kernel has more reasons for it than missing capabilities.
-func notPermitted(err error) error {
+// explainEPERM adds a hint to EPERM, which has more possible causes than missing capabilities.
+func explainEPERM(err error) error {
 	if !errors.Is(err, unix.EPERM) {
 		return err
 	}
-	return hint(fmt.Errorf("%w (%w)", err, ErrPermission), "all capabilities are there, so it is a container, a user namespace, kernel lockdown or a security "+
+	return withHint(fmt.Errorf("%w (%w)", err, ErrPermission), "all capabilities are there, so it is a container, a user namespace, kernel lockdown or a security "+
 		"module that forbids BPF, or on kernels before 5.11 the memlock limit: set LimitMEMLOCK=infinity")
 }

@@ -11,10 +11,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The message names the capability that lacks, and only that. Capabilities belong to threads: the test gives up its
-// thread's and never gives the thread back.
-func TestMissingCapability(t *testing.T) {
-	needKernel(t)
+// The error names exactly the missing capability. Capabilities are per thread, so the test drops them on a locked
+// thread that it never unlocks.
+func TestErrorNamesMissingCapability(t *testing.T) {
+	requireBPF(t)
 	all := []int{unix.CAP_BPF, unix.CAP_NET_ADMIN, unix.CAP_PERFMON}
 	names := map[int]string{unix.CAP_BPF: "CAP_BPF", unix.CAP_NET_ADMIN: "CAP_NET_ADMIN", unix.CAP_PERFMON: "CAP_PERFMON"}
 	for _, missing := range all {
@@ -33,7 +33,7 @@ func TestMissingCapability(t *testing.T) {
 			must(t, os.MkdirAll(pins, 0o700))
 			_, offErr := Off(pins, false)
 			_, onErr := On(pins, nil)
-			must(t, unix.Capset(&hdr, &was[0])) // for the clean-up
+			must(t, unix.Capset(&hdr, &was[0])) // restores the capabilities for the cleanup
 			for _, err := range []error{openErr, offErr, onErr} {
 				wantHint(t, err, "lacks "+names[missing], "AmbientCapabilities", "setcap")
 				for _, c := range all {
@@ -46,8 +46,8 @@ func TestMissingCapability(t *testing.T) {
 	}
 }
 
-// The least that is needed is enough: CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON, and nothing of root's.
-func TestLeastCapabilities(t *testing.T) {
+// CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON are sufficient for a user other than root.
+func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LEAST") != "" {
 		s, err := Open(Options{Pins: os.Getenv("MXSHIELD_TEST_LEAST")})
 		must(t, err)
@@ -66,10 +66,10 @@ func TestLeastCapabilities(t *testing.T) {
 	if help, _ := exec.Command(setpriv, "--help").CombinedOutput(); !bytes.Contains(help, []byte("--reuid")) {
 		t.Skip("skipped: this setpriv cannot change the user")
 	}
-	// The directory belongs to the agent's user, as a systemd unit would make it.
+	// The directory belongs to the agent's user, as it would under systemd.
 	must(t, os.Mkdir(pins, 0o700))
 	must(t, os.Chown(pins, 65534, 65534))
-	// Reachable for everybody, which the place go test builds in may not be.
+	// Copy the test binary to a world-readable directory, because the build directory of go test may be private.
 	bin, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
 	dir, err := os.MkdirTemp("/tmp", "mxshield-test-")
@@ -79,16 +79,16 @@ func TestLeastCapabilities(t *testing.T) {
 	must(t, os.WriteFile(dir+"/bpf.test", bin, 0o755))
 	caps := "+bpf,+net_admin,+perfmon"
 	cmd := exec.Command(setpriv, "--reuid=65534", "--regid=65534", "--clear-groups", "--bounding-set=-all,"+caps,
-		"--inh-caps=-all,"+caps, "--ambient-caps=-all,"+caps, dir+"/bpf.test", "-test.run=^TestLeastCapabilities$", "-test.v")
+		"--inh-caps=-all,"+caps, "--ambient-caps=-all,"+caps, dir+"/bpf.test", "-test.run=^TestOpenWorksWithMinimalCapabilities$", "-test.v")
 	cmd.Dir = dir
 	cmd.Env = []string{"MXSHIELD_TEST_LEAST=" + pins, "PATH=" + os.Getenv("PATH")}
 	out, err := cmd.CombinedOutput()
-	if err != nil || !bytes.Contains(out, []byte("--- PASS: TestLeastCapabilities")) {
+	if err != nil || !bytes.Contains(out, []byte("--- PASS: TestOpenWorksWithMinimalCapabilities")) {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
-func TestKernelWidth(t *testing.T) {
+func TestCheckMachineRejects32BitKernels(t *testing.T) {
 	for machine, ok := range map[string]bool{
 		"x86_64": true, "aarch64": true, "armv8l": true, "riscv64": true, "mips64": true,
 		"i686": false, "i386": false, "armv7l": false, "armv6l": false, "armv5tel": false,

@@ -12,29 +12,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SampleEvery is the number of dropped packets for which there is one [Sample], on average.
+// SampleEvery is the average number of dropped packets per [Sample].
 const SampleEvery = 1 << 10
 
-// Sample is one dropped packet. It stands for [SampleEvery] of them.
+// Sample describes one dropped packet, which represents [SampleEvery] drops.
 type Sample struct {
 	Time      time.Time
 	Source    netip.Addr
-	Port      uint16 // destination; 0 if the program could not read it
+	Port      uint16 // destination port; 0 if the program could not read it
 	Reason    Reason
-	Interface int // index
+	Interface int // index of the receiving interface
 }
 
 const (
-	sampleSize  = 40 // struct drop_event
-	samplesEach = 250 * time.Millisecond
-	noneEach    = time.Second // until then the ring has room for the samples of five million packets
+	sampleSize         = 40 // size of struct drop_event in c/sample.h
+	samplePollInterval = 250 * time.Millisecond
+	idlePollInterval   = time.Second // the ring buffer holds the samples of five million packets
 )
 
-// samples calls f with the samples of the ring until ctx ends, four times a second while some come.
-func (r *ring) samples(ctx context.Context, f func(Sample)) error {
+// pollSamples calls f for each sample until ctx is done. It polls four times per second while samples arrive.
+func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 	for {
-		next := noneEach
-		err := r.readSamples(ctx, func(s Sample) { next = samplesEach; f(s) })
+		next := idlePollInterval
+		err := r.readSamples(ctx, func(s Sample) { next = samplePollInterval; f(s) })
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
@@ -46,8 +46,8 @@ func (r *ring) samples(ctx context.Context, f func(Sample)) error {
 	}
 }
 
-// readSamples empties the ring, and does not wait for more.
-func (r *ring) readSamples(ctx context.Context, f func(Sample)) error {
+// readSamples drains the ring buffer without waiting for more samples.
+func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
 	var mono unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono); err != nil {
 		return fmt.Errorf("read samples: %w", err)
@@ -66,7 +66,7 @@ func (r *ring) readSamples(ctx context.Context, f func(Sample)) error {
 		}
 		f(Sample{
 			Time:      wall.Add(time.Duration(int64(binary.NativeEndian.Uint64(b)) - mono.Nano())),
-			Source:    addrOf(b[8:], b[34] != 0),
+			Source:    decodeAddr(b[8:], b[34] != 0),
 			Reason:    Reason(binary.NativeEndian.Uint32(b[24:])),
 			Interface: int(binary.NativeEndian.Uint32(b[28:])),
 			Port:      binary.BigEndian.Uint16(b[32:]),

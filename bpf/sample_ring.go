@@ -9,17 +9,17 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 )
 
-// ring reads the events that the programs write into a ring buffer. The ring is the same in all generations of a
-// process, so a change of the tables does not end it.
-type ring struct {
+// ringReader reads the events that the BPF programs write to a ring buffer. All generations of a process share the ring
+// buffer, so a table rebuild does not affect the reader.
+type ringReader struct {
 	*ringbuf.Reader
 	clone *ebpf.Map
 	stop  func() bool
 	rec   ringbuf.Record
 }
 
-// openRing opens a ring. Its reader fails when ctx ends.
-func openRing(ctx context.Context, m *ebpf.Map, name string) (*ring, error) {
+// openRing opens a reader for a ring buffer. Reads fail once ctx is done.
+func openRing(ctx context.Context, m *ebpf.Map, name string) (*ringReader, error) {
 	clone, err := m.Clone()
 	if err != nil {
 		return nil, fmt.Errorf("open ring %s: %w", name, err)
@@ -29,24 +29,24 @@ func openRing(ctx context.Context, m *ebpf.Map, name string) (*ring, error) {
 		clone.Close()
 		return nil, fmt.Errorf("open ring %s: %w", name, err)
 	}
-	return &ring{Reader: rd, clone: clone, stop: context.AfterFunc(ctx, func() { rd.Close() })}, nil
+	return &ringReader{Reader: rd, clone: clone, stop: context.AfterFunc(ctx, func() { rd.Close() })}, nil
 }
 
-func (r *ring) close() {
+func (r *ringReader) close() {
 	r.stop()
 	r.Close()
 	r.clone.Close()
 }
 
 // next waits for an event and returns its bytes, which are valid until the next call.
-func (r *ring) next() ([]byte, error) {
+func (r *ringReader) next() ([]byte, error) {
 	err := r.ReadInto(&r.rec)
 	return r.rec.RawSample, err
 }
 
-// each calls f with the bytes of each event, which have at least this size and are valid during the call, until ctx ends. It closes the ring.
-// what says in errors what is read.
-func (r *ring) each(ctx context.Context, what string, size int, f func([]byte) error) error {
+// forEach calls f with the bytes of each event until ctx is done, and then closes the reader. The slice has at least
+// size bytes and is valid only during the call. what names the events in error messages.
+func (r *ringReader) forEach(ctx context.Context, what string, size int, f func([]byte) error) error {
 	defer r.close()
 	for {
 		b, err := r.next()
@@ -65,8 +65,8 @@ func (r *ring) each(ctx context.Context, what string, size int, f func([]byte) e
 	}
 }
 
-// addrOf reads an address that the programs wrote as four words.
-func addrOf(b []byte, ipv6 bool) netip.Addr {
+// decodeAddr decodes an address that the BPF programs wrote as four 32-bit words.
+func decodeAddr(b []byte, ipv6 bool) netip.Addr {
 	if ipv6 {
 		return netip.AddrFrom16([16]byte(b[:16]))
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// One of 1024 on average, and whatever the rhythm of the packets is: of m sources that take turns each is a fair part.
-func TestSampleIsFair(t *testing.T) {
+// One packet in 1024 is sampled on average, and m alternating sources each get an equal share of the samples.
+func TestSamplingIsUnbiased(t *testing.T) {
 	const n, all = 1 << 22, 1 << 12
 	var picks []uint64
 	for i := uint64(1); i <= n; i++ {
-		if i*0x9e3779b97f4a7c15>>54 == 0 { // is_sample in c/sample.h
+		if i*0x9e3779b97f4a7c15>>54 == 0 { // should_sample in c/sample.h
 			picks = append(picks, i)
 		}
 	}
@@ -29,7 +29,7 @@ func TestSampleIsFair(t *testing.T) {
 		fair := float64(len(picks)) / float64(m)
 		for i, c := range count {
 			if math.Abs(c-fair) > 2+fair/4 {
-				t.Errorf("%d sources in turns: source %d is in %.0f samples, fair are %.0f", m, i, c, fair)
+				t.Errorf("%d alternating sources: source %d has %.0f samples, want about %.0f", m, i, c, fair)
 			}
 		}
 	}
@@ -40,16 +40,16 @@ func TestSampleIsFair(t *testing.T) {
 	}
 }
 
-// What is dropped is told, with its address, port and reason, by both programs; what passes is not.
-func TestSamples(t *testing.T) {
-	l := newLab(t, labRules)
+// Every program reports dropped packets with their address, port and reason, and does not report packets that pass.
+func TestSamplesDescribeDroppedPackets(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
 	ctx, cancel := context.WithCancel(t.Context())
 	got := make(chan Sample, 1000)
 	done := make(chan error, 1)
 	go func() { done <- l.shield.Samples(ctx, func(s Sample) { got <- s }) }()
 	repeat := func(name string, f frame) {
 		t.Helper()
-		// At most 1597 between two samples, on each of the CPUs it may come to.
+		// Samples are at most 1597 packets apart on each CPU, and the run may migrate between CPUs.
 		_, err := l.progs[name].Run(&ebpf.RunOptions{Data: f.bytes(), Repeat: 4 * 1600})
 		must(t, err)
 	}
@@ -58,9 +58,9 @@ func TestSamples(t *testing.T) {
 		reason Reason
 		port   uint16
 	}
-	var chain []ext
+	var chain []extHeader
 	for range 7 {
-		chain = append(chain, ext{typ: protoDestOpts})
+		chain = append(chain, extHeader{typ: protoDestOpts})
 	}
 	for name := range l.progs {
 		before, missing := time.Now(), map[what]bool{}
@@ -84,7 +84,7 @@ func TestSamples(t *testing.T) {
 			case s := <-got:
 				w := what{s.Source.String(), s.Reason, s.Port}
 				if first, expected := missing[w]; !expected {
-					t.Errorf("%s: a sample of %+v", name, w)
+					t.Errorf("%s: unexpected sample %+v", name, w)
 				} else if first {
 					missing[w] = false
 					seen++
@@ -93,7 +93,7 @@ func TestSamples(t *testing.T) {
 					t.Errorf("%s: %+v", name, s)
 				}
 			case <-late:
-				t.Fatalf("%s: no sample of some: %v", name, missing)
+				t.Fatalf("%s: samples are missing: %v", name, missing)
 			}
 		}
 	}
@@ -104,14 +104,14 @@ func TestSamples(t *testing.T) {
 	}
 }
 
-// Nobody reads: the ring fills, packets are dropped as ever, and what is lost is counted. Then somebody reads.
-func TestSamplesLost(t *testing.T) {
-	l := newLab(t, labRules)
-	// A record has a header of 8 bytes.
-	const room = 1 << 18 / (sampleSize + 8)
+// Without a reader, the ring buffer fills up and lost samples are counted. A later reader gets the buffered samples.
+func TestFullRingCountsLostSamples(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
+	// Each ring buffer record has an 8-byte header.
+	const ringCapacity = 1 << 18 / (sampleSize + 8)
 	const more = 500
 	for range 10 {
-		_, err := l.progs["xdp"].Run(&ebpf.RunOptions{Data: syn("198.18.0.2"), Repeat: (room + more) * SampleEvery / 10})
+		_, err := l.progs["xdp"].Run(&ebpf.RunOptions{Data: synPacket("198.18.0.2"), Repeat: (ringCapacity + more) * SampleEvery / 10})
 		must(t, err)
 	}
 	lost, err := l.shield.SamplesLost()
@@ -123,11 +123,11 @@ func TestSamplesLost(t *testing.T) {
 	defer cancel()
 	n := 0
 	must(t, l.shield.Samples(ctx, func(Sample) {
-		if n++; n == room-1 {
+		if n++; n == ringCapacity-1 {
 			cancel()
 		}
 	}))
-	if n != room-1 {
-		t.Errorf("%d samples were left, want %d", n, room-1)
+	if n != ringCapacity-1 {
+		t.Errorf("%d samples were left, want %d", n, ringCapacity-1)
 	}
 }

@@ -12,27 +12,26 @@ import (
 	"time"
 )
 
-// Shield is the loaded kernel side. Its exported methods are all in this file. Most of them call the part that does the
-// work. They may be called from several goroutines.
+// Shield is a handle to the loaded BPF programs and their maps. Its methods are safe for concurrent use.
 type Shield struct {
 	log     *slog.Logger
-	dir     *os.File // the pin directory, locked
+	dir     *os.File // pin directory, held open for its lock
 	jiffies *jiffyClock
 
-	// attachMu is held while programs are attached or detached, and while the generation changes. It is taken before mu.
+	// attachMu is held while programs are attached or detached, and while the generation changes. Acquire it before mu.
 	attachMu   sync.Mutex
-	builder    builder
-	interfaces *interfaces
+	builder    generationBuilder
+	interfaces *interfaceManager
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards closed and tables
 	closed bool
-	tables tables
+	tables blockTables
 
-	admission *admission // has its own lock
+	admission *admission // guarded by its own lock
 }
 
-// withTables runs f with the lock of the writer, unless the shield is closed.
-func (s *Shield) withTables(f func(t *tables) error) error {
+// withTables calls f with s.mu held. It returns os.ErrClosed if the shield is closed.
+func (s *Shield) withTables(f func(t *blockTables) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -41,7 +40,7 @@ func (s *Shield) withTables(f func(t *tables) error) error {
 	return f(&s.tables)
 }
 
-// Close lets go of the kernel side. The pins stay, so the programs go on dropping.
+// Close releases the programs and maps. The pins remain, so the programs keep dropping packets.
 func (s *Shield) Close() {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
@@ -63,18 +62,19 @@ func (s *Shield) Close() {
 	}
 }
 
-// Set blocks a prefix: packets from p to the ports of scope are dropped until the time until. The zero time means no end.
-// Scope 0 makes a hole: the addresses of p pass although a wider prefix is blocked.
+// Set blocks a prefix: packets from p to the ports of scope are dropped until the given time. The zero time means no
+// expiry. Scope 0 adds an exception: the addresses of p pass although a wider prefix is blocked.
 //
-// The longest prefix that contains an address decides. An IPv4 /32 or IPv6 /64 that has ended decides nothing, and the
-// next longest does. Any other prefix that has ended decides "pass" until it is removed. If p is set already, its drops
-// stay.
+// The longest prefix that contains an address decides. An expired IPv4 /32 or IPv6 /64 is ignored, and the next longest
+// prefix decides. Any other expired prefix lets its addresses pass until it is removed. If p is already set, its drop
+// count is kept.
 //
-// Errors: [ErrFull]; a prefix that is not canonical, because it has host bits or is IPv4-mapped; an unknown scope bit.
+// Set returns an error if the table is full ([ErrFull]), if the prefix has host bits or is IPv4-mapped, or if the scope
+// is unknown.
 func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	err := checkEntry(p, scope)
 	if err == nil {
-		err = s.withRoom(p, func(t *tables) error { return t.set(p, t.word(scope, until)) })
+		err = s.withGrowth(p, func(t *blockTables) error { return t.set(p, t.packWord(scope, until)) })
 	}
 	if err != nil {
 		return fmt.Errorf("set %s: %w", p, err)
@@ -82,15 +82,15 @@ func (s *Shield) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	return nil
 }
 
-// SetMany does what Set does, for many entries in their order, and much faster: the tables grow once instead of several
-// times, and the memory of many entries is fetched at once. about is how many entries will come; 0 if that is not
-// known. An entry that cannot be set is given to failed, and the others are set. Both functions may call other methods,
-// which come in between entries.
-func (s *Shield) SetMany(about int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error)) {
-	b := bulk{s: s, about: about, failed: failed, todo: make([]bulkEntry, 0, bulkChunk)}
+// SetMany is equivalent to calling Set for each entry in order, but much faster: the tables grow only once, and the
+// memory for many entries is prefetched together. expected is the approximate number of entries, or 0 if it is unknown.
+// SetMany calls failed for each entry that cannot be set, and continues with the rest. Both functions may call other
+// methods of s, which then take effect between entries.
+func (s *Shield) SetMany(expected int, entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool), failed func(p netip.Prefix, err error)) {
+	b := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunk)}
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
-		b.todo = append(b.todo, bulkEntry{p, scope, until})
-		if len(b.todo) == bulkChunk {
+		b.pending = append(b.pending, bulkEntry{p, scope, until})
+		if len(b.pending) == bulkChunk {
 			b.flush()
 		}
 		return true
@@ -98,51 +98,51 @@ func (s *Shield) SetMany(about int, entries func(yield func(p netip.Prefix, scop
 	b.flush()
 }
 
-// Remove deletes the entry of p. It is no error if there is none.
+// Remove deletes the entry for p. It succeeds if there is no such entry.
 func (s *Shield) Remove(p netip.Prefix) error {
 	if err := checkPrefix(p); err != nil {
 		return fmt.Errorf("remove: %w", err)
 	}
-	if err := s.withRoom(p, func(t *tables) error { return t.remove(p) }); err != nil {
+	if err := s.withGrowth(p, func(t *blockTables) error { return t.remove(p) }); err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
 	}
 	return nil
 }
 
-// Lookup returns the entry of exactly p, if there is one. It does not say what happens to the packets of p: a longer or a
-// wider prefix may decide that.
+// Lookup returns the entry for exactly p, if there is one. That entry does not necessarily decide the verdict for
+// packets from p, because a longer or a wider prefix may apply.
 func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 	if err := checkPrefix(p); err != nil {
 		return Rule{}, false, fmt.Errorf("look up: %w", err)
 	}
-	err = s.withTables(func(t *tables) error {
+	err = s.withTables(func(t *blockTables) error {
 		var e entry
 		var err error
 		if e, found, err = t.get(p); found && err == nil {
-			r = t.rule(p, e, t.clock)
+			r = t.toRule(p, e, t.clockOffset)
 		}
 		return err
 	})
 	return r, found && err == nil, err
 }
 
-// Each calls f with every entry, in no order, until f returns false. Entries that have ended are among them. f may call
-// other methods.
+// Each calls f for each entry, including expired ones, in no particular order, until f returns false. f may call other
+// methods of s.
 //
-// IPv4 /32 and IPv6 /64 are seen as they were at one moment. What is set or removed while Each runs may be seen or not,
-// if it has another size. A /64 may be seen twice, if a longer prefix inside it comes or goes meanwhile.
+// IPv4 /32 and IPv6 /64 entries come from a consistent snapshot. Concurrent changes to other prefixes may or may not be
+// visible. A /64 may be reported twice if a longer prefix inside it is added or removed concurrently.
 func (s *Shield) Each(f func(Rule) bool) error {
-	var c contents
-	if err := s.withTables(func(t *tables) error { c = t.snapshot(); return nil }); err != nil {
+	var c tableSnapshot
+	if err := s.withTables(func(t *blockTables) error { c = t.snapshot(); return nil }); err != nil {
 		return err
 	}
-	if !c.eachExact(func(p netip.Prefix, e entry) bool { return f(s.tables.rule(p, e, c.clock)) }) {
+	if !c.forEachExact(func(p netip.Prefix, e entry) bool { return f(s.tables.toRule(p, e, c.clockOffset)) }) {
 		return nil
 	}
 	for _, p := range c.cidrs {
 		var e entry
 		found := false
-		err := s.withTables(func(t *tables) (err error) {
+		err := s.withTables(func(t *blockTables) (err error) {
 			if t.cidrs.has(p) {
 				e, found, err = t.getCIDR(p)
 			}
@@ -154,43 +154,43 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		if err != nil {
 			return fmt.Errorf("read the tables: %w", err)
 		}
-		if found && !f(s.tables.rule(p, e, c.clock)) {
+		if found && !f(s.tables.toRule(p, e, c.clockOffset)) {
 			return nil
 		}
 	}
 	return nil
 }
 
-// Fills says how full the tables are. Entries that have ended count until they are removed.
+// Fills returns the usage of each table. Expired entries count until they are removed.
 func (s *Shield) Fills() (fills []Fill, err error) {
-	err = s.withTables(func(t *tables) error { fills = t.fills(); return nil })
+	err = s.withTables(func(t *blockTables) error { fills = t.usage(); return nil })
 	return fills, err
 }
 
-// ClockStepped says whether the wall clock was stepped, or the machine was suspended, by more than a second since the
-// entries were written. Until the caller has Set all entries again, they end too early or too late by the step. It
-// returns true once for a step.
+// ClockStepped reports whether the wall clock was stepped, or the machine was suspended, by more than a second since
+// the entries were written. It returns true once per step. Until the caller has set all entries again, they expire too
+// early or too late by the size of the step.
 //
-// Call it every minute or so. It also does the housekeeping: it reads the counters of busy entries before they
-// overflow, and makes tables smaller that have been mostly empty for some time.
+// Call it about once a minute. It also performs maintenance: it drains the drop counters of busy entries before they
+// overflow, and shrinks tables that have been mostly empty for some time.
 func (s *Shield) ClockStepped() bool {
 	var clock int64
-	err := s.withTables(func(t *tables) (err error) {
+	err := s.withTables(func(t *blockTables) (err error) {
 		t.collectDrops(time.Now())
-		clock, err = t.jiffies.wallMinusJiffies()
+		clock, err = t.jiffies.measureOffset()
 		return err
 	})
-	s.trim(time.Now())
+	s.shrinkTables(time.Now())
 	if err != nil {
 		return false
 	}
 	stepped := false
-	_ = s.withTables(func(t *tables) error { stepped = t.setClock(clock); return nil })
+	_ = s.withTables(func(t *blockTables) error { stepped = t.updateClockOffset(clock); return nil })
 	return stepped
 }
 
-// SetMailboxPorts changes Options.MailboxPorts. New programs with these ports take the place of the old ones, one by
-// one, so no packet of a blocked source passes meanwhile.
+// SetMailboxPorts changes Options.MailboxPorts. It atomically replaces each program with one that has the new ports, so
+// no packet of a blocked source passes during the change.
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
 	var was []uint16
 	changed := false
@@ -209,18 +209,18 @@ func (s *Shield) SetMailboxPorts(ports []uint16) error {
 	return err
 }
 
-// Counters returns the packets by reason, of all CPUs together.
+// Counters returns the packet counts by reason, summed over all CPUs.
 func (s *Shield) Counters() (c Counters, err error) {
-	err = s.withTables(func(t *tables) error { return c.read(t.gen.maps[shieldMapCounters]) })
+	err = s.withTables(func(t *blockTables) error { return c.read(t.gen.maps[shieldMapCounters]) })
 	return c, err
 }
 
-// Samples calls f with samples of dropped packets until ctx ends. A sample comes a quarter of a second after the drop
-// at most. Packets do not wait for f: while it runs, samples gather in a ring, and [Shield.SamplesLost] counts those
-// that find no room. Only one call may run at a time.
+// Samples calls f with samples of dropped packets until ctx is done. While samples keep arriving, each is delivered
+// within a quarter of a second. f never delays packets: samples queue in a ring buffer, and [Shield.SamplesLost] counts
+// those that do not fit. Only one call may run at a time.
 func (s *Shield) Samples(ctx context.Context, f func(Sample)) error {
-	var r *ring
-	err := s.withTables(func(t *tables) (err error) {
+	var r *ringReader
+	err := s.withTables(func(t *blockTables) (err error) {
 		r, err = openRing(ctx, t.gen.maps[shieldMapSamples], shieldMapSamples)
 		return err
 	})
@@ -228,12 +228,12 @@ func (s *Shield) Samples(ctx context.Context, f func(Sample)) error {
 		return err
 	}
 	defer r.close()
-	return r.samples(ctx, f)
+	return r.pollSamples(ctx, f)
 }
 
-// SamplesLost returns how many samples found no room since the shield was opened.
+// SamplesLost returns the number of samples lost to a full ring buffer since the shield was opened.
 func (s *Shield) SamplesLost() (n uint64, err error) {
-	err = s.withTables(func(t *tables) error {
+	err = s.withTables(func(t *blockTables) error {
 		if err := t.gen.maps[shieldMapSamplesLost].Lookup(uint32(0), &n); err != nil {
 			return fmt.Errorf("read samples_lost: %w", err)
 		}
@@ -242,14 +242,13 @@ func (s *Shield) SamplesLost() (n uint64, err error) {
 	return n, err
 }
 
-// Attach attaches the programs to the interfaces of [Options], and detaches them from all others. Where they are
-// attached already, the new program takes the place of the old one without a gap. Call it again whenever interfaces may
-// have changed: what is right stays as it is. If one interface fails, the others are shielded all the same. The error
-// tells of all that failed.
+// Attach attaches the programs to the interfaces in [Options] and detaches them from all others. An existing program is
+// replaced atomically. Attach is idempotent, and should be called whenever interfaces may have changed. If one
+// interface fails, the others are still protected, and the error lists all failures.
 //
-// An interface that this Shield has attached to stays shielded as long as it exists, also under another name and
-// without its default route. Routes come and go, and on some drivers a new attachment takes the link down, and the
-// route with it. Ports of a bond that is shielded itself are the exception.
+// An interface to which this Shield has attached stays protected as long as it exists, even if it is renamed or loses
+// its default route. Routes are transient, and with some drivers a new attachment takes down the link and its routes.
+// The exception is a port of a bond that is protected itself.
 func (s *Shield) Attach() error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
@@ -259,29 +258,30 @@ func (s *Shield) Attach() error {
 	return s.interfaces.attach()
 }
 
-// Detach takes the programs off all interfaces. Tables and counters stay, and Attach brings the programs back.
+// Detach detaches the programs from all interfaces. The tables and counters are kept, and Attach reattaches them.
 func (s *Shield) Detach() error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	return s.interfaces.detach()
 }
 
-// DetachFrom takes the programs off some interfaces, until the next Attach.
+// DetachFrom detaches the programs from the given interfaces until the next Attach.
 func (s *Shield) DetachFrom(interfaces []string) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	return s.interfaces.detachFrom(interfaces)
 }
 
-// LeaveNative is for interfaces whose drivers take a native program and do not run it. From the next Attach on, [Auto]
-// shields them by tcx or clsact, as long as this Shield exists. If the config wants native XDP, they keep it.
+// LeaveNative marks interfaces whose drivers accept a native XDP program but do not run it. From the next Attach on,
+// [Auto] uses tcx or clsact for them, for the lifetime of this Shield. It has no effect if the config requests native
+// XDP.
 func (s *Shield) LeaveNative(interfaces []string) {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	s.interfaces.leaveNative(interfaces)
 }
 
-// Attachments returns where the kernel has programs of ours. That may differ from where they should be.
+// Attachments returns the attachments that the kernel reports, which may differ from the configured ones.
 func (s *Shield) Attachments() ([]Attachment, error) {
 	all, err := Attachments(s.interfaces.pins)
 	for i := range all {
@@ -290,36 +290,40 @@ func (s *Shield) Attachments() ([]Attachment, error) {
 	return all, err
 }
 
-// SetAllowed replaces the list of prefixes whose new connections are neither limited nor held. Without limits and hold
-// it does nothing. Blocks are not affected: packets of blocked sources are dropped before anybody looks at this list.
+// SetAllowed replaces the allowlist of prefixes whose new connections are never rate limited, delayed or subject to
+// admission control. It does nothing if those features are disabled. It does not affect blocks, which are checked
+// first.
 //
-// Errors: [ErrFull] beyond 65536 prefixes; a prefix that is not canonical. The other prefixes are in the list then.
+// It returns an error if a prefix is not canonical, or [ErrFull] if there are more than 1 << 20 prefixes. The other
+// prefixes are still added.
 func (s *Shield) SetAllowed(list []netip.Prefix) error { return s.admission.setAllowed(list) }
 
-// SetHoldBudget changes Options.HoldBudget; 0 is its default.
+// SetHoldBudget changes Options.HoldBudget. Zero selects the default.
 func (s *Shield) SetHoldBudget(perSecond int) error { return s.admission.setBudget(perSecond) }
 
-// HoldAlive allows the programs to hold first SYNs of IPv4 and of IPv6 sources until these times, because somebody
-// reads [Shield.FirstSeen] until then. Call it every second or so. After the time has passed, and after ten seconds at
-// most, new connections pass at once. A time in the past ends the hold now.
-func (s *Shield) HoldAlive(v4, v6 time.Time) error { return s.admission.holdUntil(v4, v6) }
+// HoldAlive is the heartbeat of the first-SYN delay. It lets the programs hold first SYNs of IPv4 and IPv6 sources
+// until the given times, during which the caller must read [Shield.FirstSeen]. Call it about once per second. After
+// those times, and after ten seconds at most, new connections pass without delay. A time in the past takes effect
+// immediately.
+func (s *Shield) HoldAlive(v4, v6 time.Time) error { return s.admission.renewHoldLease(v4, v6) }
 
-// FirstSeen calls f with each SYN that is held, until ctx ends. A SYN is held if its source (an IPv4 address or an IPv6
-// /64) was not seen for a day. f should return at once: while it runs, up to 2048 events wait, and further SYNs pass. A
-// source may come twice if two CPUs see it in the same instant. Only one call may run at a time.
+// FirstSeen calls f for each held SYN until ctx is done. A SYN is held if its source (an IPv4 address or IPv6 /64) has
+// not been seen for a day. f should return quickly: up to 2048 events are queued, and further SYNs pass. A source may
+// be reported twice if two CPUs see it simultaneously. Only one call may run at a time.
 func (s *Shield) FirstSeen(ctx context.Context, f func(First)) error {
-	return s.admission.firstSeen(ctx, f)
+	return s.admission.readHeldSYNs(ctx, f)
 }
 
-// Release lets the next SYN of a held source pass before the 0.9 s are over. It is no error if the source is not held.
+// Release ends the 0.9 s delay of a source early, so that its next SYN passes. It succeeds if the source is not held.
 func (s *Shield) Release(a netip.Addr) error { return s.admission.release(a) }
 
-// Forget makes the next SYN of a source a first one again.
-func (s *Shield) Forget(a netip.Addr) error { return s.admission.forget(a) }
+// Forget removes a source from the set of seen sources, so that its next SYN is held again.
+func (s *Shield) Forget(a netip.Addr) error { return s.admission.forgetSource(a) }
 
-// Known notes sources as if they had been seen just now: their SYNs pass for a day. If there are more than
-// [KnownSources], some may be forgotten sooner.
-func (s *Shield) Known(list []netip.Addr) error { return s.admission.known(list) }
+// MarkSeen records sources as just seen, so that their SYNs are not held for a day. If there are more than
+// [KnownSources], some may be evicted sooner.
+func (s *Shield) Known(list []netip.Addr) error { return s.admission.markSeen(list) }
 
-// Untold returns how many first SYNs passed since the shield was opened, because nobody read [Shield.FirstSeen].
-func (s *Shield) Untold() uint64 { return s.admission.untold() }
+// UnreportedSYNs returns the number of first SYNs since the shield was opened that passed without delay because the
+// queue of [Shield.FirstSeen] was full.
+func (s *Shield) Untold() uint64 { return s.admission.unreportedSYNs() }

@@ -18,13 +18,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// The reference: what a packet must get, written from the design, without a look at the C. Slow and plain.
-type reference struct {
+// referenceFilter is a slow, simple model of the expected verdict, written from the design rather than from the C code.
+type referenceFilter struct {
 	ports  map[uint16]uint8
 	exempt []netip.Prefix
 	rules  []Rule
 	now    time.Time
-	admit  *admitModel // nil: nothing is asked about new connections
+	admit  *admissionModel // nil if new connections are not checked
 }
 
 const (
@@ -39,13 +39,13 @@ const (
 	protoDestOpts = 60
 )
 
-func (r reference) verdict(pkt []byte) Reason {
+func (r referenceFilter) verdict(pkt []byte) Reason {
 	if len(pkt) < 14 {
 		return PassTruncated
 	}
 	ethertype, rest := binary.BigEndian.Uint16(pkt[12:]), pkt[14:]
 	for range 2 {
-		if isTag(ethertype) {
+		if isVLANTag(ethertype) {
 			if len(rest) < 4 {
 				return PassTruncated
 			}
@@ -54,18 +54,18 @@ func (r reference) verdict(pkt []byte) Reason {
 	}
 	switch ethertype {
 	case 0x0800:
-		return r.ipv4(rest)
+		return r.ipv4Verdict(rest)
 	case 0x86dd:
-		return r.ipv6(rest)
+		return r.ipv6Verdict(rest)
 	}
 	return PassNotIP
 }
 
-func isTag(ethertype uint16) bool {
+func isVLANTag(ethertype uint16) bool {
 	return ethertype == 0x8100 || ethertype == 0x88a8 || ethertype == 0x9100
 }
 
-func (r reference) ipv4(b []byte) Reason {
+func (r referenceFilter) ipv4Verdict(b []byte) Reason {
 	if len(b) < 20 {
 		return PassTruncated
 	}
@@ -81,10 +81,10 @@ func (r reference) ipv4(b []byte) Reason {
 		return PassTruncated
 	}
 	src := netip.AddrFrom4([4]byte(b[12:16]))
-	return r.port(src, netip.AddrFrom4([4]byte(b[16:20])), b[ihl:])
+	return r.tcpVerdict(src, netip.AddrFrom4([4]byte(b[16:20])), b[ihl:])
 }
 
-func (r reference) ipv6(b []byte) Reason {
+func (r referenceFilter) ipv6Verdict(b []byte) Reason {
 	if len(b) < 40 {
 		return PassTruncated
 	}
@@ -97,7 +97,7 @@ func (r reference) ipv6(b []byte) Reason {
 		if r.isExempt(dst) {
 			return PassExempt
 		}
-		if r.tables(src, ScopeMX).Drop() {
+		if r.lookupBlocklist(src, ScopeMX).Drop() {
 			return DropExtHeaders
 		}
 		return r.admit.admit(src, ScopeMX, PassExtHeaders)
@@ -112,7 +112,7 @@ func (r reference) ipv6(b []byte) Reason {
 			} else if len(rest) < 4 {
 				return hidden()
 			}
-			return r.port(src, dst, rest)
+			return r.tcpVerdict(src, dst, rest)
 		case protoHopByHop, protoRouting, protoDestOpts, protoFragment, protoAH:
 			if headers == 6 || len(rest) < 8 {
 				return hidden()
@@ -135,7 +135,7 @@ func (r reference) ipv6(b []byte) Reason {
 	}
 }
 
-func (r reference) port(src, dst netip.Addr, tcp []byte) Reason {
+func (r referenceFilter) tcpVerdict(src, dst netip.Addr, tcp []byte) Reason {
 	scope := r.ports[binary.BigEndian.Uint16(tcp[2:])]
 	if scope == 0 {
 		return PassOtherPort
@@ -143,23 +143,23 @@ func (r reference) port(src, dst netip.Addr, tcp []byte) Reason {
 	if r.isExempt(dst) {
 		return PassExempt
 	}
-	reason := r.tables(src, scope)
+	reason := r.lookupBlocklist(src, scope)
 	if reason.Drop() || len(tcp) >= 14 && tcp[13]&0x12 != 0x02 {
 		return reason
 	}
 	return r.admit.admit(src, scope, reason)
 }
 
-// tables: exact entries that have not ended are nothing special, the longest prefix decides. Ended ones do not exist.
-// Ended CIDRs do.
-func (r reference) tables(src netip.Addr, scope uint8) Reason {
+// lookupBlocklist applies the longest matching prefix. Expired exact entries are ignored, but expired CIDRs still
+// match.
+func (r referenceFilter) lookupBlocklist(src netip.Addr, scope uint8) Reason {
 	var best Rule
 	found, sawEnded := false, false
 	for _, rule := range r.rules {
 		if !rule.Prefix.Contains(src) {
 			continue
 		}
-		if r.isExact(rule) && r.ended(rule) {
+		if r.isExact(rule) && r.isExpired(rule) {
 			sawEnded = true
 			continue
 		}
@@ -174,7 +174,7 @@ func (r reference) tables(src netip.Addr, scope uint8) Reason {
 		return PassNotBlocked
 	case best.Scope == 0:
 		return PassHole
-	case r.ended(best):
+	case r.isExpired(best):
 		return PassExpired
 	case best.Scope < scope:
 		return PassOutOfScope
@@ -184,14 +184,16 @@ func (r reference) tables(src netip.Addr, scope uint8) Reason {
 	return DropCIDR
 }
 
-func (r reference) isExempt(dst netip.Addr) bool {
+func (r referenceFilter) isExempt(dst netip.Addr) bool {
 	return slices.ContainsFunc(r.exempt, func(p netip.Prefix) bool { return p.Contains(dst) })
 }
 
-func (r reference) ended(rule Rule) bool { return !rule.Until.IsZero() && !r.now.Before(rule.Until) }
+func (r referenceFilter) isExpired(rule Rule) bool {
+	return !rule.Until.IsZero() && !r.now.Before(rule.Until)
+}
 
-// isExact says whether a rule is in the exact table: blocks of an exact size with nothing longer under them.
-func (r reference) isExact(rule Rule) bool {
+// isExact reports whether a rule belongs in the exact table: it is a /32 or /64 block that contains no longer prefix.
+func (r referenceFilter) isExact(rule Rule) bool {
 	if rule.Scope == 0 {
 		return false
 	}
@@ -206,32 +208,32 @@ func (r reference) isExact(rule Rule) bool {
 	return rule.Prefix.Bits() == 64
 }
 
-// lab is a shield with rules, its programs, and the reference beside it.
-type lab struct {
-	shield *Shield
-	ref    reference
-	progs  map[string]*ebpf.Program
-	last   Counters
+// verdictFixture holds a shield with rules, its programs, and the reference model to compare them with.
+type verdictFixture struct {
+	shield       *Shield
+	ref          referenceFilter
+	progs        map[string]*ebpf.Program
+	lastCounters Counters
 }
 
-var labPorts = map[uint16]uint8{25: ScopeMX, 465: ScopeSubmission, 587: ScopeSubmission, 143: ScopeAll}
+var testPorts = map[uint16]uint8{25: ScopeMX, 465: ScopeSubmission, 587: ScopeSubmission, 143: ScopeAll}
 
-func newLab(t testing.TB, rules []Rule) *lab {
+func newVerdictFixture(t testing.TB, rules []Rule) *verdictFixture {
 	t.Helper()
-	return newLabWith(t, Options{}, rules)
+	return newVerdictFixtureWith(t, Options{}, rules)
 }
 
-func newLabWith(t testing.TB, opts Options, rules []Rule) *lab {
+func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFixture {
 	t.Helper()
 	opts.MailboxPorts = []uint16{143}
-	s := openTest(t, opts)
+	s := openTestShield(t, opts)
 	for _, r := range rules {
 		if err := s.Set(r.Prefix, r.Scope, r.Until); err != nil {
 			t.Fatal(err)
 		}
 	}
-	l := &lab{shield: s, ref: reference{ports: labPorts, exempt: opts.Exempt, rules: rules, now: time.Now()},
-		progs: map[string]*ebpf.Program{"xdp": xdpOf(s)}}
+	l := &verdictFixture{shield: s, ref: referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()},
+		progs: map[string]*ebpf.Program{"xdp": xdpProgram(s)}}
 	for name, pin := range map[string]string{"tc": pinTC, "ip": pinIP} {
 		prog, err := s.program(pin)
 		if err != nil {
@@ -240,14 +242,14 @@ func newLabWith(t testing.TB, opts Options, rules []Rule) *lab {
 		l.progs[name] = prog
 	}
 	var err error
-	if l.last, err = s.Counters(); err != nil {
+	if l.lastCounters, err = s.Counters(); err != nil {
 		t.Fatal(err)
 	}
 	return l
 }
 
-// tooShortForTC says that the kernel's test run refuses to make an skb of pkt: no byte behind the Ethernet header, or an
-// IP header that is not all there. XDP's takes them.
+// tooShortForTC reports whether BPF_PROG_TEST_RUN cannot build an skb from pkt, because it has no payload after the
+// Ethernet header or an incomplete IP header. XDP test runs accept such packets.
 func tooShortForTC(pkt []byte) bool {
 	switch len(pkt) - 14 {
 	case 0:
@@ -263,11 +265,12 @@ func tooShortForTC(pkt []byte) bool {
 	return false
 }
 
-// run puts a packet through one program and returns the one reason it was counted under; false if it cannot.
-func (l *lab) run(t testing.TB, name string, pkt []byte) (Reason, bool) {
+// run passes a packet through one program and returns the reason under which it was counted. It returns false if the
+// program cannot be run with this packet.
+func (l *verdictFixture) run(t testing.TB, name string, pkt []byte) (Reason, bool) {
 	t.Helper()
-	if name == "ip" && len(pkt) >= 14 && isTag(binary.BigEndian.Uint16(pkt[12:])) {
-		return 0, false // where it is attached nothing has tags
+	if name == "ip" && len(pkt) >= 14 && isVLANTag(binary.BigEndian.Uint16(pkt[12:])) {
+		return 0, false // interfaces without an Ethernet header have no VLAN tags
 	}
 	ret, err := l.progs[name].Run(&ebpf.RunOptions{Data: pkt})
 	if name != "xdp" && errors.Is(err, unix.EINVAL) && tooShortForTC(pkt) {
@@ -282,11 +285,11 @@ func (l *lab) run(t testing.TB, name string, pkt []byte) (Reason, bool) {
 	}
 	reason, n := Reason(0), uint64(0)
 	for i := range now {
-		if d := now[i] - l.last[i]; d > 0 {
+		if d := now[i] - l.lastCounters[i]; d > 0 {
 			reason, n = Reason(i), n+d
 		}
 	}
-	l.last = now
+	l.lastCounters = now
 	if n != 1 {
 		t.Fatalf("%s: packet was counted %d times: %x", name, n, pkt)
 	}
@@ -300,14 +303,14 @@ func (l *lab) run(t testing.TB, name string, pkt []byte) (Reason, bool) {
 	return reason, true
 }
 
-// check compares the programs with the reference and returns the reason.
-func (l *lab) check(t testing.TB, pkt []byte) Reason {
+// check compares each program's verdict with the reference model and returns the reason.
+func (l *verdictFixture) check(t testing.TB, pkt []byte) Reason {
 	t.Helper()
 	var want Reason
 	for name := range l.progs {
 		got, ok := l.run(t, name, pkt)
 		if !ok && l.ref.admit != nil {
-			continue // it does not get as far as to be counted
+			continue // the program did not run, so the model must not consume a token
 		}
 		if want = l.ref.verdict(pkt); ok && got != want {
 			t.Errorf("%s: got %s, want %s: %x", name, got, want, pkt)
@@ -316,68 +319,68 @@ func (l *lab) check(t testing.TB, pkt []byte) Reason {
 	return want
 }
 
-func (l *lab) expect(t testing.TB, want Reason, pkt []byte) {
+func (l *verdictFixture) expect(t testing.TB, want Reason, pkt []byte) {
 	t.Helper()
 	if got := l.check(t, pkt); got != want {
-		t.Errorf("the reference itself says %s, want %s: %x", got, want, pkt)
+		t.Errorf("the reference model returns %s, want %s: %x", got, want, pkt)
 	}
 }
 
-var past, future = time.Now().Add(-2 * time.Second), time.Now().Add(time.Hour)
+var pastTime, futureTime = time.Now().Add(-2 * time.Second), time.Now().Add(time.Hour)
 
 func rule(prefix string, scope uint8, until time.Time) Rule {
 	return Rule{Prefix: netip.MustParsePrefix(prefix), Scope: scope, Until: until}
 }
 
-var labRules = []Rule{
-	rule("198.18.0.1/32", ScopeMX, future),
+var testRules = []Rule{
+	rule("198.18.0.1/32", ScopeMX, futureTime),
 	rule("198.18.0.2/32", ScopeAll, time.Time{}),
-	rule("198.18.0.3/32", ScopeAll, past),
-	rule("198.18.0.4/32", ScopeSubmission, future),
-	rule("198.18.1.0/24", ScopeAll, future),
-	rule("198.18.1.7/32", 0, time.Time{}),    // a hole
-	rule("198.18.1.9/32", ScopeAll, past),    // ended: the /24 decides
-	rule("198.18.1.10/32", ScopeMX, future),  // narrower than its /24, and the longest
-	rule("198.18.1.128/25", ScopeMX, future), // CIDR in CIDR
-	rule("198.18.2.0/24", ScopeMX, past),
+	rule("198.18.0.3/32", ScopeAll, pastTime),
+	rule("198.18.0.4/32", ScopeSubmission, futureTime),
+	rule("198.18.1.0/24", ScopeAll, futureTime),
+	rule("198.18.1.7/32", 0, time.Time{}),        // exception to the /24
+	rule("198.18.1.9/32", ScopeAll, pastTime),    // expired, so the /24 applies
+	rule("198.18.1.10/32", ScopeMX, futureTime),  // narrower scope than its /24, and the longest match
+	rule("198.18.1.128/25", ScopeMX, futureTime), // CIDR nested in another CIDR
+	rule("198.18.2.0/24", ScopeMX, pastTime),
 	rule("198.18.3.0/24", 0, time.Time{}),
-	rule("2001:db8:0:1::/64", ScopeMX, future),
+	rule("2001:db8:0:1::/64", ScopeMX, futureTime),
 	rule("2001:db8:0:2::/64", ScopeAll, time.Time{}),
-	rule("2001:db8:0:3::/64", ScopeAll, past),
-	rule("2001:db8:0:4::/64", ScopeAll, future), // has something longer: in the trie
+	rule("2001:db8:0:3::/64", ScopeAll, pastTime),
+	rule("2001:db8:0:4::/64", ScopeAll, futureTime), // contains longer prefixes, so it is in the trie
 	rule("2001:db8:0:4::7/128", 0, time.Time{}),
-	rule("2001:db8:0:4:8000::/65", ScopeMX, future),
-	rule("2001:db8:1::/48", ScopeAll, future),
+	rule("2001:db8:0:4:8000::/65", ScopeMX, futureTime),
+	rule("2001:db8:1::/48", ScopeAll, futureTime),
 	rule("2001:db8:1:1::/64", 0, time.Time{}),
-	rule("2001:db8:1:2::/64", ScopeAll, past),
-	rule("2001:db8:2::/48", ScopeAll, past),
+	rule("2001:db8:1:2::/64", ScopeAll, pastTime),
+	rule("2001:db8:2::/48", ScopeAll, pastTime),
 }
 
-var labSources = []string{
+var testSources = []string{
 	"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4", "198.18.0.5", "198.18.1.1", "198.18.1.7", "198.18.1.9",
 	"198.18.1.10", "198.18.1.200", "198.18.2.1", "198.18.3.1", "192.0.2.1",
 	"2001:db8:0:1::1", "2001:db8:0:1:ffff::1", "2001:db8:0:2::1", "2001:db8:0:3::1", "2001:db8:0:4::1", "2001:db8:0:4::7",
 	"2001:db8:0:4:8000::1", "2001:db8:1::1", "2001:db8:1:1::1", "2001:db8:1:2::1", "2001:db8:2::1", "2001:db8:ffff::1",
 }
 
-var labExempt = prefixes("198.18.255.7/32", "198.18.240.0/22", "2001:db8:25::7/128", "2001:db8:26::/47", "2001:db8:99:8000::/49")
+var testExempt = prefixes("198.18.255.7/32", "198.18.240.0/22", "2001:db8:25::7/128", "2001:db8:26::/47", "2001:db8:99:8000::/49")
 
-// frame describes a good packet.
+// frame describes a well-formed test packet.
 type frame struct {
 	src   string
-	dst   string // default: an address of the mail host
+	dst   string // destination; defaults to an address of the mail host
 	port  uint16
-	tags  []uint16 // VLAN ethertypes
-	ihl   int      // IPv4 words, default 5
-	proto byte     // default TCP
-	frag  uint16   // IPv4 flags and offset
-	flags byte     // TCP; default SYN
-	exts  []ext    // IPv6
+	tags  []uint16    // EtherTypes of the VLAN tags
+	ihl   int         // IPv4 header length in words; default 5
+	proto byte        // IP protocol; default TCP
+	frag  uint16      // IPv4 flags and fragment offset
+	flags byte        // TCP flags; default SYN
+	exts  []extHeader // IPv6 extension headers
 }
 
-type ext struct {
+type extHeader struct {
 	typ  byte
-	size int // bytes
+	size int // header size in bytes
 	frag uint16
 }
 
@@ -416,7 +419,7 @@ func (f frame) bytes() []byte {
 		copy(ip[12:], src.AsSlice())
 		copy(ip[16:], dst.AsSlice())
 		for i := 20; i < len(ip); i++ {
-			ip[i] = 1 // NOP
+			ip[i] = 1 // the NOP option
 		}
 		var sum uint32
 		for i := 0; i < len(ip); i += 2 {
@@ -455,11 +458,11 @@ func (f frame) bytes() []byte {
 
 var tagSets = [][]uint16{nil, {0x8100}, {0x88a8}, {0x9100}, {0x88a8, 0x8100}}
 
-// Every source, port and VLAN stacking, against the reference; the counters say exactly why.
-func TestVerdictTable(t *testing.T) {
-	l := newLab(t, labRules)
+// Every combination of source, port and VLAN tags must be counted under the same reason as in the reference model.
+func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
 	seen := map[Reason]bool{}
-	for _, src := range labSources {
+	for _, src := range testSources {
 		for _, port := range []uint16{25, 465, 587, 143, 443} {
 			for _, tags := range tagSets {
 				seen[l.check(t, frame{src: src, port: port, tags: tags}.bytes())] = true
@@ -473,9 +476,9 @@ func TestVerdictTable(t *testing.T) {
 	}
 }
 
-// Ports that look like protected ones to maybe_protected(), and some that do not.
-func TestVerdictPorts(t *testing.T) {
-	l := newLab(t, labRules)
+// The test covers all ports that are false positives of maybe_protected(), and a sample of the others.
+func TestVerdictPassesUnprotectedPorts(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
 	seen := map[Reason]int{}
 	for port := range 1 << 16 {
 		alike := slices.Contains([]int{25 & 63, 465 & 63, 587 & 63}, port&63)
@@ -484,17 +487,18 @@ func TestVerdictPorts(t *testing.T) {
 		}
 	}
 	if len(seen) != 2 || seen[DropExact] != 3 {
-		t.Errorf("reasons %v, want 3 of %s, and else %s", seen, DropExact, PassOtherPort)
+		t.Errorf("reasons %v, want 3 of %s and otherwise %s", seen, DropExact, PassOtherPort)
 	}
 }
 
-// A good packet and what may be wrong with it. The expectations are written out, so that they check the reference too.
-func TestVerdictCases(t *testing.T) {
-	l := newLab(t, labRules)
+// The cases are valid and malformed packets. Their expected reasons are explicit, so they also check the reference
+// model.
+func TestVerdictForValidAndMalformedPackets(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
 	const v4, v6, nice4, nice6 = "198.18.0.2", "2001:db8:0:2::9", "192.0.2.1", "2001:db8:ffff::1"
-	many := func(n int) (e []ext) {
+	many := func(n int) (e []extHeader) {
 		for range n {
-			e = append(e, ext{typ: protoDestOpts, size: 8})
+			e = append(e, extHeader{typ: protoDestOpts, size: 8})
 		}
 		return e
 	}
@@ -530,13 +534,13 @@ func TestVerdictCases(t *testing.T) {
 		{"second fragment", frame{src: v4, port: 25, frag: 0x2001}, PassFragment},
 		{"last fragment", frame{src: v4, port: 25, frag: 0x0100}, PassFragment},
 		{"three tags", frame{src: v4, port: 25, tags: []uint16{0x88a8, 0x8100, 0x8100}}, PassNotIP},
-		{"hop by hop", frame{src: v6, port: 25, exts: []ext{{typ: protoHopByHop, size: 8}}}, DropExact},
-		{"long header", frame{src: v6, port: 25, exts: []ext{{typ: protoDestOpts, size: 512}}}, DropExact},
-		{"routing", frame{src: v6, port: 25, exts: []ext{{typ: protoRouting, size: 24}}}, DropExact},
-		{"auth", frame{src: v6, port: 25, exts: []ext{{typ: protoAH, size: 24}}}, DropExact},
-		{"auth, not a multiple of 8", frame{src: v6, port: 25, exts: []ext{{typ: protoAH, size: 20}}}, DropExact},
-		{"first fragment v6", frame{src: v6, port: 25, exts: []ext{{typ: protoFragment, frag: 1}}}, DropExact},
-		{"second fragment v6", frame{src: v6, port: 25, exts: []ext{{typ: protoFragment, frag: 8}}}, PassFragment},
+		{"hop by hop", frame{src: v6, port: 25, exts: []extHeader{{typ: protoHopByHop, size: 8}}}, DropExact},
+		{"long header", frame{src: v6, port: 25, exts: []extHeader{{typ: protoDestOpts, size: 512}}}, DropExact},
+		{"routing", frame{src: v6, port: 25, exts: []extHeader{{typ: protoRouting, size: 24}}}, DropExact},
+		{"auth", frame{src: v6, port: 25, exts: []extHeader{{typ: protoAH, size: 24}}}, DropExact},
+		{"auth, not a multiple of 8", frame{src: v6, port: 25, exts: []extHeader{{typ: protoAH, size: 20}}}, DropExact},
+		{"first fragment v6", frame{src: v6, port: 25, exts: []extHeader{{typ: protoFragment, frag: 1}}}, DropExact},
+		{"second fragment v6", frame{src: v6, port: 25, exts: []extHeader{{typ: protoFragment, frag: 8}}}, PassFragment},
 		{"six headers", frame{src: v6, port: 25, exts: many(6)}, DropExact},
 		{"six headers, innocent", frame{src: nice6, port: 25, exts: many(6)}, PassNotBlocked},
 		{"six headers, other port", frame{src: v6, port: 443, exts: many(6)}, PassOtherPort},
@@ -582,9 +586,9 @@ func TestVerdictCases(t *testing.T) {
 	}
 }
 
-// Every length from the shortest that can be run up to the whole packet.
-func TestVerdictTruncated(t *testing.T) {
-	l := newLab(t, labRules)
+// Packets are truncated to every length from the Ethernet header to the full packet.
+func TestVerdictForTruncatedPackets(t *testing.T) {
+	l := newVerdictFixture(t, testRules)
 	for _, tags := range tagSets {
 		for _, f := range []frame{
 			{src: "198.18.0.2", port: 25},
@@ -592,8 +596,8 @@ func TestVerdictTruncated(t *testing.T) {
 			{src: "192.0.2.1", port: 25},
 			{src: "2001:db8:0:2::1", port: 25},
 			{src: "2001:db8:ffff::1", port: 25},
-			{src: "2001:db8:0:2::1", port: 25, exts: []ext{{typ: protoHopByHop, size: 16}, {typ: protoFragment, frag: 1}, {typ: protoAH, size: 12}}},
-			{src: "2001:db8:ffff::1", port: 25, exts: []ext{{typ: protoHopByHop, size: 16}, {typ: protoFragment, frag: 1}, {typ: protoAH, size: 12}}},
+			{src: "2001:db8:0:2::1", port: 25, exts: []extHeader{{typ: protoHopByHop, size: 16}, {typ: protoFragment, frag: 1}, {typ: protoAH, size: 12}}},
+			{src: "2001:db8:ffff::1", port: 25, exts: []extHeader{{typ: protoHopByHop, size: 16}, {typ: protoFragment, frag: 1}, {typ: protoAH, size: 12}}},
 		} {
 			f.tags = tags
 			pkt := f.bytes()
@@ -604,17 +608,17 @@ func TestVerdictTruncated(t *testing.T) {
 	}
 }
 
-// mutant makes a random packet from a good one.
-func mutant(r *rand.Rand) []byte {
+// randomPacket returns a random packet, which may be corrupted or truncated.
+func randomPacket(r *rand.Rand) []byte {
 	extTypes := []byte{protoHopByHop, protoRouting, protoDestOpts, protoFragment, protoAH, protoAH, protoUDP, protoESP}
 	f := frame{
-		src:  labSources[r.IntN(len(labSources))],
+		src:  testSources[r.IntN(len(testSources))],
 		port: []uint16{25, 465, 587, 143, 443}[r.IntN(5)],
 		tags: tagSets[r.IntN(len(tagSets))],
 		ihl:  5 + r.IntN(11)*r.IntN(2),
 	}
 	for range r.IntN(9) * r.IntN(2) {
-		e := ext{typ: extTypes[r.IntN(len(extTypes))], size: 8 * (1 + r.IntN(6))}
+		e := extHeader{typ: extTypes[r.IntN(len(extTypes))], size: 8 * (1 + r.IntN(6))}
 		if e.typ == protoFragment {
 			e.size, e.frag = 8, uint16(r.IntN(2))
 		}
@@ -636,33 +640,32 @@ func mutant(r *rand.Rand) []byte {
 	return b
 }
 
-// Random packets, against the reference.
-func TestVerdictRandom(t *testing.T) {
-	l := newLabWith(t, Options{Exempt: labExempt}, labRules)
+func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
+	l := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
 	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
 	seen := map[Reason]int{}
 	n := 5000
-	if long() {
+	if longTests() {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {
-		seen[l.check(t, mutant(r))]++
+		seen[l.check(t, randomPacket(r))]++
 	}
 	t.Logf("%d packets: %v", n, seen)
 	for i := range reasonCount {
-		if seen[Reason(i)] == 0 && Reason(i) < DropLimitedSource { // which are TestAdmissionRandom's
+		if seen[Reason(i)] == 0 && Reason(i) < DropLimitedSource { // TestAdmissionMatchesModel covers later reasons
 			t.Errorf("no packet had the reason %s", Reason(i))
 		}
 	}
 }
 
 func FuzzVerdict(f *testing.F) {
-	for _, src := range labSources {
+	for _, src := range testSources {
 		f.Add(frame{src: src, port: 25}.bytes())
 	}
 	f.Add(frame{src: "198.18.0.2", port: 25, ihl: 15, tags: []uint16{0x88a8, 0x8100}}.bytes())
-	f.Add(frame{src: "2001:db8:0:2::1", port: 25, exts: []ext{{typ: protoAH, size: 20}, {typ: protoFragment, frag: 1}}}.bytes())
-	l := newLabWith(f, Options{Exempt: labExempt}, labRules)
+	f.Add(frame{src: "2001:db8:0:2::1", port: 25, exts: []extHeader{{typ: protoAH, size: 20}, {typ: protoFragment, frag: 1}}}.bytes())
+	l := newVerdictFixtureWith(f, Options{Exempt: testExempt}, testRules)
 	f.Fuzz(func(t *testing.T, pkt []byte) {
 		if len(pkt) < 14 || len(pkt) > 2000 {
 			t.Skip("BPF_PROG_TEST_RUN takes 14 bytes to a page")
@@ -671,10 +674,10 @@ func FuzzVerdict(f *testing.F) {
 	})
 }
 
-// The verifier takes all programs, and says how much work they are.
-func TestVerifier(t *testing.T) {
-	s := openTest(t, Options{})
-	for _, name := range objectNames {
+// The verifier accepts all programs, and its work stays well below the limit.
+func TestVerifierAcceptsAllPrograms(t *testing.T) {
+	s := openTestShield(t, Options{})
+	for _, name := range programNames {
 		spec, err := s.builder.spec()
 		if err != nil {
 			t.Fatal(err)
@@ -711,17 +714,18 @@ func TestVerifier(t *testing.T) {
 		}
 		t.Logf("%s: %d instructions in the object, %d verified, %d loaded, %d bytes of machine code\n%s", name,
 			len(spec.Programs[name].Instructions), verified, len(insns), jited, prog.VerifierLog)
-		// Kernels since 5.2 allow a million verified; far below it there is room for older, slower verifiers.
+		// Kernels since 5.2 verify up to a million instructions. Staying far below that leaves a margin for older
+		// verifiers.
 		if verified > 100_000 {
 			t.Errorf("%s: %d verified instructions", name, verified)
 		}
 		if bytes.Contains([]byte(prog.VerifierLog), []byte("invalid")) {
-			t.Errorf("%s: the verifier complains", name)
+			t.Errorf("%s: the verifier log reports an invalid operation", name)
 		}
 	}
 }
 
-func TestReasonNames(t *testing.T) {
+func TestReasonNamesMatchCEnum(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range reasonCount {
 		name := Reason(i).String()
@@ -736,10 +740,10 @@ func TestReasonNames(t *testing.T) {
 	if got := Reason(reasonCount).String(); got != fmt.Sprintf("reason_%d", reasonCount) {
 		t.Errorf("unknown reason is called %q", got)
 	}
-	// The enum of the object says the same words.
+	// The enum in the ELF object must use the same names.
 	spec, err := loadShield()
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkEnum(t, spec)
+	checkReasonEnum(t, spec)
 }

@@ -1,35 +1,36 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * What limits and hold share: how a source is named, who is allowed, and the one record of all CPUs.
+ * This file defines what the rate limits and the first-SYN delay share: the source key, the allowlist and the state
+ * that is common to all CPUs.
  */
 #pragma once
 #include "clock.h"
 #include "packet.h"
 
-/* IPv4: the address; IPv6: its upper half. As in the packet. */
+/* struct source identifies a client by its IPv4 address or its IPv6 /64, in network order. */
 struct source {
 	__u32 net[2];
 	__u32 ipv6;
 };
 _Static_assert(sizeof(struct source) == 12, "struct source is a pinned format");
 
-/* How many a second; see rate.h. */
+/* struct rate holds the parameters of a token bucket; see rate_limit.h. */
 struct rate {
-	__u64 each;	/* what one costs: jiffies << RATE_SHIFT; 0: no limit */
-	__u64 ahead;	/* (burst - 1) * each */
+	__u64 each;	/* interval between two tokens, in jiffies << RATE_SHIFT; 0 means no limit */
+	__u64 ahead;	/* burst tolerance: (burst - 1) * each */
 };
 _Static_assert(sizeof(struct rate) == 16, "struct rate is written by the agent");
 
-/* The first line is written by new connections, the second hardly ever. */
+/* New connections write to the first cache line of this struct. The second is rarely written. */
 struct admission_value {
-	__u64 total;	/* bucket of all new connections; see rate.h */
-	__u64 asked;	/* bucket of first SYNs that the agent is told; see hold.h */
-	__u64 untold;	/* first SYNs that passed because the ring was full */
+	__u64 total;	/* token bucket for all new connections; see rate_limit.h */
+	__u64 asked;	/* token bucket for held SYNs, which are reported to the agent; see syn_delay.h */
+	__u64 untold;	/* number of first SYNs that passed because the ring buffer was full */
 	__u64 pad[5];
 
-	__u64 alive[2];	/* IPv4, IPv6: jiffies until which the agent answers for what is held */
-	__u64 frozen;	/* for tests: the time, in jiffies; 0 otherwise */
-	struct rate budget;	/* of first SYNs that are held */
+	__u64 alive[2];	/* expiry of the agent's heartbeat for IPv4 and IPv6, in jiffies */
+	__u64 frozen;	/* fixed time that tests set, in jiffies; otherwise 0 */
+	struct rate budget;	/* rate at which first SYNs may be held */
 	__u64 pad2[3];
 };
 _Static_assert(sizeof(struct admission_value) == 128, "struct admission_value is shared with the agent");
@@ -43,12 +44,12 @@ struct {
 } admission SEC(".maps");
 
 /*
- * Who is allowed, and never limited or held: a prefix that is in it allows all that it holds, so there are no holes and
- * the longest match is as good as any. One trie for both families, keyed as struct source and a trie of bits goes: first
- * the family, then the address. A trie takes memory only for what is in it.
+ * The allowlist holds the sources that are never rate limited or delayed. It has no exceptions, so any match is as good
+ * as the longest. One trie serves both address families: the key is the family followed by the address. A trie uses
+ * memory only for the entries that it holds.
  */
 struct allowed_key {
-	__u32 bits;	/* 32 for the family, and those of the prefix */
+	__u32 bits;	/* prefix length plus 32 bits for the family */
 	__u32 ipv6;
 	__u32 addr[4];
 };

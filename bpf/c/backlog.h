@@ -1,25 +1,25 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * How many connections wait in the queue of the socket that a new one goes to?
+ * This file reads the length of the accept queue of the listening socket that a SYN is addressed to.
  *
- * In a flood known senders would wait behind the strangers in this queue. While it is full, the kernel also drops the SYNs of
- * everybody (tcp_conn_request in net/ipv4/tcp_input.c), and TCP sends them again a second later. Forged SYNs are not in this
- * queue.
+ * During a flood, known senders would wait behind unknown clients in this queue. While the queue is full, the kernel
+ * also drops all SYNs (tcp_conn_request in net/ipv4/tcp_input.c), and TCP retransmits them a second later. Spoofed SYNs
+ * never enter this queue.
  */
 #pragma once
 #include "packet.h"
 
-/* Where struct sock has sk_ack_backlog. The agent reads it from the kernel's BTF; 0: it does not know. */
+/* backlog_at is the offset of sk_ack_backlog in struct sock, from the kernel's BTF, or 0 if it is unknown. */
 volatile const __u32 backlog_at;
 
-/* The helpers bpf_sk_release, bpf_skc_lookup_tcp (5.2) and bpf_skc_to_tcp_sock (5.9). */
-static long (*const put_sock)(void *sock) = (void *)86;
-static void *(*const find_sock)(void *ctx, const void *tuple, __u32 size, __u64 netns, __u64 flags) = (void *)99;
-static void *(*const as_tcp_sock)(void *sock) = (void *)137;
+/* These are the kernel helpers bpf_sk_release, bpf_skc_lookup_tcp (Linux 5.2) and bpf_skc_to_tcp_sock (5.9). */
+static long (*const release_sock)(void *sock) = (void *)86;
+static void *(*const bpf_skc_lookup_tcp)(void *ctx, const void *tuple, __u32 size, __u64 netns, __u64 flags) = (void *)99;
+static void *(*const bpf_skc_to_tcp_sock)(void *sock) = (void *)137;
 
-#define THIS_NETNS (~0ULL)
+#define CURRENT_NETNS (~0ULL)
 
-/* struct bpf_sock_tuple */
+/* struct tuple mirrors the kernel's struct bpf_sock_tuple. */
 struct tuple {
 	union {
 		struct {
@@ -34,8 +34,11 @@ struct tuple {
 };
 _Static_assert(sizeof(struct tuple) == 36, "struct bpf_sock_tuple has 36 bytes");
 
-/* The socket to which a SYN goes. Its own port does not matter: no connection has port 0, so this is the one that listens. */
-static __always_inline void *listener(void *ctx, const struct packet *p)
+/*
+ * lookup_listener returns the socket that a SYN is addressed to. The source port is left 0. No connection has that
+ * port, so the lookup always finds the listening socket.
+ */
+static __always_inline void *lookup_listener(void *ctx, const struct packet *p)
 {
 	struct tuple t = {};
 
@@ -43,28 +46,31 @@ static __always_inline void *listener(void *ctx, const struct packet *p)
 		t.v4.src = p->src[0];
 		t.v4.dst = p->dst[0];
 		t.v4.dst_port = p->dst_port;
-		return find_sock(ctx, &t, sizeof(t.v4), THIS_NETNS, 0);
+		return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v4), CURRENT_NETNS, 0);
 	}
 	__builtin_memcpy(t.v6.src, p->src, sizeof(t.v6.src));
 	__builtin_memcpy(t.v6.dst, p->dst, sizeof(t.v6.dst));
 	t.v6.dst_port = p->dst_port;
-	return find_sock(ctx, &t, sizeof(t.v6), THIS_NETNS, 0);
+	return bpf_skc_lookup_tcp(ctx, &t, sizeof(t.v6), CURRENT_NETNS, 0);
 }
 
-/* True if so many connections wait in the queue. False if nobody here listens, as on a router. */
-static __always_inline int many_wait(void *ctx, const struct packet *p, __u32 many)
+/*
+ * backlog_exceeds_limit reports whether at least max_backlog connections are in the accept queue. It returns false if
+ * there is no local listener, as on a router.
+ */
+static __always_inline int backlog_exceeds_limit(void *ctx, const struct packet *p, __u32 max_backlog)
 {
-	__u32 waiting = 0;
+	__u32 backlog = 0;
 	void *sock, *tcp;
 
-	if (!backlog_at || !many || p->hidden)
+	if (!backlog_at || !max_backlog || p->ports_hidden)
 		return 0;
-	sock = listener(ctx, p);
+	sock = lookup_listener(ctx, p);
 	if (!sock)
 		return 0;
-	tcp = as_tcp_sock(sock);
+	tcp = bpf_skc_to_tcp_sock(sock);
 	if (tcp)
-		waiting = *(volatile __u32 *)(tcp + backlog_at);
-	put_sock(sock);
-	return waiting >= many;
+		backlog = *(volatile __u32 *)(tcp + backlog_at);
+	release_sock(sock);
+	return backlog >= max_backlog;
 }

@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * Local addresses that are not shielded: does the packet go to one of them?
+ * This file checks whether a packet is addressed to a local address that is exempt from protection.
  *
- * Constants of the program like the ports, and not a map: a host has few of them, the verifier removes the places
- * that are not used, and without any the whole of it, so that nobody pays who exempts nothing. New addresses are a new
- * program, put into the links in place. Nothing is pinned, so nothing can be stale or of another layout.
+ * Like the ports, the addresses are constants of the program rather than a map. A host has few of them, and the
+ * verifier removes the code for unused slots, so an empty list costs nothing. Changing the addresses requires a new
+ * program, which replaces the old one in the links. Nothing is pinned, so no stale data or old layout can remain.
  *
- * Asked after the port test, so other traffic does not pay either: about one compare per configured prefix (IPv6 four).
- * The other side of it: the list is walked, so it is bounded, and a long list wants to be a CIDR.
+ * The check follows the port check, so other traffic is not slowed down. It costs about one comparison per configured
+ * prefix (four for IPv6). The list is searched linearly, so its length is limited, and a long list should be replaced
+ * with a CIDR.
  */
 #pragma once
 #include "packet.h"
 
-#define MAX_EXEMPTS 16 /* of each family */
+#define MAX_EXEMPTS 16 /* limit per address family */
 
-/* Network order; addr has no bits outside mask. */
+/* Both fields are in network order, and addr has no bits set outside mask. */
 struct exempt_v4 {
 	__u32 addr;
 	__u32 mask;
@@ -27,11 +28,11 @@ struct exempt_v6 {
 };
 _Static_assert(sizeof(struct exempt_v6) == 32, "struct exempt_v6 is written by the agent");
 
-volatile const __u32 exempts_v4, exempts_v6; /* how many are used */
+volatile const __u32 exempts_v4, exempts_v6; /* number of entries in use */
 volatile const struct exempt_v4 exempt_v4[MAX_EXEMPTS];
 volatile const struct exempt_v6 exempt_v6[MAX_EXEMPTS];
 
-static __always_inline int exempt(const struct packet *p)
+static __always_inline int is_exempt_destination(const struct packet *p)
 {
 	if (!p->ipv6) {
 #pragma clang loop unroll(full)
@@ -45,14 +46,14 @@ static __always_inline int exempt(const struct packet *p)
 	}
 #pragma clang loop unroll(full)
 	for (__u32 i = 0; i < MAX_EXEMPTS; i++) {
-		__u32 other = 0;
+		__u32 mismatch = 0;
 
 		if (i >= exempts_v6)
 			break;
 #pragma clang loop unroll(full)
 		for (int word = 0; word < 4; word++)
-			other |= (p->dst[word] & exempt_v6[i].mask[word]) ^ exempt_v6[i].addr[word];
-		if (!other)
+			mismatch |= (p->dst[word] & exempt_v6[i].mask[word]) ^ exempt_v6[i].addr[word];
+		if (!mismatch)
 			return 1;
 	}
 	return 0;

@@ -1,43 +1,47 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * What the agent and the programs share: lines, entries, maps.
+ * This file defines the maps and data structures that the agent shares with the BPF programs.
  *
- * All maps are pinned, so blocks and totals outlive agent and program. The structs are therefore a format: change one
- * and the agent refuses the old pin by name, or builds a new generation out of it, instead of misreading it.
+ * All of these maps are pinned, so blocks and counters outlive both the agent and the programs. The structs are
+ * therefore a persistent format. If one changes, the agent does not misread the old pin: it rejects the pin with an
+ * error that names it, or builds a new generation from it.
  */
 #pragma once
 #include "reason.h"
 
 /*
- * When a block ends and what it is about, in one word: bits 0 and 1 scope, bit 2 reserved (always 0), bits 3 to 31 time
- * in units of clock.h. In the exact tables a word of 0 is an empty slot: an entry there always has a scope.
+ * The "until" word packs the scope and the expiry of a block: bits 0 and 1 are the scope, bit 2 is reserved (always 0),
+ * and bits 3 to 31 are the expiry in the units of clock.h. In the exact tables 0 marks an empty slot, because their
+ * entries always have a scope.
  */
 #define TIME_SHIFT 3
-#define TIME_NO_END 0x1fffffff
+#define TIME_NO_EXPIRY 0x1fffffff
 
 /*
- * The exact tables are arrays of lines of 64 bytes, as the cache has them, so a source costs one or two cache misses.
- * How a key finds its lines is told in table.h. Drops are the packets dropped because of the entry, modulo 2^32; the
- * agent keeps what is more. The arrays are mapped into the agent, which is their only writer but for the drops.
+ * The exact tables are arrays of 64-byte lines, the size of a CPU cache line, so a lookup costs one or two cache
+ * misses. exact_table.h describes how a key selects its lines. drops counts the packets that an entry has dropped,
+ * modulo 2^32, and the agent accumulates the overflow. The agent maps the arrays into its memory and is their only
+ * writer, except for the drop counters.
  */
 #define SLOTS_V4 5
 #define SLOTS_V6 4
 
 struct line_v4 {
-	__u64 slot[SLOTS_V4];	/* low half address in network order, high half until: written and read in one piece */
+	/* Each slot is accessed as one word: the address (network order) in the low half, "until" in the high half. */
+	__u64 slot[SLOTS_V4];
 	__u32 drops[SLOTS_V4];
 	__u32 pad;
 };
 _Static_assert(sizeof(struct line_v4) == 64, "struct line_v4 is a pinned format, and a cache line");
 
 struct line_v6 {
-	__u64 key[SLOTS_V6];	/* upper half of the address as it stands in the packet */
+	__u64 key[SLOTS_V6];	/* upper 64 bits of the address, in network order */
 	__u32 until[SLOTS_V6];
 	__u32 drops[SLOTS_V6];
 };
 _Static_assert(sizeof(struct line_v6) == 64, "struct line_v6 is a pinned format, and a cache line");
 
-/* LPM keys begin with the number of bits that count. Addresses are in network order. */
+/* LPM trie keys start with the prefix length. Addresses are in network order. */
 struct cidr_v4_key {
 	__u32 bits;
 	__u32 addr;
@@ -51,27 +55,27 @@ struct cidr_v6_key {
 _Static_assert(sizeof(struct cidr_v6_key) == 20, "struct cidr_v6_key is a pinned format");
 
 struct cidr_value {
-	__u32 until;	/* as in the lines; without scope it is a hole */
+	__u32 until;	/* packed expiry and scope; scope 0 marks an exception to a wider block */
 	__u32 pad;
 	__u64 drops;
 };
 _Static_assert(sizeof(struct cidr_value) == 16, "struct cidr_value is a pinned format");
 
-/* Random numbers of one exact table; see table.h. */
+/* struct seeds holds the random hash seeds of one exact table; see exact_table.h. */
 struct seeds {
 	__u64 add_low;
-	__u64 mul;	/* odd */
-	__u64 odd;	/* odd */
+	__u64 mul;	/* always an odd number */
+	__u64 odd;	/* always an odd number */
 };
 
-/* How many strangers are let in while the mail server is full of them; see strangers.h. */
+/* struct door holds the admission control settings of one port group; see flood_admission.h. */
 struct door {
-	__u64 until;	/* jiffies until which the share holds; 0: all pass */
-	__u32 share;	/* of 2^32 */
-	__u32 queue;	/* nobody is let in while so many connections wait; 0: no matter how many */
+	__u64 until;	/* expiry of these settings, in jiffies; 0 admits all clients */
+	__u32 share;	/* admission probability, as a fraction of 2^32 */
+	__u32 queue;	/* accept queue length at which no unknown client is admitted; 0 means no limit */
 };
 
-/* The ports of each group have processes of their own. */
+/* Each port group has its own settings, because the MTA serves each group with separate processes. */
 struct strangers {
 	struct door mx;
 	struct door submission;
@@ -79,25 +83,30 @@ struct strangers {
 };
 
 /*
- * What the agent tells the running program. One record of two cache lines: what every packet needs and what seldom
- * changes; and behind it what changes all the time while the agent writes, so that innocents do not wait for that line.
+ * struct state_value is the state that the agent passes to the running programs. It spans two cache lines. The first
+ * holds rarely changing fields that every packet needs. The second holds fields that change constantly while the agent
+ * writes, so that packets from unblocked sources do not stall on that line.
  */
 struct state_value {
 	struct seeds v4;
 	struct seeds v6;
-	__u32 lines_v4;	/* also the words of the Bloom filter */
+	__u32 lines_v4;	/* number of lines in the table, and of words in its Bloom filter */
 	__u32 lines_v6;
-	__u32 cidrs_v4;	/* CIDRs loaded; 0 saves looking for them */
+	__u32 cidrs_v4;	/* number of CIDR entries; 0 skips the trie lookup */
 	__u32 cidrs_v6;
 
-	__u64 moves;	/* goes up while an entry stands in two places, before it leaves the old one; see table.h */
-	__s64 clock;	/* wall time minus jiffies since boot in ns, when the entries were written; not read here */
-	__u64 skew;	/* for tests: added to the clock, in its units; 0 otherwise */
+	/* moves is incremented after an entry is copied and before the old copy is erased; see exact_table.h. */
+	__u64 moves;
+	/*
+	 * clock is wall time minus jiffies since boot, in ns, when the entries were written. Only the agent reads it.
+	 */
+	__s64 clock;
+	__u64 skew;	/* offset that tests add to the clock, in clock units; otherwise 0 */
 	struct strangers strangers;
 };
 _Static_assert(sizeof(struct state_value) == 128, "struct state_value is a pinned format");
 
-/* max_entries of the tables are the agent's to set. */
+/* The agent sets max_entries of the tables before it creates them. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -114,7 +123,7 @@ struct {
 	__type(value, struct line_v6);
 } exact_v6 SEC(".maps");
 
-/* Bloom filters before the exact tables: as many words as the table has lines. */
+/* The Bloom filters are checked before the exact tables. Each has one word per line of its table. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -148,16 +157,17 @@ struct {
 } cidr_v6 SEC(".maps");
 
 /*
- * Which parts of the address space some CIDR touches: a trie costs ten times what this costs, and few packets need it.
- * IPv4: a bit for each /24, in order. IPv6: a bit for each of 2^20 values of a hash of the upper 32 bits; something wider
- * than a /32 sets them all. A bit may be stale, never missing.
+ * cidr_near is a bitmap of the address ranges that overlap any CIDR entry. It is checked before the trie, which costs
+ * ten times as much and which few packets need. IPv4 has one bit per /24, in address order. IPv6 has one bit for each
+ * of the 2^20 hash values of the upper 32 bits, and a prefix shorter than /32 sets all of them. A bit may be stale, but
+ * is never missing.
  */
-#define NEAR_V4_WORDS (1 << 18)
-#define NEAR_V6_WORDS (1 << 14)
+#define CIDR_BITMAP_V4_WORDS (1 << 18)
+#define CIDR_BITMAP_V6_WORDS (1 << 14)
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, NEAR_V4_WORDS + NEAR_V6_WORDS);
+	__uint(max_entries, CIDR_BITMAP_V4_WORDS + CIDR_BITMAP_V6_WORDS);
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__type(key, __u32);
 	__type(value, __u64);

@@ -1,42 +1,43 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * Parsing: from the first byte of the Ethernet header to the addresses and the TCP destination port.
+ * This file parses a packet from the Ethernet header to the IP addresses and the TCP destination port.
  *
- * The port comes first, and most packets leave by it: IPv4 addresses are copied only when the tables may be asked for
- * them. (IPv6 addresses are copied before the walk along the headers: after it, that doubled the verifier's work.)
+ * The port is checked first, which ends the processing of most packets. IPv4 addresses are copied only if a blocklist
+ * lookup may follow. IPv6 addresses are copied before the extension headers are walked, because copying them afterwards
+ * doubled the verifier's work.
  *
- * What cannot be read passes: a packet we do not understand is the stack's business, and the stack throws away what
- * is broken. The one exception is IPv6 extension headers: there a valid packet can push the ports out of our reach
- * (a long chain, or a first fragment that ends inside the chain). It is returned with hidden set, and is then dropped
- * if, and only if, its source is blocked: no mail comes like that, and passing it would be the way round a block.
+ * Packets that cannot be parsed pass, and the network stack discards those that are malformed. The one exception
+ * concerns IPv6 extension headers, with which a valid packet can put the ports out of reach (a long chain, or a first
+ * fragment that ends inside the chain). Such a packet is returned with ports_hidden set, and is dropped if and only if
+ * its source is blocked. Real mail traffic never looks like that, and passing it would allow a block to be bypassed.
  *
- * Bounds: 2 VLAN tags, 15 words of IPv4 header, MAX_EXT_HEADERS of at most 2048 bytes each, so the verifier sees at
- * most about 12 kB of offset and no unbounded loop.
+ * The parser reads at most 2 VLAN tags, 15 words of IPv4 header, and MAX_EXT_HEADERS headers of at most 2048 bytes
+ * each. The verifier therefore sees offsets of at most about 12 kB and no unbounded loop.
  */
 #pragma once
-#include "classify.h"
+#include "ports.h"
 
 #define MAX_VLAN_TAGS 2
 #define MAX_EXT_HEADERS 6
 
-/* Not a reason: parsing went well, ports and tables decide. */
+/* UNDECIDED is not a final reason. It means that parsing succeeded and that the port and blocklist checks follow. */
 #define UNDECIDED REASONS
 
 struct packet {
-	__u32 src[4];	/* network order; IPv4 uses src[0] */
+	__u32 src[4];	/* source address, in network order; IPv4 uses only src[0] */
 	__u32 dst[4];
-	__u16 dst_port;	/* network order; 0 if hidden */
+	__u16 dst_port;	/* in network order; 0 if the ports are hidden */
 	__u8 ipv6;
-	__u8 hidden;	/* TCP ports out of reach behind extension headers */
-	__u8 flags;	/* of TCP; by parse_flags() alone, as what follows */
-	__u16 src_port;	/* network order */
+	__u8 ports_hidden;	/* set if extension headers put the TCP ports out of reach */
+	__u8 flags;	/* TCP flags; like src_port, not set by parse_packet() */
+	__u16 src_port;	/* in network order */
 };
 
 /*
- * Flags that are out of reach are taken for a SYN: the header of a TCP packet is never shorter than 20 bytes, so this is
- * broken, or it is a first fragment made so small that the flags are in the next one.
+ * read_tcp_flags reads the flags and the source port. Unreadable flags are treated as a SYN. A TCP header has at least
+ * 20 bytes, so such a packet is either malformed or a first fragment so small that the flags are in the next one.
  */
-static __always_inline void read_flags(struct packet *p, void *tcp, void *end)
+static __always_inline void read_tcp_flags(struct packet *p, void *tcp, void *end)
 {
 	p->flags = TCP_SYN;
 	p->src_port = ((struct tcpports *)tcp)->src;
@@ -49,38 +50,40 @@ static __always_inline int is_vlan(__u16 proto)
 	return proto == ETH_P_8021Q_BE || proto == ETH_P_8021AD_BE || proto == ETH_P_QINQ_OLD_BE;
 }
 
-/* Extension headers that the stack walks on its way to TCP. ESP is not one: what is in it cannot be read. */
-#define EXT_HEADERS (1ULL << NEXT_HOP_BY_HOP | 1ULL << NEXT_ROUTING | 1ULL << NEXT_FRAGMENT | 1ULL << NEXT_AUTH | 1ULL << NEXT_DEST_OPTS)
+/* These are the extension headers that the stack skips to reach TCP. ESP is excluded, as its payload is unreadable. */
+#define EXT_HEADER_MASK \
+	(1ULL << NEXT_HOP_BY_HOP | 1ULL << NEXT_ROUTING | 1ULL << NEXT_FRAGMENT | 1ULL << NEXT_AUTH | 1ULL << NEXT_DEST_OPTS)
 
 static __always_inline int is_ext_header(__u8 next)
 {
-	return next < 64 && EXT_HEADERS >> next & 1;
+	return next < 64 && EXT_HEADER_MASK >> next & 1;
 }
 
 /*
- * 1 if they are equal, else 0, without a branch. Along a chain of headers the verifier goes every way from every way: what
- * it has to look at, and so how long a new program takes, grows with the power of the ways on each header.
+ * equal_branchless returns 1 if a equals b and 0 otherwise, without a branch. The verifier explores every combination
+ * of branches along a header chain, so its work, and the load time, grow as a power of the number of branches per
+ * header.
  */
-static __always_inline __u32 same(__u8 a, __u8 b)
+static __always_inline __u32 equal_branchless(__u8 a, __u8 b)
 {
-	__u32 differ = a ^ b;
+	__u32 diff = a ^ b;
 
-	barrier_var(differ);
-	return (differ - 1) >> 31;
+	barrier_var(diff);
+	return (diff - 1) >> 31;
 }
 
-/* What an IPv4 header says before the ports are looked at. */
+/* check_ipv4 returns the reason to pass a packet based on its IPv4 header alone, or UNDECIDED. */
 static __always_inline enum reason check_ipv4(const struct ipv4hdr *ip)
 {
-	/* Pass: the stack drops it. */
+	/* Pass: the header is malformed, and the network stack discards the packet. */
 	if (ip->version_ihl >> 4 != 4 || (ip->version_ihl & 0x0f) < 5)
 		return PASS_MALFORMED;
-	/* Pass: mail is TCP. */
+	/* Pass: mail protocols use only TCP. */
 	if (ip->proto != NEXT_TCP)
 		return PASS_NOT_TCP;
 	/*
-	 * Pass: only the first fragment has the ports. The others are worth nothing without it: if we drop the first,
-	 * they are never reassembled. (Fragments are multiples of 8 bytes, so the first always has the ports.)
+	 * Pass: only the first fragment contains the ports. If it is dropped, the other fragments are never
+	 * reassembled. Fragment sizes are multiples of 8 bytes, so the first fragment always includes the ports.
 	 */
 	if (ip->frag_off & BE16(0x1fff))
 		return PASS_FRAGMENT;
@@ -93,46 +96,48 @@ static __always_inline enum reason parse_ipv4(void *pos, void *end, struct packe
 	struct tcpports *tcp;
 	enum reason reason;
 
-	/* Pass: no whole header, nothing to compare. */
+	/* Pass: the IP header is incomplete. */
 	if ((void *)(ip + 1) > end)
 		return PASS_TRUNCATED;
 	reason = check_ipv4(ip);
 	if (reason != UNDECIDED)
 		return reason;
 	tcp = pos + (ip->version_ihl & 0x0f) * 4;
-	/* Pass: it ends inside the options or before the ports. */
+	/* Pass: the packet ends inside the IP options or before the ports. */
 	if ((void *)(tcp + 1) > end)
 		return PASS_TRUNCATED;
 	p->dst_port = tcp->dst;
-	/* Pass: not a mail port. */
+	/* Pass: the port is not protected. */
 	if (!maybe_protected(p->dst_port))
 		return PASS_OTHER_PORT;
-	barrier(); /* the compiler would read the addresses before */
+	barrier(); /* stops the compiler from loading the addresses before the port check */
 	p->src[0] = ip->src;
 	p->dst[0] = ip->dst;
 	if (flags)
-		read_flags(p, tcp, end);
+		read_tcp_flags(p, tcp, end);
 	return UNDECIDED;
 }
 
 /*
- * How long an extension header is, 8 to 2056, in a way that the verifier sees it too. offset: not 0 if what follows is a
- * later fragment.
+ * ext_header_size returns the size of an extension header, 8 to 2056 bytes, in a form whose bounds the verifier can
+ * track. It sets *offset to a nonzero value if the packet is a fragment other than the first.
  */
-static __always_inline __u32 ext_size(const struct exthdr *ext, __u8 next, __u32 *offset)
+static __always_inline __u32 ext_header_size(const struct exthdr *ext, __u8 next, __u32 *offset)
 {
-	__u32 fragment = same(next, NEXT_FRAGMENT), auth = same(next, NEXT_AUTH), size;
+	__u32 fragment = equal_branchless(next, NEXT_FRAGMENT), auth = equal_branchless(next, NEXT_AUTH), size;
 
 	*offset = ext->frag_off & BE16(0xfff8) & (0 - fragment);
-	barrier_var(*offset); /* one branch, not two */
-	/* The length of a fragment header is 8 and nowhere in it; AUTH counts in 4 bytes from 8, the others in 8. */
+	barrier_var(*offset); /* makes the compiler emit one branch instead of two */
+	/*
+	 * A fragment header has a fixed size of 8 bytes. AH counts its length in 4-byte units, others in 8-byte units.
+	 */
 	size = ((ext->len & (fragment - 1)) + 1 + auth) << (3 - auth);
 	barrier_var(size);
 	return size & 0xfff;
 }
 
-/* From the end of the IPv6 header, along the extension headers, to the port. */
-static __always_inline enum reason walk_ipv6(void *pos, void *end, __u8 next, struct packet *p, const int flags)
+/* walk_ext_headers follows the extension headers from the end of the IPv6 header to the TCP ports. */
+static __always_inline enum reason walk_ext_headers(void *pos, void *end, __u8 next, struct packet *p, const int flags)
 {
 	for (int i = 0; i <= MAX_EXT_HEADERS; i++) {
 		struct exthdr *ext = pos;
@@ -142,41 +147,41 @@ static __always_inline enum reason walk_ipv6(void *pos, void *end, __u8 next, st
 			struct tcpports *tcp = pos;
 
 			if ((void *)(tcp + 1) > end) {
-				/* Pass: cut off right after the IPv6 header, the stack drops it. */
+				/* Pass: the packet ends right after the IPv6 header, so the stack drops it. */
 				if (i == 0)
 					return PASS_TRUNCATED;
-				/* The ports may be in the next fragment or buffer: look at the source only. */
-				p->hidden = 1;
+				/* The ports may be in the next fragment or buffer, so check only the source. */
+				p->ports_hidden = 1;
 				return UNDECIDED;
 			}
 			p->dst_port = tcp->dst;
-			/* Pass: not a mail port. */
+			/* Pass: the port is not protected. */
 			if (!maybe_protected(p->dst_port))
 				return PASS_OTHER_PORT;
 			if (flags)
-				read_flags(p, tcp, end);
+				read_tcp_flags(p, tcp, end);
 			return UNDECIDED;
 		}
-		/* Pass: mail is TCP. ESP and unknown headers end up here too. */
+		/* Pass: the protocol is not TCP. This includes ESP and unknown headers. */
 		if (!is_ext_header(next))
 			return PASS_NOT_TCP;
-		/* More headers than we walk, or the chain goes on elsewhere: look at the source only. */
+		/* The chain is too long or continues in another fragment or buffer, so check only the source. */
 		if (i == MAX_EXT_HEADERS || (void *)(ext + 1) > end) {
-			p->hidden = 1;
+			p->ports_hidden = 1;
 			return UNDECIDED;
 		}
-		size = ext_size(ext, next, &offset);
-		/* Pass: as for IPv4, not reassembled without the first one. */
+		size = ext_header_size(ext, next, &offset);
+		/* Pass: as in IPv4, later fragments are not reassembled without the first one. */
 		if (offset)
 			return PASS_FRAGMENT;
 		pos += size;
 		next = ext->next;
 	}
-	/* Not reached: the last turn of the loop always returns. Pass, as everywhere, when in doubt. */
+	/* This is unreachable, because the last iteration always returns. The default is to pass. */
 	return PASS_TRUNCATED;
 }
 
-static __always_inline void copy_ipv6(struct packet *p, const struct ipv6hdr *ip)
+static __always_inline void copy_ipv6_addresses(struct packet *p, const struct ipv6hdr *ip)
 {
 	p->ipv6 = 1;
 	p->src[0] = ip->src[0];
@@ -193,24 +198,24 @@ static __always_inline enum reason parse_ipv6(void *pos, void *end, struct packe
 {
 	struct ipv6hdr *ip = pos;
 
-	/* Pass: no whole header, nothing to compare. */
+	/* Pass: the IP header is incomplete. */
 	if ((void *)(ip + 1) > end)
 		return PASS_TRUNCATED;
-	/* Pass: the stack drops it. */
+	/* Pass: the header is malformed, and the network stack discards the packet. */
 	if (ip->version_class >> 4 != 6)
 		return PASS_MALFORMED;
-	copy_ipv6(p, ip);
-	return walk_ipv6(ip + 1, end, ip->next, p, flags);
+	copy_ipv6_addresses(p, ip);
+	return walk_ext_headers(ip + 1, end, ip->next, p, flags);
 }
 
-/* flags is known at compile time: what is not asked for is not in the code. */
-static __always_inline enum reason parse_with(void *data, void *end, struct packet *p, const int flags)
+/* flags selects whether the TCP flags are read. It is a compile-time constant, so unused code is omitted. */
+static __always_inline enum reason parse_ethernet(void *data, void *end, struct packet *p, const int flags)
 {
 	struct ethhdr *eth = data;
 	void *pos = eth + 1;
 	__u16 proto;
 
-	/* Pass: not even an Ethernet header. */
+	/* Pass: the packet is shorter than an Ethernet header. */
 	if (pos > end)
 		return PASS_TRUNCATED;
 	proto = eth->proto;
@@ -221,7 +226,7 @@ static __always_inline enum reason parse_with(void *data, void *end, struct pack
 
 		if (!is_vlan(proto))
 			break;
-		/* Pass: ends inside a tag. */
+		/* Pass: the packet ends inside a VLAN tag. */
 		if ((void *)(tag + 1) > end)
 			return PASS_TRUNCATED;
 		proto = tag->proto;
@@ -232,22 +237,22 @@ static __always_inline enum reason parse_with(void *data, void *end, struct pack
 		return parse_ipv4(pos, end, p, flags);
 	if (proto == ETH_P_IPV6_BE)
 		return parse_ipv6(pos, end, p, flags);
-	/* Pass: ARP and friends, and what has three VLAN tags or more: no mail host terminates that. */
+	/* Pass: the packet is not IP (ARP, for example) or has three or more VLAN tags, which no mail host uses. */
 	return PASS_NOT_IP;
 }
 
 /*
- * A place from the context, read anew. To the verifier a place that is kept over the look-ups would be another one on
- * each way there, and it would go all ways to the end.
+ * RELOAD_PTR reloads a packet pointer from the context. If the pointer were kept across the lookups, the verifier would
+ * see a different state on each path and would have to follow every path to the end.
  */
-#define AGAIN(place) ((void *)(long)*(volatile __u32 *)&(place))
+#define RELOAD_PTR(field) ((void *)(long)*(volatile __u32 *)&(field))
 
-static __always_inline enum reason parse(void *data, void *end, struct packet *p)
+static __always_inline enum reason parse_packet(void *data, void *end, struct packet *p)
 {
-	return parse_with(data, end, p, 0);
+	return parse_ethernet(data, end, p, 0);
 }
 
-static __always_inline enum reason parse_flags(void *data, void *end, struct packet *p)
+static __always_inline enum reason parse_packet_with_flags(void *data, void *end, struct packet *p)
 {
-	return parse_with(data, end, p, 1);
+	return parse_ethernet(data, end, p, 1);
 }

@@ -1,51 +1,52 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
-/*
- * The words: why a packet passed or was dropped, and which ports a block is about.
- */
+/* This file defines the reasons to pass or drop a packet, and the port scopes of blocks. */
 #pragma once
 #include "uapi.h"
 
 /*
- * Why a packet passed or was dropped. Every packet is counted under exactly one. The names, in lower case, are the
- * words of Go, JSON and metrics. Append only: the totals are pinned and keep their places over an upgrade.
+ * enum reason records why a packet passed or was dropped. Every packet is counted under exactly one reason. Go, JSON
+ * and metrics use the same names in lower case. Only append to this list: the pinned counters keep their indexes across
+ * upgrades.
  */
 enum reason {
-	PASS_NOT_IP = 0,	/* ARP, LLDP, a third VLAN tag ... */
-	PASS_MALFORMED = 1,	/* version or header length is nonsense; the stack throws it away */
-	PASS_TRUNCATED = 2,	/* ends before the TCP ports */
-	PASS_NOT_TCP = 3,	/* another protocol */
-	PASS_FRAGMENT = 4,	/* not the first fragment */
+	PASS_NOT_IP = 0,	/* not an IP packet: ARP, LLDP, a third VLAN tag, etc. */
+	PASS_MALFORMED = 1,	/* invalid IP version or header length; the network stack discards the packet */
+	PASS_TRUNCATED = 2,	/* packet ends before the TCP ports */
+	PASS_NOT_TCP = 3,	/* IP protocol other than TCP */
+	PASS_FRAGMENT = 4,	/* IP fragment other than the first */
 	PASS_OTHER_PORT = 5,	/* TCP to a port that is not protected */
 	PASS_NOT_BLOCKED = 6,	/* protected port, source in no table */
-	PASS_EXPIRED = 7,	/* the entry that decides has ended */
-	PASS_OUT_OF_SCOPE = 8,	/* the entry that decides is not about this port */
-	PASS_HOLE = 9,		/* the entry that decides is a hole in a wider block */
+	PASS_EXPIRED = 7,	/* the matching entry has expired */
+	PASS_OUT_OF_SCOPE = 8,	/* the matching entry does not cover this port */
+	PASS_HOLE = 9,		/* the matching entry is an exception to a wider block */
 	PASS_EXT_HEADERS = 10,	/* ports hidden behind IPv6 extension headers, source not blocked */
 	DROP_EXACT = 11,	/* blocked address (IPv4) or /64 (IPv6) */
-	DROP_CIDR = 12,		/* in a blocked CIDR */
+	DROP_CIDR = 12,		/* source is inside a blocked CIDR */
 	DROP_EXT_HEADERS = 13,	/* ports hidden behind IPv6 extension headers, source blocked */
-	PASS_EXEMPT = 14,	/* protected port, but of a local address that is not shielded */
-	DROP_LIMITED_SOURCE = 15, /* new connection, and its source has made too many in the last seconds */
-	DROP_LIMITED_TOTAL = 16, /* new connection, and there were too many from all sources together */
-	DROP_HELD = 17,		/* new connection of a source not seen lately: dropped once, while the agent asks about it */
-	DROP_STRANGER = 18,	/* new connection of a stranger while the mail server is full of them; another try may pass */
-	PASS_ANSWERED = 19,	/* of a blocked source, which hears from the agent why it is blocked */
+	PASS_EXEMPT = 14,	/* protected port, but the destination address is exempt */
+	DROP_LIMITED_SOURCE = 15, /* SYN exceeds the per-source rate limit */
+	DROP_LIMITED_TOTAL = 16, /* SYN exceeds the total rate limit */
+	DROP_HELD = 17,		/* first SYN of a new source, dropped once while the agent checks the source */
+	DROP_STRANGER = 18,	/* SYN of an unknown client, dropped by admission control; a retry may pass */
+	PASS_ANSWERED = 19,	/* packet of a blocked source that is redirected to the agent's SMTP responder */
 	REASONS = 20,
 };
 
-static __always_inline int dropped(enum reason reason)
+static __always_inline int is_drop_reason(enum reason reason)
 {
 	return reason == DROP_EXACT || reason == DROP_CIDR || reason == DROP_EXT_HEADERS ||
-	       reason == DROP_LIMITED_SOURCE || reason == DROP_LIMITED_TOTAL || reason == DROP_HELD || reason == DROP_STRANGER;
+	       reason == DROP_LIMITED_SOURCE || reason == DROP_LIMITED_TOTAL || reason == DROP_HELD ||
+	       reason == DROP_STRANGER;
 }
 
-/* Room for reasons to come, so that an upgrade fits the pinned totals. */
+/* MAX_REASONS leaves spare counters, so that an upgrade with new reasons can reuse the pinned map. */
 #define MAX_REASONS 64
 _Static_assert(REASONS <= MAX_REASONS, "the counters map is too small");
 
 /*
- * Scopes: up to which group of protected ports an entry closes them. Each closes what those before it close, and one group more;
- * the last one are the mailbox ports (IMAP, POP3, ManageSieve). 0 is a hole. A port has the least scope that closes it.
+ * A scope selects the groups of protected ports that an entry blocks. Each scope includes the previous one and adds a
+ * group. The last one adds the mailbox ports (IMAP, POP3, ManageSieve). Scope 0 marks an exception to a wider block.
+ * The scope of a port is the lowest scope that blocks it.
  */
 enum {
 	SCOPE_MX = 1,
@@ -53,8 +54,8 @@ enum {
 	SCOPE_ALL = 3,
 };
 
-/* Does an entry with these low bits close a port? */
-static __always_inline int closes(__u32 bits, __u8 scope)
+/* scope_covers reports whether an entry whose scope is in the low bits of bits blocks a port of the given scope. */
+static __always_inline int scope_covers(__u32 bits, __u8 scope)
 {
 	return (bits & SCOPE_ALL) >= scope;
 }

@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * One of about 1024 dropped packets is told to the agent, so that people can see who knocks right now, and on what.
+ * This file reports about one in 1024 dropped packets to the agent, so that operators can see which sources are
+ * currently being dropped, and on which ports.
  *
- * Which one: the n-th packet of its reason on its CPU, if frac(n * 0.618...) < 1/1024. That is a multiplication, and the
- * number is at hand; a random number costs as much as the whole look-up. A plain mask of n would see only one of two
- * sources whose packets take turns. The golden ratio is the number that no short rhythm keeps step with: picks are 610,
- * 987 or 1597 packets apart, so a source that is a part x of the packets is that part of the samples, whatever the order.
+ * The n-th packet of a reason on a CPU is sampled if frac(n * 0.618...) < 1/1024. That takes one multiplication of a
+ * number that is already available, whereas a random number costs as much as the whole lookup. A plain mask of n would
+ * see only one of two sources whose packets alternate. The golden ratio does not resonate with any short period:
+ * samples are 610, 987 or 1597 packets apart, so each source's share of the samples equals its share of the packets, in
+ * any order.
  *
- * The ring never makes anybody wait. When the agent does not read, it fills up, and what is lost is counted. No wake-up
- * either: the agent comes by itself a few times a second, while a flood would wake it ten thousand times.
+ * Writing to the ring buffer never blocks. If the agent does not read, the buffer fills up and lost samples are
+ * counted. No wakeup is sent: the agent polls a few times per second, whereas a flood would wake it ten thousand times.
  */
 #pragma once
 #include "packet.h"
@@ -16,11 +18,11 @@
 #define SAMPLE_BITS 10
 
 struct drop_event {
-	__u64 time;	/* ns of CLOCK_MONOTONIC */
-	__u32 src[4];	/* network order; IPv4 uses src[0] */
+	__u64 time;	/* CLOCK_MONOTONIC, in ns */
+	__u32 src[4];	/* source address, in network order; IPv4 uses only src[0] */
 	__u32 reason;
 	__u32 ifindex;
-	__u16 port;	/* destination, network order; 0 if hidden */
+	__u16 port;	/* destination port, in network order; 0 if the ports are hidden */
 	__u8 ipv6;
 	__u8 pad[5];
 };
@@ -31,7 +33,7 @@ struct {
 	__uint(max_entries, 1 << 18);
 } samples SEC(".maps");
 
-/* Samples that found no room. */
+/* samples_lost counts the samples that did not fit into the ring buffer. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -39,9 +41,12 @@ struct {
 	__type(value, __u64);
 } samples_lost SEC(".maps");
 
-static __always_inline int is_sample(__u64 nth) { return nth * 0x9e3779b97f4a7c15ULL >> (64 - SAMPLE_BITS) == 0; }
+static __always_inline int should_sample(__u64 drop_count)
+{
+	return drop_count * 0x9e3779b97f4a7c15ULL >> (64 - SAMPLE_BITS) == 0;
+}
 
-static __always_inline void tell_drop(const struct packet *p, __u32 reason, __u32 ifindex)
+static __always_inline void report_drop(const struct packet *p, __u32 reason, __u32 ifindex)
 {
 	struct drop_event e = {};
 	__u32 zero = 0;

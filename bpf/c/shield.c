@@ -2,26 +2,28 @@
 
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * mxshield: drop packets to the mail ports from blocked sources, before the kernel spends an skb on them.
+ * These programs drop packets from blocked sources to the mail ports, before the kernel allocates an skb for them.
  *
- * Three programs around one function. mxshield_xdp is for native XDP, or generic. mxshield_tc is for interfaces where that
- * is not possible or not sound, and runs at the tcx hook (6.6) or at clsact (every kernel): later, on an skb, but without
- * generic XDP's copying of it. mxshield_ip is the same for links whose packets have no Ethernet header.
+ * Three entry points share the same logic. mxshield_xdp serves native and generic XDP. mxshield_tc serves interfaces on
+ * which XDP is unavailable or harmful. It runs at the tcx hook (Linux 6.6) or at clsact (any kernel), which is later
+ * and on an skb, but avoids the copy that generic XDP makes. mxshield_ip is the variant of mxshield_tc for interfaces
+ * whose packets have no Ethernet header.
  */
-#include "admit.h"
-#include "answer.h"
-#include "bare.h"
-#include "decide.h"
+#include "new_connection.h"
+#include "responder.h"
+#include "packet_raw_ip.h"
+#include "blocklist.h"
 #include "sample.h"
-#include "shield.h"
+#include "verdict.h"
 #include "uapi.h"
 
-/* Dual, so that GPL-only helpers may be used one day and the source may be taken under BSD. */
+/* The dual license permits GPL-only helpers in the future and lets others use the source under BSD terms. */
 char licence[] SEC("license") = "Dual BSD/GPL";
 
 /*
- * xdp.frags: jumbo frames come in several buffers, and drivers refuse programs that do not say they can live with
- * that. We can: the headers are in the first buffer. The agent drops the flag on kernels before 5.18.
+ * Jumbo frames arrive in several buffers, and drivers reject programs that do not declare support for that with
+ * xdp.frags. This program supports it, because the headers are in the first buffer. The agent clears the flag on
+ * kernels before 5.18.
  */
 SEC("xdp.frags")
 int mxshield_xdp(struct xdp_md *ctx)
@@ -29,67 +31,68 @@ int mxshield_xdp(struct xdp_md *ctx)
 	void *data = (void *)(long)ctx->data;
 	void *end = (void *)(long)ctx->data_end;
 	struct packet p = {};
-	enum reason reason = shield(data, end, &p);
-	enum reason refused = 0;
-	__u64 nth;
+	enum reason reason = parse_and_evaluate(data, end, &p);
+	enum reason drop_reason = 0;
+	__u64 drop_count;
 
-	if (may_open(reason))
-		refused = refuse(ctx, AGAIN(ctx->data), AGAIN(ctx->data_end));
-	if (refused)
-		reason = refused;
-	else if (may_be_answered(reason))
-		reason = answer_xdp(ctx, reason);
-	nth = count(reason);
-	if (!nth)
+	if (needs_admission_check(reason))
+		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
+	if (drop_reason)
+		reason = drop_reason;
+	else if (needs_redirect_check(reason))
+		reason = check_redirect_xdp(ctx, reason);
+	drop_count = count_packet(reason);
+	if (!drop_count)
 		return XDP_PASS;
-	if (is_sample(nth))
-		tell_drop(&p, reason, ctx->ingress_ifindex);
+	if (should_sample(drop_count))
+		report_drop(&p, reason, ctx->ingress_ifindex);
 	return XDP_DROP;
 }
 
-/* As many bytes as headers have on all but strange packets. */
-#define HEADERS 256
+/* MAX_HEADER_BYTES is large enough for the headers of all but unusual packets. */
+#define MAX_HEADER_BYTES 256
 
-/* Counts the packet. The verdicts are the same numbers at tcx and at clsact. */
+/* tc_verdict counts the packet and returns its verdict. The verdict codes are the same for tcx and clsact. */
 static __always_inline int tc_verdict(struct __sk_buff *skb, const struct packet *p, enum reason reason)
 {
-	__u64 nth = count(reason);
+	__u64 drop_count = count_packet(reason);
 
-	if (!nth)
+	if (!drop_count)
 		return TCX_NEXT;
-	if (is_sample(nth))
-		tell_drop(p, reason, skb->ifindex);
+	if (should_sample(drop_count))
+		report_drop(p, reason, skb->ifindex);
 	return TCX_DROP;
 }
 
-/* At this hook the outer VLAN tag has gone into the skb's metadata already; what is left is parsed as above. */
+/* At this hook the kernel has already moved the outer VLAN tag into the skb metadata. The rest is parsed as in XDP. */
 SEC("tcx/ingress")
 int mxshield_tc(struct __sk_buff *skb)
 {
 	void *data = (void *)(long)skb->data;
 	void *end = (void *)(long)skb->data_end;
 	struct packet p = {};
-	enum reason reason = parse(data, end, &p);
-	enum reason refused = 0;
+	enum reason reason = parse_packet(data, end, &p);
+	enum reason drop_reason = 0;
 
 	/*
-	 * Only the linear part can be read. Drivers put the headers there; when one does not, gather them and look again, but
-	 * not all of a packet, which may have 64 kB. Ports further behind stay hidden. Out of memory: go on with what was found.
+	 * Only the linear part of the skb is directly readable. Drivers normally put the headers there. If one does
+	 * not, pull the headers in and parse again. The whole packet, which may be 64 kB, is not pulled, so ports at a
+	 * larger offset stay hidden. If the pull fails for lack of memory, the first result is used.
 	 */
-	if ((reason == PASS_TRUNCATED || p.hidden) && (__u64)(end - data) < skb->len &&
-	    !bpf_skb_pull_data(skb, skb->len < HEADERS ? skb->len : HEADERS)) {
+	if ((reason == PASS_TRUNCATED || p.ports_hidden) && (__u64)(end - data) < skb->len &&
+	    !bpf_skb_pull_data(skb, skb->len < MAX_HEADER_BYTES ? skb->len : MAX_HEADER_BYTES)) {
 		data = (void *)(long)skb->data;
 		end = (void *)(long)skb->data_end;
 		p = (struct packet){};
-		reason = parse(data, end, &p);
+		reason = parse_packet(data, end, &p);
 	}
-	reason = judge(reason, &p);
-	if (may_open(reason))
-		refused = refuse(skb, AGAIN(skb->data), AGAIN(skb->data_end));
-	if (refused)
-		reason = refused;
-	else if (may_be_answered(reason))
-		reason = answer_tc(skb, reason);
+	reason = evaluate_packet(reason, &p);
+	if (needs_admission_check(reason))
+		drop_reason = check_admission(skb, RELOAD_PTR(skb->data), RELOAD_PTR(skb->data_end));
+	if (drop_reason)
+		reason = drop_reason;
+	else if (needs_redirect_check(reason))
+		reason = check_redirect_tc(skb, reason);
 	return tc_verdict(skb, &p, reason);
 }
 
@@ -97,28 +100,28 @@ SEC("tcx/ingress")
 int mxshield_ip(struct __sk_buff *skb)
 {
 	struct packet p = {};
-	enum reason reason = judge(parse_bare(skb, &p), &p);
-	enum reason refused = 0;
+	enum reason reason = evaluate_packet(parse_raw_ip(skb, &p), &p);
+	enum reason drop_reason = 0;
 
-	if (may_open(reason))
-		refused = refuse_parsed(skb, &p);
-	else if (may_be_answered(reason) && !p.hidden)
-		reason = answer_parsed(&p, reason);
-	return tc_verdict(skb, &p, refused ? refused : reason);
+	if (needs_admission_check(reason))
+		drop_reason = check_admission_parsed(skb, &p);
+	else if (needs_redirect_check(reason) && !p.ports_hidden)
+		reason = check_redirect_parsed(&p, reason);
+	return tc_verdict(skb, &p, drop_reason ? drop_reason : reason);
 }
 
 /*
- * Never attached: the agent runs it to learn HZ and to compare the clocks. Answers in the packet: jiffies, and ns of
- * CLOCK_MONOTONIC, which like jiffies stands still during suspend.
+ * mxshield_clock is never attached. The agent runs it to measure HZ and to compare clocks. It writes two values into
+ * the packet: jiffies, and CLOCK_MONOTONIC in ns. Both clocks stop during suspend.
  */
 SEC("xdp")
 int mxshield_clock(struct xdp_md *ctx)
 {
-	__u64 *answer = (void *)(long)ctx->data;
+	__u64 *result = (void *)(long)ctx->data;
 
-	if ((void *)(answer + 2) > (void *)(long)ctx->data_end)
+	if ((void *)(result + 2) > (void *)(long)ctx->data_end)
 		return XDP_PASS;
-	answer[0] = bpf_jiffies64();
-	answer[1] = bpf_ktime_get_ns();
+	result[0] = bpf_jiffies64();
+	result[1] = bpf_ktime_get_ns();
 	return XDP_PASS;
 }

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * The little of the kernel's and of the wire's ABI that this program uses, declared here.
+ * This file declares the small part of the kernel ABI and of the wire formats that the programs use.
  *
- * Taking it from linux/bpf.h and libbpf would make the object depend on the headers of whoever builds it: the same
- * source would give another object on another distribution, and the committed object could not be checked by building
- * it again. All of this is frozen ABI (offsets, helper ids, map types) or an RFC, so copies cannot go stale.
+ * Including linux/bpf.h and libbpf would make the object depend on the headers of the build host. The same source would
+ * then produce different objects on different distributions, and the committed object could not be verified by
+ * rebuilding it. Everything here is stable ABI (offsets, helper IDs, map types) or defined by an RFC, so the copies
+ * cannot become outdated.
  */
 #pragma once
 
@@ -21,26 +22,26 @@ typedef signed long long __s64;
 #define __type(name, val) typeof(val) *name
 #define __array(name, val) typeof(val) *name[]
 
-/* The compiler must take v as it is, and forget what it knows of how it came about. */
+/* barrier_var makes the compiler treat v as opaque and discard what it knows about its value. */
 #define barrier_var(v) asm volatile("" : "+r"(v))
 
-/* Loads stay on the side of this that they are written on. */
+/* barrier stops the compiler from moving memory accesses across it. */
 #define barrier() asm volatile("" ::: "memory")
 
 /*
- * v, of which the verifier does not know any more what it was: unknown is anything that it does not know. What it knows, it
- * goes on with separately for each value.
+ * hide_from_verifier returns v unchanged, but makes the verifier lose track of its value. unknown is any value that the
+ * verifier cannot determine. The verifier would otherwise explore the following code once for each known value of v.
  */
-static __always_inline __u32 forget(__u64 v, __u64 unknown)
+static __always_inline __u32 hide_from_verifier(__u64 v, __u64 unknown)
 {
 	asm volatile("%0 ^= %1\n%0 ^= %1" : "+r"(v) : "r"(unknown));
 	return v;
 }
 
-/* Both directions of one conversion; the object is built for little-endian hosts only (-target bpfel). */
+/* BE16 converts to and from network order. The object is built only for little-endian hosts (-target bpfel). */
 #define BE16(x) ((__u16)__builtin_bswap16(x))
 
-/* Contexts: the kernel rewrites every access by its offset, so only offsets and widths count. */
+/* The kernel rewrites each access to a context struct by its offset, so only offsets and widths matter. */
 struct xdp_md {
 	__u32 data;
 	__u32 data_end;
@@ -76,25 +77,25 @@ struct bpf_sk_lookup {
 	__u64 sk;
 	__u32 family;
 	__u32 protocol;
-	__u32 remote_ip4;	/* addresses and this port in network order */
+	__u32 remote_ip4;	/* the addresses and remote_port are in network order */
 	__u32 remote_ip6[4];
-	__u16 remote_port;	/* before 5.18 a __u32 with the same bytes in front */
+	__u16 remote_port;	/* before Linux 5.18, a __u32 that starts with the same bytes */
 	__u16 pad;
 	__u32 local_ip4;
 	__u32 local_ip6[4];
-	__u32 local_port;	/* host order */
+	__u32 local_port;	/* unlike remote_port, in host order */
 };
 _Static_assert(__builtin_offsetof(struct bpf_sk_lookup, remote_port) == 36, "bpf_sk_lookup.remote_port is at 36");
 _Static_assert(__builtin_offsetof(struct bpf_sk_lookup, local_port) == 60, "bpf_sk_lookup.local_port is at 60");
 
-/* Verdicts. tcx: NEXT goes on to the next program of the hook and, after the last one, to the stack. */
+/* These are the verdict codes. TCX_NEXT continues with the hook's next program, or with the stack after the last. */
 enum { XDP_DROP = 1, XDP_PASS = 2 };
 enum { TCX_NEXT = -1, TCX_DROP = 2 };
 enum { SK_DROP = 0, SK_PASS = 1 };
 
 enum { AF_INET6 = 10 };
 
-/* Map types and flags. */
+/* These are the map types and flags of linux/bpf.h. */
 enum {
 	BPF_MAP_TYPE_HASH = 1,
 	BPF_MAP_TYPE_ARRAY = 2,
@@ -110,7 +111,10 @@ enum { BPF_ANY = 0 };
 enum { BPF_RB_NO_WAKEUP = 1 };
 enum { BPF_HDR_START_NET = 1 };
 
-/* Helpers by number. Of those that are shipped the ring buffer's (5.8) is the youngest; boot_ns (5.8) is the tests'. */
+/*
+ * Helpers are declared by ID. The newest one in this list that the filter needs is bpf_ringbuf_output (Linux 5.8). Only
+ * tests use bpf_ktime_get_boot_ns (5.8).
+ */
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static long (*const bpf_map_update_elem)(void *map, const void *key, const void *value, __u64 flags) = (void *)2;
 static long (*const bpf_map_delete_elem)(void *map, const void *key) = (void *)3;
@@ -123,7 +127,7 @@ static long (*const bpf_sk_assign)(void *ctx, void *sk, __u64 flags) = (void *)1
 static __u64 (*const bpf_ktime_get_boot_ns)(void) = (void *)125;
 static long (*const bpf_ringbuf_output)(void *ring, void *data, __u64 size, __u64 flags) = (void *)130;
 
-/* The wire. Multi-byte fields stay in network order; constants are converted instead, at compile time. */
+/* In the wire formats, multi-byte fields stay in network order. Constants are converted at compile time instead. */
 enum {
 	ETH_P_IP_BE = BE16(0x0800),
 	ETH_P_IPV6_BE = BE16(0x86dd),
@@ -150,7 +154,7 @@ _Static_assert(sizeof(struct ethhdr) == 14, "Ethernet header");
 
 struct vlanhdr {
 	__u16 tci;
-	__u16 proto; /* of what follows the tag */
+	__u16 proto; /* EtherType of the payload after the tag */
 };
 _Static_assert(sizeof(struct vlanhdr) == 4, "VLAN tag");
 
@@ -182,12 +186,12 @@ _Static_assert(sizeof(struct ipv6hdr) == 40, "IPv6 header");
 struct exthdr {
 	__u8 next;
 	__u8 len;
-	__u16 frag_off; /* fragment header only */
+	__u16 frag_off; /* valid only in a fragment header */
 	__u32 more;
 };
 _Static_assert(sizeof(struct exthdr) == 8, "an extension header has at least 8 bytes (RFC 8200, RFC 4302: 12)");
 
-enum { TCP_FLAGS = 13 /* offset */, TCP_SYN = 0x02, TCP_ACK = 0x10 };
+enum { TCP_FLAGS = 13 /* byte offset in the header */, TCP_SYN = 0x02, TCP_ACK = 0x10 };
 
 struct tcpports {
 	__u16 src;

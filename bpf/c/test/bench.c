@@ -1,7 +1,7 @@
 //go:build ignore
 
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
-/* The shipped program with the generator of bench.h in front. */
+/* This object combines the production program with the source address generator of bench.h. */
 #include "shield.c"
 
 static __always_inline __u64 random_word(__u32 x)

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * For tests and benchmarks only; never shipped, never attached. The shipped function, fed with another source at each run.
+ * This file is used only by tests and benchmarks, and is never shipped or attached. It runs the production code with a
+ * different source address each time.
  *
- * Repeating one packet would keep its one entry in the first-level cache and hide nearly the whole cost of a big table.
- * So the program itself draws a source from all of IPv4 and writes it into the packet; see source.h. In an IPv6 packet it
- * goes into the second 32 bits of the source, so each is a /64 of one /32.
+ * Repeating one packet would keep its entry in the L1 cache and hide nearly the whole cost of a large table. The
+ * program therefore picks a source from the entire IPv4 space and writes it into the packet; see random_source.h. In an
+ * IPv6 packet the value becomes the second 32 bits of the source, so each source is a /64 within one /32.
  */
 #pragma once
-#include "shield.h"
-#include "source.h"
+#include "verdict.h"
+#include "random_source.h"
 
 enum { BENCH_DROP, BENCH_PARSE, BENCH_TABLE, BENCH_LPM, BENCH_STRESS, BENCH_LOAD };
 
@@ -16,21 +17,21 @@ volatile const __u32 bench_what;
 volatile const __u32 bench_v6;
 volatile const __u32 bench_miss;
 volatile const __u32 bench_size;
-volatile const __u32 bench_innocent;	/* stress: source(i) is innocent for all i from here on */
-__u64 bench_missed;	/* stress: blocked sources that passed */
-__u64 bench_hurt;	/* stress: innocents that were dropped */
+volatile const __u32 bench_innocent;	/* stress test: first index of the unblocked sources */
+__u64 bench_missed;	/* stress test: packets from blocked sources that passed */
+__u64 bench_hurt;	/* stress test: packets from unblocked sources that were dropped */
 
-static __always_inline int stress(void *data, void *end, struct ipv4hdr *ip)
+static __always_inline int run_stress_step(void *data, void *end, struct ipv4hdr *ip)
 {
 	__u32 run = bench_run;
 	struct packet p = {};
 	int dropped;
 
 	if (run & 1)
-		ip->src = source(draw(bench_size));
+		ip->src = permute_source(random_below(bench_size));
 	else
-		ip->src = source(bench_innocent + draw((1ULL << 32) - bench_innocent));
-	dropped = count(shield(data, end, &p));
+		ip->src = permute_source(bench_innocent + random_below((1ULL << 32) - bench_innocent));
+	dropped = count_packet(parse_and_evaluate(data, end, &p));
 	if (run & 1 && !dropped)
 		bench_missed++;
 	if (!(run & 1) && dropped)
@@ -45,20 +46,20 @@ static __always_inline int stress(void *data, void *end, struct ipv4hdr *ip)
 #define BENCH_RANDOM_WORD(x) (x)
 #endif
 
-/* The end of every packet, as in shield.c. */
-static __always_inline int settle(struct xdp_md *ctx, enum reason reason, const struct packet *p)
+/* finish_packet applies admission checks, counting and sampling, as shield.c does. */
+static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason, const struct packet *p)
 {
-	enum reason refused = 0;
-	__u64 nth;
+	enum reason drop_reason = 0;
+	__u64 drop_count;
 
-	if (may_open(reason))
-		refused = refuse(ctx, AGAIN(ctx->data), AGAIN(ctx->data_end));
-	if (refused)
-		reason = refused;
-	nth = count(reason);
-	if (nth && is_sample(nth))
-		tell_drop(p, reason, 0);
-	return nth ? XDP_DROP : XDP_PASS;
+	if (needs_admission_check(reason))
+		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
+	if (drop_reason)
+		reason = drop_reason;
+	drop_count = count_packet(reason);
+	if (drop_count && should_sample(drop_count))
+		report_drop(p, reason, 0);
+	return drop_count ? XDP_DROP : XDP_PASS;
 }
 
 SEC("xdp")
@@ -75,8 +76,8 @@ int mxshield_bench(struct xdp_md *ctx)
 	if ((void *)(ip + 1) > end)
 		return XDP_PASS;
 	if (bench_what == BENCH_STRESS)
-		return stress(data, end, ip);
-	src = source((bench_miss ? bench_size : 0) + draw(bench_miss ? (1ULL << 32) - bench_size : bench_size));
+		return run_stress_step(data, end, ip);
+	src = permute_source((bench_miss ? bench_size : 0) + random_below(bench_miss ? (1ULL << 32) - bench_size : bench_size));
 	if (bench_v6) {
 		struct ipv6hdr *ip6 = (void *)ip;
 
@@ -89,27 +90,28 @@ int mxshield_bench(struct xdp_md *ctx)
 
 	switch (bench_what) {
 	case BENCH_PARSE:
-		if (parse(data, end, &p) != UNDECIDED || !port_scope(p.dst_port))
+		if (parse_packet(data, end, &p) != UNDECIDED || !port_scope(p.dst_port))
 			return XDP_PASS;
 		return XDP_DROP;
 	case BENCH_LOAD:
-		if (parse(data, end, &p) != UNDECIDED || !port_scope(p.dst_port))
+		if (parse_packet(data, end, &p) != UNDECIDED || !port_scope(p.dst_port))
 			return XDP_PASS;
 		/*
-		 * One cache miss: the next source depends on the word, so that the processor cannot fetch the words of several
-		 * packets at once. Between real packets it has other work than the next packet.
+		 * Measure one cache miss. The next source depends on the loaded word, so that the CPU cannot prefetch
+		 * the words of several packets at once. With real traffic, it also has other work to do between
+		 * packets.
 		 */
 		bench_run += (__u32)BENCH_RANDOM_WORD(src) & 1;
 		return XDP_DROP;
 	case BENCH_TABLE:
-		return settle(ctx, shield(data, end, &p), &p);
+		return finish_packet(ctx, parse_and_evaluate(data, end, &p), &p);
 	case BENCH_LPM:
-		reason = parse(data, end, &p);
+		reason = parse_packet(data, end, &p);
 		if (reason == UNDECIDED) {
 			scope = port_scope(p.dst_port);
 			reason = scope ? BENCH_LPM_LOOKUP(&p, scope) : PASS_OTHER_PORT;
 		}
-		return settle(ctx, reason, &p);
+		return finish_packet(ctx, reason, &p);
 	}
 	return XDP_DROP;
 }

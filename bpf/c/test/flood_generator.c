@@ -2,17 +2,17 @@
 
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
- * For benchmarks only; never shipped. Run by BPF_PROG_TEST_RUN with live frames (5.18), it puts packets with random sources
- * on an interface, as fast as a network card.
+ * This packet generator is used only by benchmarks. When run by BPF_PROG_TEST_RUN with live frames (Linux 5.18), it
+ * sends packets with random sources to an interface as fast as a NIC would.
  */
-#include "source.h"
+#include "random_source.h"
 
 char licence[] SEC("license") = "Dual BSD/GPL";
 
-volatile const __u32 flood_to;		/* interface */
-volatile const __u32 flood_first;	/* source(flood_first) and the flood_many after it */
+volatile const __u32 flood_to;		/* index of the target interface */
+volatile const __u32 flood_first;	/* index of the first of flood_many sources; see permute_source() */
 volatile const __u64 flood_many;
-volatile const __u32 flood_sum;		/* of the 16-bit words of the IPv4 header without source and checksum */
+volatile const __u32 flood_sum;		/* sum of the IPv4 header's 16-bit words, except source and checksum */
 
 static long (*const bpf_redirect)(__u32 ifindex, __u64 flags) = (void *)23;
 
@@ -24,7 +24,7 @@ int mxshield_flood(struct xdp_md *ctx)
 
 	if ((void *)(ip + 1) > (void *)(long)ctx->data_end)
 		return XDP_DROP;
-	ip->src = source(flood_first + draw(flood_many));
+	ip->src = permute_source(flood_first + random_below(flood_many));
 	sum += (ip->src & 0xffff) + (ip->src >> 16);
 	sum = (sum & 0xffff) + (sum >> 16);
 	sum = (sum & 0xffff) + (sum >> 16);

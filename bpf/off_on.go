@@ -11,34 +11,34 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// Off detaches all programs of a pin directory, and returns where they were. It works whether an agent runs or not. It
-// is no error if nothing is attached.
+// Off detaches all programs of a pin directory and returns their former attachments. It works with or without a running
+// agent, and succeeds if nothing is attached.
 //
-// With purge it also removes the pins. The kernel frees the blocks and the counters when no process uses them any more.
-// Objects that are not mxshield's stay.
+// If purge is set, it also removes the pins, and the kernel frees the blocks and counters once no process uses them.
+// Objects that do not belong to mxshield are left in place.
 func Off(pins string, purge bool) ([]Attachment, error) {
 	pins = pinDir(pins)
 	_, statErr := os.Lstat(pins)
 	none := errors.Is(statErr, fs.ErrNotExist)
 	if none {
-		// There may still be filters at clsact, which need no pins.
-		if filters, err := ourFilters(pins); err != nil || filters == nil {
+		// Even without a pin directory there may be clsact filters, which need no pins.
+		if filters, err := listOwnFilters(pins); err != nil || filters == nil {
 			return nil, err
 		}
 	}
 	if err := checkCapabilities(); err != nil {
 		return nil, err
 	}
-	were, err := removeHooks(pins)
+	detached, err := removeHooks(pins)
 	if err != nil {
-		return were, notPermitted(err)
+		return detached, explainEPERM(err)
 	}
 	if none || !purge {
-		return were, nil
+		return detached, nil
 	}
 	entries, err := os.ReadDir(pins)
 	if err != nil {
-		return were, fmt.Errorf("read pin directory: %w", err)
+		return detached, fmt.Errorf("read pin directory: %w", err)
 	}
 	left := 0
 	for _, e := range entries {
@@ -49,29 +49,29 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 		path := filepath.Join(pins, e.Name())
 		if !e.IsDir() {
 			if err := os.Remove(path); err != nil {
-				return were, fmt.Errorf("remove pin: %w", err)
+				return detached, fmt.Errorf("remove pin: %w", err)
 			}
 			continue
 		}
 		if err := removeGeneration(path); err != nil {
-			return were, err
+			return detached, err
 		}
 		if _, err := os.Lstat(path); err == nil {
-			left++ // it has something that is not ours
+			left++ // the directory contains foreign pins
 		}
 	}
 	if left > 0 {
-		return were, nil
+		return detached, nil
 	}
 	if err := os.Remove(pins); err != nil {
-		return were, fmt.Errorf("remove pin directory: %w", err)
+		return detached, fmt.Errorf("remove pin directory: %w", err)
 	}
-	return were, nil
+	return detached, nil
 }
 
-// On attaches the pinned programs again, without an agent. want is what Off returned, or any Interface and Mode; an
-// empty Mode is [Auto]. The programs protect the ports that the agent loaded them with. Those that are attached already
-// stay.
+// On reattaches the pinned programs without an agent. want is the result of Off, or any list with Interface and Mode
+// set; an empty Mode means [Auto]. The programs protect the ports with which the agent loaded them. Existing
+// attachments are kept.
 func On(pins string, want []Attachment) ([]Attachment, error) {
 	pins = pinDir(pins)
 	if err := checkCapabilities(); err != nil {
@@ -81,7 +81,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(pins, genName(max(n, 1))) // without any, openProgram says what to do
+	dir := filepath.Join(pins, genName(max(n, 1))) // if no generation exists, openProgram returns a hint
 	loaded := programs{}
 	defer loaded.close()
 	program := func(pin string) (*ebpf.Program, error) {
@@ -101,8 +101,8 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	if _, err := program(pinXDP); err != nil {
 		return nil, err // nothing is pinned
 	}
-	// Nothing is logged: the caller reads what happened from the modes.
-	a := &attacher{pins: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(notes)}
+	// Logging is disabled, because the returned modes show the caller what happened.
+	a := &attacher{pins: pins, log: slog.New(slog.DiscardHandler), program: program, notes: new(attachNotes)}
 	var now []Attachment
 	var errs []error
 	for _, w := range want {
@@ -122,14 +122,14 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 func openProgram(path string, want ebpf.ProgramType) (*ebpf.Program, error) {
 	prog, err := ebpf.LoadPinnedProgram(path, nil)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, hint(fmt.Errorf("open pinned program %s: there is none", path), "start mxshield-agent, it loads and pins it")
+		return nil, withHint(fmt.Errorf("open pinned program %s: there is none", path), "start mxshield-agent, it loads and pins it")
 	}
 	if err != nil {
-		return nil, notPermitted(hint(fmt.Errorf("open pinned program %s: %w", path, err), mendPins))
+		return nil, explainEPERM(withHint(fmt.Errorf("open pinned program %s: %w", path, err), resetPinsHint))
 	}
 	if prog.Type() != want {
 		prog.Close()
-		return nil, hint(fmt.Errorf("open pinned program %s: its type is %s, not %s", path, prog.Type(), want), mendPins)
+		return nil, withHint(fmt.Errorf("open pinned program %s: its type is %s, not %s", path, prog.Type(), want), resetPinsHint)
 	}
 	return prog, nil
 }

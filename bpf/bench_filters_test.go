@@ -30,101 +30,101 @@ import (
 	distribution "github.com/mxshield/mxshield/scripts/lab"
 )
 
-// BenchmarkWire is end to end: packets with random sources on a veth, and the CPU time that the thread spends on each
-// that receives them, in turns for all filters:
+// BenchmarkWire is an end-to-end benchmark. It sends packets with random sources over a veth and measures the receiving
+// thread's CPU time per packet, interleaved for these filters:
 //
-//	filter=cacheline      the agent's Shield, attached native
+//	filter=cacheline      the agent's Shield, with native XDP
 //	filter=hash, lpm      the programs of the first version, and an LPM trie alone
-//	filter=xdp_drop       a program that drops everything, filter=xdp_pass one that drops nothing, filter=none none
-//	filter=xdp_filter     the distribution's, with its table made large enough
-//	filter=nft_ingress    an nftables set at the netdev hook, filter=nft_raw at prerouting, before connection tracking
-//	filter=ipset_raw      ipset, asked by iptables in the raw table
+//	filter=xdp_drop       a program that drops everything; xdp_pass drops nothing, and none has no program
+//	filter=xdp_filter     the distribution's xdp-filter, with an enlarged map
+//	filter=nft_ingress    an nftables set at the netdev hook; nft_raw is at prerouting, before connection tracking
+//	filter=ipset_raw      an ipset that iptables matches in the raw table
 //
-// case=drop is a blocked source, case=pass an innocent one, whose packet ends at a black hole among the routes, so that it
-// is the same for all what comes after. Frames are made by XDP's test run and reach the veth as they would come off the
-// ring of a card, so nobody has made an skb for them before the filter (a packet socket would). The receiving end runs in
-// a kernel thread (threaded NAPI), whose time is that of nothing else. What the ring has no room for is not counted: the
-// generator is faster than all of them. What this machine lacks is left out, and says why.
+// case=drop uses blocked sources. case=pass uses unblocked sources, whose packets end in a blackhole route, so that the
+// cost after the filter is the same for all. An XDP test run generates the frames, which reach the veth as if from a
+// NIC's ring, without the skb that a packet socket would allocate. The receiver runs in a dedicated kernel thread
+// (threaded NAPI). The generator is faster than every filter, and packets that overflow the ring are not counted.
+// Filters that are unavailable on this machine are skipped with the reason.
 func BenchmarkWire(b *testing.B) {
-	needKernel(b)
+	requireBPF(b)
 	const size = 1_000_000
-	var measured map[wireCell]float64
+	var measured map[filterCell]float64
 	var missing map[string]error
-	for _, f := range wireFilters {
+	for _, f := range benchFilters {
 		for _, kind := range f.kinds() {
 			b.Run(fmt.Sprintf("filter=%s/size=1M/case=%s", f.name, kind), func(b *testing.B) {
 				if measured == nil {
-					measured, missing = measureWires(b, size)
+					measured, missing = measureFilters(b, size)
 				}
 				if err := missing[f.name]; err != nil {
 					b.Skip("skipped:", err)
 				}
 				b.ReportMetric(0, "ns/op")
-				b.ReportMetric(measured[wireCell{f.name, kind}], "cpu-ns/pkt")
+				b.ReportMetric(measured[filterCell{f.name, kind}], "cpu-ns/pkt")
 			})
 		}
 	}
 }
 
-type wireCell struct{ filter, kind string }
+type filterCell struct{ filter, kind string }
 
-// wireFilter makes a filter that blocks the first size sources, on hostDev in the namespace that the thread is in.
-type wireFilter struct {
-	name string
-	only string // the one case it can do; both if empty
-	make func(b *testing.B, size int) error
+// benchFilter installs a filter that blocks the first size sources on hostDev, in the thread's current namespace.
+type benchFilter struct {
+	name     string
+	onlyCase string // the only supported case, or empty for both
+	install  func(b *testing.B, size int) error
 }
 
-func (f wireFilter) kinds() []string {
-	if f.only != "" {
-		return []string{f.only}
+func (f benchFilter) kinds() []string {
+	if f.onlyCase != "" {
+		return []string{f.onlyCase}
 	}
 	return []string{"drop", "pass"}
 }
 
-var wireFilters = []wireFilter{
+var benchFilters = []benchFilter{
 	{"none", "pass", func(*testing.B, int) error { return nil }},
 	{"xdp_pass", "pass", func(b *testing.B, _ int) error { return attachConstant(b, 2) }},
 	{"xdp_drop", "drop", func(b *testing.B, _ int) error { return attachConstant(b, 1) }},
 	{"cacheline", "", func(b *testing.B, size int) error {
-		s := openTest(b, Options{MaxExact: size, Interfaces: []string{hostDev}, Attach: Native, Log: slog.New(slog.DiscardHandler)})
-		setSources(b, s, size, sourcePrefix)
+		s := openTestShield(b, Options{MaxExact: size, Interfaces: []string{hostDev}, Attach: Native, Log: slog.New(slog.DiscardHandler)})
+		blockSources(b, s, size, sourcePrefix)
 		return s.Attach()
 	}},
 	{"hash", "", func(b *testing.B, size int) error {
-		old := newHash(b, size)
+		old := newLegacyMaps(b, size)
 		fillHash(b, old["exact_v4"], size, benchSource)
 		return attachHash(b, "mxshield_xdp", old)
 	}},
 	{"lpm", "", func(b *testing.B, size int) error {
-		old := newHash(b, size)
+		old := newLegacyMaps(b, size)
 		fillTrie(b, old["cidr_v4"], size, 32, 0xffffffff)
 		return attachHash(b, "mxshield_lpm", old)
 	}},
-	{"xdp_filter", "", makeXDPFilter},
+	{"xdp_filter", "", installXDPFilter},
 	{"nft_ingress", "", func(b *testing.B, size int) error {
-		return nftables(b, size, "netdev", `type filter hook ingress device "`+hostDev+`" priority 0`)
+		return installNftables(b, size, "netdev", `type filter hook ingress device "`+hostDev+`" priority 0`)
 	}},
 	{"nft_raw", "", func(b *testing.B, size int) error {
-		return nftables(b, size, "ip", "type filter hook prerouting priority raw")
+		return installNftables(b, size, "ip", "type filter hook prerouting priority raw")
 	}},
 	{"ipset_raw", "", func(b *testing.B, size int) error {
-		err := tool(b, func(w io.Writer) {
+		err := runTool(b, func(w io.Writer) {
 			fmt.Fprintf(w, "create blocked hash:ip hashsize %d maxelem %d\n", size/2, size)
-			for i := 1; i < size; i++ { // the first is 0.0.0.0, which it does not take
+			for i := 1; i < size; i++ { // skips the first source, 0.0.0.0, which ipset rejects
 				fmt.Fprintf(w, "add blocked %s\n", sourcePrefix(uint32(i)).Addr())
 			}
 		}, "ipset", "restore")
 		if err != nil {
 			return err
 		}
-		return tool(b, nil, "iptables-nft", "-t", "raw", "-A", "PREROUTING", "-p", "tcp", "--dport", "25",
+		return runTool(b, nil, "iptables-nft", "-t", "raw", "-A", "PREROUTING", "-p", "tcp", "--dport", "25",
 			"-m", "set", "--match-set", "blocked", "src", "-j", "DROP")
 	}},
 }
 
 func attachXDP(b *testing.B, prog *ebpf.Program) error {
-	l, err := link.AttachXDP(link.XDPOptions{Program: prog, Interface: byName(b, hostDev).Attrs().Index, Flags: link.XDPDriverMode})
+	l, err := link.AttachXDP(link.XDPOptions{Program: prog, Interface: mustLinkByName(b, hostDev).Attrs().Index, Flags: link.XDPDriverMode})
 	if err == nil {
 		b.Cleanup(func() { l.Close() })
 	}
@@ -141,7 +141,7 @@ func attachConstant(b *testing.B, verdict int32) error {
 	return attachXDP(b, prog)
 }
 
-func attachHash(b *testing.B, program string, tables filledHash) error {
+func attachHash(b *testing.B, program string, tables legacyMaps) error {
 	spec, err := loadHash()
 	if err != nil {
 		return err
@@ -165,13 +165,13 @@ func attachHash(b *testing.B, program string, tables filledHash) error {
 	return attachXDP(b, coll.Programs[program])
 }
 
-func makeXDPFilter(b *testing.B, size int) error {
+func installXDPFilter(b *testing.B, size int) error {
 	root, err := distribution.Root(b.Context(), distribution.CacheDir(), distribution.KindFilters, nil)
 	if err != nil {
 		return err
 	}
-	// The one for addresses, where all pass that are not in the table. xdp-filter itself would put it behind libxdp's
-	// dispatcher, which costs a little more, and make its table for 10,000.
+	// Use the variant that matches addresses and passes by default. The xdp-filter tool would run it behind libxdp's
+	// dispatcher, which costs slightly more, and would size its map for 10,000 entries.
 	objects, err := filepath.Glob(filepath.Join(root, "usr/lib/*/bpf/xdpfilt_alw_ip.o"))
 	if err != nil || len(objects) != 1 {
 		return errors.Join(errors.New("there is no xdpfilt_alw_ip.o"), err)
@@ -189,7 +189,7 @@ func makeXDPFilter(b *testing.B, size int) error {
 		return err
 	}
 	b.Cleanup(coll.Close)
-	const flagSource = 1 // MAP_FLAG_SRC
+	const flagSource = 1 // MAP_FLAG_SRC in xdp-filter
 	cpus := make([]uint64, ebpf.MustPossibleCPU())
 	for i := range cpus {
 		cpus[i] = flagSource
@@ -205,8 +205,8 @@ func makeXDPFilter(b *testing.B, size int) error {
 	return errors.New("there is no program in xdpfilt_alw_ip.o")
 }
 
-func nftables(b *testing.B, size int, family, hook string) error {
-	return tool(b, func(w io.Writer) {
+func installNftables(b *testing.B, size int, family, hook string) error {
+	return runTool(b, func(w io.Writer) {
 		fmt.Fprintf(w, "table %s shield {\n set blocked { type ipv4_addr; }\n"+
 			" chain in { %s; policy accept; tcp dport 25 ip saddr @blocked counter drop; }\n}\n", family, hook)
 		for i := 0; i < size; i += 1000 {
@@ -219,8 +219,8 @@ func nftables(b *testing.B, size int, family, hook string) error {
 	}, "nft", "-f", "-")
 }
 
-// tool runs one of the distribution's tools, out of its private root, in the namespace of this thread.
-func tool(b *testing.B, input func(w io.Writer), name string, args ...string) error {
+// runTool runs one of the distribution's tools from its private root, in this thread's network namespace.
+func runTool(b *testing.B, input func(w io.Writer), name string, args ...string) error {
 	root, err := distribution.Root(b.Context(), distribution.CacheDir(), distribution.KindFilters, nil)
 	if err != nil {
 		return err
@@ -243,66 +243,68 @@ func tool(b *testing.B, input func(w io.Writer), name string, args ...string) er
 	return nil
 }
 
-// lane is a wire with one filter.
-type lane struct {
-	*wire
-	napi   int // the thread that receives
-	floods map[string]*ebpf.Program
-	frame  []byte
+// filterBench is a veth pair with one filter under test.
+type filterBench struct {
+	*testLink
+	napiPID    int // PID of the receiving kernel thread
+	generators map[string]*ebpf.Program
+	frame      []byte
 }
 
-// measureWires measures all filters in turns: CPU ns of the receiver per packet. What could not be made is in missing.
-func measureWires(b *testing.B, size int) (medians map[wireCell]float64, missing map[string]error) {
+// measureFilters measures all filters, interleaved, and returns the receiver's CPU nanoseconds per packet. missing
+// holds the errors of the filters that could not be set up.
+func measureFilters(b *testing.B, size int) (medians map[filterCell]float64, missing map[string]error) {
 	missing = map[string]error{}
 	runtime.LockOSThread()
-	// The sender has the first processor, those who receive the last.
+	// The sender runs on the first CPU, and the receivers on the last.
 	var first, last unix.CPUSet
 	first.Set(0)
 	last.Set(runtime.NumCPU() - 1)
 	must(b, unix.SchedSetaffinity(0, &first))
-	lanes := map[string]*lane{}
-	for _, f := range wireFilters {
-		l, err := newLane(b, size, &last)
+	benches := map[string]*filterBench{}
+	for _, f := range benchFilters {
+		l, err := newFilterBench(b, size, &last)
 		if err != nil {
 			b.Skip("skipped:", err)
 		}
-		if err := f.make(b, size); err != nil {
+		if err := f.install(b, size); err != nil {
 			missing[f.name] = err
 			b.Logf("%s: %v", f.name, err)
 			continue
 		}
-		// It does what it is to do. (Asked by packets of a third one, which nothing passes that drops all.)
-		if f.only != "drop" {
-			if got := l.passes(b, usableSource(0)); got != (f.only == "pass") {
+		// Check that the filter works. The check needs a marker packet to pass, so skip it for the filter that drops
+		// everything.
+		if f.onlyCase != "drop" {
+			if got := l.passes(b, usableSource(0)); got != (f.onlyCase == "pass") {
 				b.Fatalf("%s: a blocked source passes: %v", f.name, got)
 			}
 			if !l.passes(b, usableSource(uint32(size))) {
-				b.Fatalf("%s: an innocent is dropped", f.name)
+				b.Fatalf("%s: an unblocked source is dropped", f.name)
 			}
 		}
-		lanes[f.name] = l
+		benches[f.name] = l
 	}
 	const rounds, packets = 21, 50_000
-	samples := map[wireCell][]float64{}
+	samples := map[filterCell][]float64{}
 	for range rounds {
-		for _, f := range wireFilters {
+		for _, f := range benchFilters {
 			for _, kind := range f.kinds() {
-				if l := lanes[f.name]; l != nil {
-					l.run(b, kind, packets/5) // the others' tables go out of the cache, ours come in
-					c := wireCell{f.name, kind}
+				if l := benches[f.name]; l != nil {
+					l.run(b, kind, packets/5) // warms the cache with this filter's tables
+					c := filterCell{f.name, kind}
 					samples[c] = append(samples[c], l.run(b, kind, packets))
 				}
 			}
 		}
 	}
-	medians = map[wireCell]float64{}
+	medians = map[filterCell]float64{}
 	for c, all := range samples {
 		medians[c] = median(all)
 	}
 	return medians, missing
 }
 
-// usableSource is the first source from number i on that a host may have.
+// usableSource returns the first generated source, from index i on, that is a public unicast address.
 func usableSource(i uint32) string {
 	for ; ; i++ {
 		if a := sourcePrefix(i).Addr(); a.IsGlobalUnicast() && !a.IsPrivate() && a.As4()[0] > 0 && a.As4()[0] < 224 {
@@ -313,30 +315,30 @@ func usableSource(i uint32) string {
 
 var blackHole = netip.MustParseAddr("203.0.113.9")
 
-func newLane(b *testing.B, size int, cpus *unix.CPUSet) (*lane, error) {
-	l := &lane{wire: newWire(b), floods: map[string]*ebpf.Program{}}
+func newFilterBench(b *testing.B, size int, cpus *unix.CPUSet) (*filterBench, error) {
+	l := &filterBench{testLink: newVethPair(b), generators: map[string]*ebpf.Program{}}
 	before := napiThreads()
-	// With GRO a veth receives by NAPI without XDP too, as cards do; and that is put into a thread.
-	if err := errors.Join(enableGRO(hostDev), threadNAPI(l.host, hostDev)); err != nil {
+	// With GRO, a veth receives through NAPI even without XDP, as a NIC does. NAPI is then moved to its own thread.
+	if err := errors.Join(enableGRO(hostDev), enableThreadedNAPI(l.host, hostDev)); err != nil {
 		return nil, err
 	}
 	for _, pid := range napiThreads() {
 		if !slices.Contains(before, pid) {
-			if l.napi != 0 {
+			if l.napiPID != 0 {
 				return nil, errors.New("one interface has two receiving threads; does something else start some?")
 			}
-			l.napi = pid
+			l.napiPID = pid
 		}
 	}
-	if l.napi == 0 {
+	if l.napiPID == 0 {
 		return nil, errors.New("the kernel made no receiving thread (threaded NAPI)")
 	}
-	if err := unix.SchedSetaffinity(l.napi, cpus); err != nil {
+	if err := unix.SchedSetaffinity(l.napiPID, cpus); err != nil {
 		return nil, fmt.Errorf("give the receiving thread its processor: %w", err)
 	}
 	hole := &net.IPNet{IP: blackHole.AsSlice(), Mask: net.CIDRMask(32, 32)}
 	must(b, netlink.RouteAdd(&netlink.Route{Dst: hole, Type: unix.RTN_BLACKHOLE}))
-	// Any source may come from here.
+	// Add a default route, so that packets from any source are accepted on this interface.
 	must(b, netlink.RouteAdd(&netlink.Route{Dst: &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)},
 		LinkIndex: l.dev.Attrs().Index, Scope: netlink.SCOPE_LINK}))
 
@@ -344,12 +346,12 @@ func newLane(b *testing.B, size int, cpus *unix.CPUSet) (*lane, error) {
 	copy(l.frame, l.dev.Attrs().HardwareAddr)
 	var sum uint32
 	for i := 14; i < 34; i += 2 {
-		if i != 24 { // the checksum itself
+		if i != 24 { // skips the checksum field
 			sum += uint32(binary.LittleEndian.Uint16(l.frame[i:]))
 		}
 	}
 	must(b, netns.Set(l.attacker))
-	to := uint32(byName(b, peerDev).Attrs().Index)
+	to := uint32(mustLinkByName(b, peerDev).Attrs().Index)
 	must(b, netns.Set(l.host))
 	for kind, r := range map[string]struct {
 		first uint32
@@ -363,16 +365,16 @@ func newLane(b *testing.B, size int, cpus *unix.CPUSet) (*lane, error) {
 		coll, err := ebpf.NewCollection(spec)
 		must(b, err)
 		b.Cleanup(coll.Close)
-		l.floods[kind] = coll.Programs["mxshield_flood"]
+		l.generators[kind] = coll.Programs["mxshield_flood"]
 	}
 	return l, nil
 }
 
-// run sends until n packets are received, and returns what each of them has cost.
-func (l *lane) run(b *testing.B, kind string, n int) float64 {
+// run sends packets until n have been received, and returns the CPU nanoseconds per packet.
+func (l *filterBench) run(b *testing.B, kind string, n int) float64 {
 	must(b, netns.Set(l.host))
-	received := func() int { return int(byName(b, hostDev).Attrs().Statistics.RxPackets) }
-	before, cpu := received(), l.cpu(b)
+	received := func() int { return int(mustLinkByName(b, hostDev).Attrs().Statistics.RxPackets) }
+	before, cpu := received(), l.receiverCPUTime(b)
 	const liveFrames = 1 << 1 // BPF_F_TEST_XDP_LIVE_FRAMES
 	const turn = 20_000
 	for sent := 0; received()-before < n; sent += turn {
@@ -380,20 +382,20 @@ func (l *lane) run(b *testing.B, kind string, n int) float64 {
 			b.Fatalf("of %d packets %d were received", sent, received()-before)
 		}
 		must(b, netns.Set(l.attacker))
-		_, err := l.floods[kind].Run(&ebpf.RunOptions{Data: l.frame, Repeat: turn, Flags: liveFrames})
+		_, err := l.generators[kind].Run(&ebpf.RunOptions{Data: l.frame, Repeat: turn, Flags: liveFrames})
 		must(b, err)
 		must(b, netns.Set(l.host))
 	}
-	// What is left in the ring is soon done.
+	// Wait until the packets that remain in the ring have been processed.
 	for last := -1; last != received(); time.Sleep(time.Millisecond) {
 		last = received()
 	}
-	return float64(l.cpu(b)-cpu) / float64(received()-before)
+	return float64(l.receiverCPUTime(b)-cpu) / float64(received()-before)
 }
 
-// cpu is the time that the receiving thread has run, in ns.
-func (l *lane) cpu(b *testing.B) uint64 {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", l.napi))
+// receiverCPUTime returns the CPU time of the receiving thread, in nanoseconds.
+func (l *filterBench) receiverCPUTime(b *testing.B) uint64 {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", l.napiPID))
 	must(b, err)
 	field, _, _ := strings.Cut(string(text), " ")
 	ns, err := strconv.ParseUint(field, 10, 64)
@@ -413,14 +415,14 @@ func napiThreads() []int {
 	return all
 }
 
-// enableGRO is ethtool -K DEV gro on.
+// enableGRO is equivalent to `ethtool -K DEV gro on`.
 func enableGRO(dev string) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(fd)
-	const setGRO = 0x2c // ETHTOOL_SGRO
+	const setGRO = 0x2c // ETHTOOL_SGRO in <linux/ethtool.h>
 	value := struct{ cmd, data uint32 }{setGRO, 1}
 	var ifr struct {
 		name [unix.IFNAMSIZ]byte
@@ -435,12 +437,12 @@ func enableGRO(dev string) error {
 	return nil
 }
 
-// threadNAPI puts the receiving of an interface into a kernel thread. Sysfs shows the interfaces of the namespace in which
-// it was mounted, so a thread mounts it for itself alone, and ends with that.
-func threadNAPI(ns netns.NsHandle, dev string) error {
+// enableThreadedNAPI moves an interface's receive processing to a kernel thread. Sysfs shows the interfaces of the
+// namespace in which it was mounted, so a temporary thread mounts it in a private mount namespace.
+func enableThreadedNAPI(ns netns.NsHandle, dev string) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		done <- func() error {
 			if err := errors.Join(unix.Unshare(unix.CLONE_FS|unix.CLONE_NEWNS), netns.Set(ns)); err != nil {
 				return err

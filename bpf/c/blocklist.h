@@ -1,0 +1,200 @@
+/* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
+/*
+ * This file looks up a source address and a port scope in the blocklist.
+ *
+ * The longest matching prefix decides. The exact tables (IPv4 /32, IPv6 /64) are checked first, because they hold
+ * nearly all entries and a trie lookup costs ten times as much. The agent keeps a /64 out of the exact table while it
+ * contains a longer prefix, so checking the exact table first is equivalent to a longest prefix match.
+ *
+ * An expired exact entry is ignored, and the CIDR table decides. In the CIDR table the longest match decides even if it
+ * has expired, because the trie cannot return the second longest match. An expired block inside a wider, longer-lived
+ * one therefore leaves a gap until the agent removes it. The agent writes the effective state, in which this case does
+ * not occur.
+ *
+ * A /64 moves between the tables in the same steps as within a table: it is written to the new table, moves is
+ * incremented, and it is deleted from the old table. A move from the exact table to the trie cannot be missed, because
+ * the exact table is checked first. In the other direction, a lookup can read the exact table too early and the trie
+ * too late. It detects that by a change of moves (see exact_table.h) and retries. In a measurement on two CPUs, with
+ * one block moved back and forth about 50,000 times per second, 1 to 3 packets in 2 million passed without the retry,
+ * and 0 in 10 million with it.
+ *
+ * The clock is read only after a match.
+ */
+#pragma once
+#include "exact_table.h"
+
+/*
+ * MAX_LOOKUP_ATTEMPTS limits the lookups per packet while entries move. The first attempt is inlined. The retries,
+ * which are rare, are in separate functions that the verifier checks once instead of on every path that leads to the
+ * first attempt. This halves the load time of a program.
+ */
+#ifndef MAX_LOOKUP_ATTEMPTS /* test/bench_no_retry.c sets it to 1 */
+#define MAX_LOOKUP_ATTEMPTS 4
+#endif
+
+/*
+ * evaluate_exact_entry returns the reason for an exact entry's "until" word: UNDECIDED if there is no entry, and
+ * PASS_EXPIRED if the entry has expired.
+ */
+static __always_inline enum reason evaluate_exact_entry(struct state_value *st, __u32 until, __u32 *drops, __u8 scope)
+{
+	if (!until)
+		return UNDECIDED;
+	if (is_expired(until, st))
+		return PASS_EXPIRED;
+	/* Pass: the source is blocked only for other ports, and a wider block does not override that. */
+	if (!scope_covers(until, scope))
+		return PASS_OUT_OF_SCOPE;
+	/* The add is atomic, because several CPUs hit one entry at once and a plain ++ loses a tenth of the counts. */
+	if (drops)
+		__sync_fetch_and_add(drops, 1);
+	/* Drop: the source itself is blocked. */
+	return DROP_EXACT;
+}
+
+static __always_inline enum reason evaluate_cidr_entry(struct state_value *st, struct cidr_value *e, __u8 scope,
+						       enum reason fallback)
+{
+	__u32 until;
+
+	if (!e)
+		return fallback;
+	until = *(volatile __u32 *)&e->until;
+	/* Pass: the entry is an allowlist exception to a wider block. Its expiry is not checked. */
+	if (!(until & SCOPE_ALL))
+		return PASS_HOLE;
+	/* Pass: the block has expired, but the agent has not removed it yet or is not running. */
+	if (is_expired(until, st))
+		return PASS_EXPIRED;
+	/* Pass: the block applies to other ports. */
+	if (!scope_covers(until, scope))
+		return PASS_OUT_OF_SCOPE;
+	__sync_fetch_and_add(&e->drops, 1);
+	/* Drop: the longest CIDR that contains the source is blocked. */
+	return DROP_CIDR;
+}
+
+static __always_inline int may_match_cidr(__u32 first_word, __u32 bit)
+{
+	__u32 index = first_word + (bit >> 6);
+	__u64 *word = bpf_map_lookup_elem(&cidr_near, &index);
+
+	return word && *(volatile __u64 *)word >> (bit & 63) & 1;
+}
+
+static __always_inline enum reason lookup_ipv4(struct state_value *st, __u32 addr, __u8 scope, int *retry)
+{
+	__u32 *drops = 0, until = find_v4(st, addr, &drops, retry);
+
+	return evaluate_exact_entry(st, until, drops, scope);
+}
+
+/* retry_lookup_ipv4 repeats a lookup that raced with a move. See MAX_LOOKUP_ATTEMPTS for why it is not inlined. */
+__noinline __u32 retry_lookup_ipv4(__u32 addr, __u32 scope)
+{
+	__u32 zero = 0;
+	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
+	enum reason reason = UNDECIDED;
+
+	if (!st)
+		return reason;
+#pragma clang loop unroll(full)
+	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
+		int retry = 0;
+
+		reason = lookup_ipv4(st, addr, scope, &retry);
+		if (!retry)
+			break;
+	}
+	return reason;
+}
+
+static __always_inline enum reason lookup_blocklist_ipv4(struct state_value *st, struct packet *p, __u8 scope)
+{
+	struct cidr_v4_key key = {.bits = 32, .addr = p->src[0]};
+	int retry = 0;
+	enum reason reason = lookup_ipv4(st, p->src[0], scope, &retry);
+
+	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
+		reason = retry_lookup_ipv4(p->src[0], scope);
+	if (reason != UNDECIDED && reason != PASS_EXPIRED)
+		return reason;
+	/* The packet passes unless a CIDR entry matches. */
+	if (reason == UNDECIDED)
+		reason = PASS_NOT_BLOCKED;
+	if (!st->cidrs_v4 || !may_match_cidr(0, __builtin_bswap32(p->src[0]) >> 8))
+		return reason;
+	return evaluate_cidr_entry(st, bpf_map_lookup_elem(&cidr_v4, &key), scope, reason);
+}
+
+static __always_inline enum reason lookup_ipv6_once(struct state_value *st, const __u32 *src, __u8 scope, int *retry)
+{
+	struct cidr_v6_key key = {.bits = 128, .addr = {src[0], src[1], src[2], src[3]}};
+	/* Load two halves, because 64-bit packet loads are unaligned. Little endian keeps the byte order. */
+	__u64 net = (__u64)src[1] << 32 | src[0];
+	__u32 *drops = 0;
+	__u32 until = find_v6(st, net, &drops, retry);
+	enum reason reason = evaluate_exact_entry(st, until, drops, scope);
+
+	if (reason != UNDECIDED && reason != PASS_EXPIRED)
+		return reason;
+	/* The packet passes unless a CIDR entry matches. */
+	if (reason == UNDECIDED)
+		reason = PASS_NOT_BLOCKED;
+	if (!*(volatile __u32 *)&st->cidrs_v6 || !may_match_cidr(CIDR_BITMAP_V4_WORDS, src[0] * 0x9e3779b1U >> 12))
+		return reason;
+	return evaluate_cidr_entry(st, bpf_map_lookup_elem(&cidr_v6, &key), scope, reason);
+}
+
+/* lookup_ipv6 makes one lookup attempt. It sets *retry if it found no block and an entry moved in the meantime. */
+static __always_inline enum reason lookup_ipv6(struct state_value *st, const __u32 *src, __u8 scope, int *retry)
+{
+	__u64 moves = *(volatile __u64 *)&st->moves;
+	enum reason reason = lookup_ipv6_once(st, src, scope, retry);
+
+	if (reason == DROP_EXACT || reason == DROP_CIDR)
+		*retry = 0;
+	else if (moves != *(volatile __u64 *)&st->moves)
+		*retry = 1;
+	return reason;
+}
+
+__noinline __u32 retry_lookup_ipv6(__u32 src0, __u32 src1, __u32 src2, __u32 src3, __u32 scope)
+{
+	__u32 zero = 0, src[4] = {src0, src1, src2, src3};
+	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
+	enum reason reason = PASS_NOT_BLOCKED;
+
+	if (!st)
+		return reason;
+#pragma clang loop unroll(full)
+	for (int i = 1; i < MAX_LOOKUP_ATTEMPTS; i++) {
+		int retry = 0;
+
+		reason = lookup_ipv6(st, src, scope, &retry);
+		if (!retry)
+			break;
+	}
+	return reason;
+}
+
+static __always_inline enum reason lookup_blocklist_ipv6(struct state_value *st, struct packet *p, __u8 scope)
+{
+	int retry = 0;
+	enum reason reason = lookup_ipv6(st, p->src, scope, &retry);
+
+	if (MAX_LOOKUP_ATTEMPTS > 1 && retry)
+		reason = retry_lookup_ipv6(p->src[0], p->src[1], p->src[2], p->src[3], scope);
+	return reason;
+}
+
+static __always_inline enum reason lookup_blocklist(struct packet *p, __u8 scope)
+{
+	__u32 zero = 0;
+	struct state_value *st = bpf_map_lookup_elem(&state, &zero);
+
+	/* An array lookup with a valid index cannot fail, but the verifier requires the check. */
+	if (!st)
+		return PASS_NOT_BLOCKED;
+	return p->ipv6 ? lookup_blocklist_ipv6(st, p, scope) : lookup_blocklist_ipv4(st, p, scope);
+}

@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
+/*
+ * This file lets a blocked source reach the agent's SMTP responder once an hour, to learn why it is blocked. Such a
+ * connection never reaches the MTA.
+ *
+ * 1. The first SYN is dropped and, within a rate limit, reported to the agent.
+ * 2. The agent looks up the cause of the block. If the source may learn it, the agent permits this one connection.
+ * 3. The retransmitted SYN arrives a second later (RFC 6298) and passes.
+ * 4. responder.c redirects the connection to the agent's socket and records that in the field steered.
+ * 5. Further packets pass only if the connection was redirected.
+ *
+ * No failure lets a blocked source reach the MTA:
+ * - Without the agent no connection is permitted, and an existing permission expires within seconds.
+ * - Without the agent's socket, responder.c drops the SYN.
+ * - If responder.c does not see the SYN, for example because it is forwarded to a container, no later packet of the
+ *   connection passes.
+ * - If a source sends two SYNs at once, only one is permitted, and the other is dropped here.
+ *
+ * A spoofed SYN consumes one token of the rate limit, and gets no reply unless it is sent twice. In that case the
+ * victim receives one SYN-ACK.
+ *
+ * The blocklist is checked first, so the drop counter of the blocking entry includes these packets. The counters by
+ * reason are correct.
+ *
+ * If the feature is disabled, the verifier removes this code, because answers is a constant. If it is enabled, each
+ * dropped packet to an MX port costs one more map lookup.
+ *
+ * This file also implements probe connections, which let a known source prove that its block was a false positive. The
+ * agent writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
+ * concurrent one does not. The agent revokes the entry when the connection has served its purpose.
+ */
+#pragma once
+#include "rate_limit.h"
+#include "redirect_map.h"
+
+enum { RESPONDER_ENABLED = 1, PROBES_ENABLED = 2 };
+volatile const __u32 answers;		/* bit mask of RESPONDER_ENABLED and PROBES_ENABLED */
+volatile const struct rate answer_budget; /* rate limit for SYNs reported to the agent */
+
+/* The answering map holds the expiry of the agent's heartbeat, in jiffies, and the token bucket of answer_budget. */
+enum { ANSWERING_UNTIL = 0, ANSWERING_BUCKET = 1, ANSWERING_WORDS = 2 };
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, ANSWERING_WORDS);
+	__type(key, __u32);
+	__type(value, __u64);
+} answering SEC(".maps");
+
+struct blocked_syn_event {
+	__u32 src[4];	/* source address, in network order; IPv4 uses only src[0] */
+	__u32 ipv6;
+	__u16 port;	/* source port, in network order */
+	__u16 pad;
+};
+_Static_assert(sizeof(struct blocked_syn_event) == 24, "struct blocked_syn_event is read by the agent");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 1 << 12);
+} knocks SEC(".maps");
+
+/*
+ * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder or probe
+ * connection.
+ */
+static __always_inline int needs_redirect_check(enum reason reason)
+{
+	__u32 index = ANSWERING_UNTIL;
+	__u64 *until;
+
+	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
+		return 0;
+	/* Usually the responder is idle and no probe is open. This lookup is then the only extra cost of a drop. */
+	until = bpf_map_lookup_elem(&answering, &index);
+	return until && *(volatile __u64 *)until;
+}
+
+/* report_blocked_syn reports a SYN of a blocked source to the agent, unless the rate limit is exceeded. */
+static __always_inline void report_blocked_syn(const struct packet *p, __u64 now)
+{
+	__u32 index = ANSWERING_BUCKET;
+	__u64 *bucket = bpf_map_lookup_elem(&answering, &index), scaled = now << RATE_SHIFT;
+	struct blocked_syn_event e = {};
+
+	if (!bucket || bucket_is_empty(bucket, &answer_budget, scaled))
+		return;
+	e.src[0] = p->src[0];
+	e.src[1] = p->src[1];
+	e.src[2] = p->src[2];
+	e.src[3] = p->src[3];
+	e.ipv6 = p->ipv6;
+	e.port = p->src_port;
+	if (!bpf_ringbuf_output(&knocks, &e, sizeof(e), 0))
+		consume_token(bucket, &answer_budget, scaled);
+}
+
+/*
+ * check_redirect_parsed returns the final reason for a packet of a blocked source whose TCP flags are parsed. It
+ * returns reason unchanged if the packet belongs to no permitted connection.
+ */
+static __always_inline enum reason check_redirect_parsed(const struct packet *p, enum reason reason)
+{
+	__u32 index = ANSWERING_UNTIL, zero = 0;
+	__u64 *until = bpf_map_lookup_elem(&answering, &index), now;
+	struct admission_value *a = bpf_map_lookup_elem(&admission, &zero);
+	struct source key = {.ipv6 = p->ipv6};
+	int is_syn = (p->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
+	struct visit *v;
+
+	/* Source port 0 is dropped, because it means "unset" in the map. No legitimate server uses it. */
+	if (!until || !a || !p->src_port || port_scope(p->dst_port) != SCOPE_MX)
+		return reason;
+	now = a->frozen ? a->frozen : bpf_jiffies64();
+	/* Drop: the agent's heartbeat has expired. */
+	if (now >= *(volatile __u64 *)until)
+		return reason;
+	key.net[0] = p->src[0];
+	key.net[1] = p->src[1]; /* 0 for IPv4 */
+	v = bpf_map_lookup_elem(&visits, &key);
+	if (v && v->chance && now < v->until) {
+		/* Two simultaneous SYNs both pass. Only the connection whose port is stored last continues. */
+		if (is_syn && !v->port)
+			v->port = p->src_port;
+		/* Only the single probe connection passes. */
+		return v->port == p->src_port ? PASS_HOLE : reason;
+	}
+	if (v && now < v->until) {
+		/* Drop: the permission is for another connection of this source. */
+		if (v->port != p->src_port)
+			return reason;
+		/*
+		 * Pass the permitted SYN and, after the redirection, all packets but SYNs. The kernel retransmits its
+		 * SYN-ACK without another SYN.
+		 */
+		return is_syn == (v->steered != p->src_port) ? PASS_ANSWERED : reason;
+	}
+	/* Drop without a report if the responder is off, the packet is no SYN, or the source was handled recently. */
+	if (!(answers & RESPONDER_ENABLED) || !is_syn || (v && now < v->quiet))
+		return reason;
+	report_blocked_syn(p, now);
+	/* Drop this SYN. If the agent permits the connection, the retransmission passes. */
+	return reason;
+}
+
+/*
+ * check_redirect_xdp and check_redirect_tc parse the TCP flags and call check_redirect_parsed. They are not inlined, so
+ * that the verifier checks them once instead of on every path that leads here.
+ */
+__noinline __u32 check_redirect_xdp(struct xdp_md *ctx, __u32 reason)
+{
+	struct packet p = {};
+
+	if (!answers || parse_packet_with_flags((void *)(long)ctx->data, (void *)(long)ctx->data_end, &p) != UNDECIDED ||
+	    p.ports_hidden)
+		return reason;
+	return check_redirect_parsed(&p, reason);
+}
+
+__noinline __u32 check_redirect_tc(struct __sk_buff *skb, __u32 reason)
+{
+	struct packet p = {};
+
+	if (!answers || parse_packet_with_flags((void *)(long)skb->data, (void *)(long)skb->data_end, &p) != UNDECIDED ||
+	    p.ports_hidden)
+		return reason;
+	return check_redirect_parsed(&p, reason);
+}

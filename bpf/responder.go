@@ -1,0 +1,254 @@
+package bpf
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/bits"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/features"
+	"github.com/cilium/ebpf/link"
+)
+
+// This file redirects blocked sources to the agent's SMTP responder. c/responder.h describes the kernel side.
+
+const (
+	// AnswersPerSecond is the maximum rate at which [Shield.BlockedSYNs] reports SYNs of blocked sources.
+	AnswersPerSecond = 20
+
+	pinResponder        = "answer" // pin of the link of the sk_lookup program
+	maxResponderSources = 1 << 17  // more than the blocked sources that connect in an hour
+	blockedSYNEventSize = 24       // size of struct blocked_syn_event
+	maxResponderLease   = time.Minute
+)
+
+var errResponderDisabled = errors.New("this shield was opened without Answers")
+
+// setResponder writes the constants of c/responder.h and sizes its maps.
+func setResponder(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
+	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize()) // minimum size of a ring buffer
+	var on uint32
+	if o.Chances {
+		on |= 2 // PROBES_ENABLED in c/responder.h
+		spec.Maps[shieldMapVisits].MaxEntries = maxProbeSources
+	}
+	if o.Answers {
+		on |= 1 // RESPONDER_ENABLED in c/responder.h
+		spec.Maps[shieldMapVisits].MaxEntries = maxResponderSources
+	}
+	return errors.Join(
+		spec.Variables[shieldVarAnswers].Set(on),
+		spec.Variables[shieldVarAnswerBudget].Set(tokenBucketParams(AnswersPerSecond, AnswersPerSecond, hz)),
+	)
+}
+
+// CanAnswer returns an error if this kernel cannot redirect blocked sources to the SMTP responder.
+func CanAnswer() error {
+	if err := errors.Join(features.HaveProgramType(ebpf.SkLookup), features.HaveMapType(ebpf.SockMap)); err != nil {
+		return withHint(fmt.Errorf("answer blocked sources: %w", err), responderKernelHint)
+	}
+	return nil
+}
+
+const responderKernelHint = "this needs Linux 5.9 with maps of sockets (CONFIG_BPF_STREAM_PARSER, or CONFIG_NET_SOCK_MSG)"
+
+// AnswerAt attaches the program that redirects permitted connections (see [Shield.Invite]) to the given listeners, in
+// the network namespace of the calling thread. One listener may be nil if the host has only one address family. Each
+// must listen on an address of its family, which may be loopback, on any port. Once a listener is closed, connections
+// for it are dropped.
+//
+// The program stays attached after the shield is closed, until the next Open. If the agent crashes, a connection that
+// was meant for the responder therefore cannot reach the MTA.
+func (s *Shield) AnswerAt(v4, v6 *net.TCPListener) error {
+	if !s.builder.opts.Answers {
+		return errResponderDisabled
+	}
+	prog, sockets, err := s.loadResponder()
+	if err != nil {
+		return explainEPERM(err)
+	}
+	defer prog.Close()
+	defer sockets.Close()
+	for i, l := range []*net.TCPListener{v4, v6} {
+		if l == nil {
+			continue
+		}
+		if err := putSocket(sockets, uint32(i), l); err != nil {
+			return fmt.Errorf("answer blocked sources: %w", err)
+		}
+	}
+	return s.attachResponder(prog)
+}
+
+// loadResponder loads the sk_lookup program with this shield's visits map and a new socket map.
+func (s *Shield) loadResponder() (prog *ebpf.Program, sockets *ebpf.Map, err error) {
+	spec, err := loadAnswer()
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := setPorts(spec, s.builder.opts); err != nil {
+		return nil, nil, err
+	}
+	var visits *ebpf.Map
+	if err := s.withTables(func(t *blockTables) (err error) { visits, err = t.gen.maps[shieldMapVisits].Clone(); return err }); err != nil {
+		return nil, nil, err
+	}
+	defer visits.Close()
+	spec.Maps[answerMapVisits].MaxEntries = visits.MaxEntries()
+	// The C headers declare the maps of all programs. This program needs only two of them, and its constants.
+	maps.DeleteFunc(spec.Maps, func(name string, _ *ebpf.MapSpec) bool {
+		return name != answerMapVisits && name != answerMapSockets && name != ".rodata"
+	})
+	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{answerMapVisits: visits}})
+	if err != nil {
+		return nil, nil, withHint(fmt.Errorf("load the program that answers blocked sources: %w", err),
+			responderKernelHint)
+	}
+	defer coll.Close()
+	return coll.DetachProgram(answerProgMxshieldAnswer), coll.DetachMap(answerMapSockets), nil
+}
+
+func putSocket(sockets *ebpf.Map, at uint32, l *net.TCPListener) error {
+	raw, err := l.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var failed error
+	err = raw.Control(func(fd uintptr) { failed = sockets.Put(at, uint64(fd)) })
+	return errors.Join(err, failed)
+}
+
+// attachResponder attaches the sk_lookup program and pins its link.
+func (s *Shield) attachResponder(prog *ebpf.Program) error {
+	if err := detachResponder(s.builder.opts.Pins); err != nil {
+		return err
+	}
+	ns, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
+		return fmt.Errorf("open the network namespace: %w", err)
+	}
+	defer ns.Close()
+	l, err := link.AttachNetNs(int(ns.Fd()), prog)
+	if err != nil {
+		return explainEPERM(fmt.Errorf("attach the program that answers blocked sources: %w", err))
+	}
+	defer l.Close()
+	if err := l.Pin(filepath.Join(s.builder.opts.Pins, pinResponder)); err != nil {
+		return fmt.Errorf("pin the program that answers blocked sources: %w", err)
+	}
+	return nil
+}
+
+// detachResponder detaches the sk_lookup program of an earlier process. At that point, the filter no longer passes the
+// connections that the earlier process permitted.
+func detachResponder(pins string) error {
+	if err := os.Remove(filepath.Join(pins, pinResponder)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("detach the program that answers blocked sources: %w", err)
+	}
+	return nil
+}
+
+// Answering enables [Shield.BlockedSYNs] and lets permitted connections pass until the given time, for at most a
+// minute. Call it about once per second. After that time, all packets of blocked sources are dropped. A time in the
+// past takes effect immediately.
+func (s *Shield) Answering(until time.Time) error {
+	return s.withResponder(func(g *generation, now uint64) error {
+		word := uint64(0)
+		if left := min(time.Until(until), maxResponderLease); left > 0 {
+			word = now + s.toJiffies(left)
+		}
+		return g.maps[shieldMapAnswering].Put(uint32(responderLeaseIndex), word)
+	})
+}
+
+const responderLeaseIndex = 0 // ANSWERING_UNTIL in c/responder.h
+
+// BlockedSYNs calls f with the sender of each dropped SYN from a blocked source to an MX port, until ctx is done. It
+// reports at most [AnswersPerSecond] SYNs per second, and none from sources in their quiet period. The source address
+// may be spoofed.
+func (s *Shield) Knocks(ctx context.Context, f func(peer netip.AddrPort)) error {
+	var r *ringReader
+	err := s.withResponder(func(g *generation, _ uint64) (err error) {
+		r, err = openRing(ctx, g.maps[shieldMapKnocks], shieldMapKnocks)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return r.forEach(ctx, "who knocks", blockedSYNEventSize, func(b []byte) error {
+		f(netip.AddrPortFrom(decodeAddr(b, b[16] != 0), binary.BigEndian.Uint16(b[20:])))
+		return nil
+	})
+}
+
+// Invite permits one connection from peer although its source is blocked. The connection can reach only the listeners
+// of [Shield.AnswerAt]. If it is not opened within d, the source's SYNs are reported again.
+func (s *Shield) Invite(peer netip.AddrPort, d time.Duration) error {
+	return s.putRedirectEntry(peer, false, d, d)
+}
+
+// Prolong lets an open responder connection continue for d. [Shield.BlockedSYNs] does not report its source during the
+// quiet period.
+func (s *Shield) Prolong(peer netip.AddrPort, d, quiet time.Duration) error {
+	return s.putRedirectEntry(peer, true, d, quiet)
+}
+
+// Ignore revokes any permitted connection of a blocked source and stops reporting its SYNs for the quiet period.
+func (s *Shield) Ignore(source netip.Addr, quiet time.Duration) error {
+	return s.putRedirectEntry(netip.AddrPortFrom(source, 0), false, 0, quiet)
+}
+
+// HasRedirected reports whether the kernel has a record of redirecting any connection to the listeners of
+// [Shield.AnswerAt]. A redirected client may disconnect before it is accepted.
+func (s *Shield) Steered() (found bool, err error) {
+	err = s.withResponder(func(g *generation, _ uint64) error {
+		var key shieldSource
+		var v shieldVisit
+		all := g.maps[shieldMapVisits].Iterate()
+		for !found && all.Next(&key, &v) {
+			found = v.Steered != 0
+		}
+		return all.Err()
+	})
+	return found, err
+}
+
+func (s *Shield) putRedirectEntry(peer netip.AddrPort, steered bool, d, quiet time.Duration) error {
+	return s.withResponder(func(g *generation, now uint64) error {
+		key, v := sourceKey(peer.Addr()), shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
+		if steered {
+			v.Steered = v.Port
+		}
+		if d > 0 {
+			v.Until = now + s.toJiffies(d)
+		}
+		return g.maps[shieldMapVisits].Put(&key, &v)
+	})
+}
+
+func (s *Shield) toJiffies(d time.Duration) uint64 {
+	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1
+}
+
+// withResponder calls f with the current generation and time. It fails unless the responder or probes are enabled.
+func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
+	if !s.builder.opts.Answers && !s.builder.opts.Chances {
+		return errResponderDisabled
+	}
+	return s.withTables(func(t *blockTables) error {
+		now, err := s.admission.now()
+		if err != nil {
+			return err
+		}
+		return f(t.gen, now)
+	})
+}
