@@ -17,14 +17,14 @@ func testKinds(name string) (uint8, bool) {
 
 func mustRead(t *testing.T, name, text string) *Format {
 	t.Helper()
-	f, faults := Read(name, text, testKinds)
-	for _, f := range faults {
+	f, errs := Read(name, text, testKinds)
+	for _, f := range errs {
 		t.Fatalf("%s, line %d: %s", name, f.Line, f.Text)
 	}
 	return f
 }
 
-func TestRead(t *testing.T) {
+func TestReadParsesDirectivesAndSamples(t *testing.T) {
 	f := mustRead(t, "gateway", `# comment
 read /var/log//gateway/*.log
 read journal gateway.service gateway
@@ -38,7 +38,7 @@ sample without a result`)
 	if want := []Log{{File: "/var/log/gateway/*.log"}, {Unit: "gateway.service", User: "gateway"}}; !slices.Equal(f.Logs, want) {
 		t.Errorf("Logs = %v, want %v", f.Logs, want)
 	}
-	if want := []Missing{{"auth_failure", "raise the log level"}}; !slices.Equal(f.Missing, want) {
+	if want := []MissingHint{{"auth_failure", "raise the log level"}}; !slices.Equal(f.Missing, want) {
 		t.Errorf("Missing = %v, want %v", f.Missing, want)
 	}
 	want := []Sample{{8, "sample with a result", "auth_failure 192.0.2.1"}, {10, "sample without a result", ""}}
@@ -50,8 +50,8 @@ sample without a result`)
 	}
 }
 
-// TestReadFaults checks the line number and the text of the fault for invalid files.
-func TestReadFaults(t *testing.T) {
+// TestReadReportsLineErrors checks the line number and the error text for invalid files.
+func TestReadReportsLineErrors(t *testing.T) {
 	const read = "read /var/log/x.log\n"
 	for text, want := range map[string]string{
 		"": "1: there is no pattern",
@@ -72,12 +72,12 @@ func TestReadFaults(t *testing.T) {
 		"\t= none":                                              "this is the meaning of no sample",
 		"missing auth_failure":                                  "`missing` needs the kind of an event and a cure",
 		"auth_failure x: {ip} {login} {login}":                  "1: {login} stands there twice",
-		strings.Repeat("x", maxLine+1):                          "1: the line has 2001 bytes",
+		strings.Repeat("x", maxLineLen+1):                       "1: the line has 2001 bytes",
 		strings.Repeat("auth_failure x: {ip}\n", maxPatterns+1): "1: there are 101 patterns",
 	} {
-		_, faults := Read("x", text, testKinds)
+		_, errs := Read("x", text, testKinds)
 		var got []string
-		for _, f := range faults {
+		for _, f := range errs {
 			got = append(got, fmt.Sprintf("%d: %s", f.Line, f.Text))
 		}
 		if !strings.Contains(strings.Join(got, "\n"), want) {
@@ -86,19 +86,20 @@ func TestReadFaults(t *testing.T) {
 	}
 }
 
-// TestUntried checks that each pattern needs a sample, and that a quoted field needs one with an escaped quote.
-func TestUntried(t *testing.T) {
+// TestCheckCoverageRequiresSamples checks that each pattern needs a sample, and that a quoted field needs one with an
+// escaped quote.
+func TestCheckCoverageRequiresSamples(t *testing.T) {
 	f := mustRead(t, "x", `auth_failure gw: user "{login}" from {ip}: {text}`)
 	for line, want := range map[string]string{
 		`other line`:                     "no sample fits",
 		`user "a" from 192.0.2.1: no`:    "no sample shows",
 		`user "a\"b" from 192.0.2.1: no`: "",
 	} {
-		var found Found
-		Lines(f.patterns).Read([]byte(line), &found)
+		var found Match
+		Patterns(f.patterns).Match([]byte(line), &found)
 		got := ""
-		for _, fault := range f.Untried([]Found{found}) {
-			got += fault.Text
+		for _, lineErr := range f.CheckCoverage([]Match{found}) {
+			got += lineErr.Text
 		}
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("%s: got %q, want %q", line, got, want)
@@ -112,11 +113,11 @@ func TestShippedFormatsAreValid(t *testing.T) {
 		t.Fatal("no formats")
 	}
 	for name, text := range texts {
-		kinds := func(word string) (uint8, bool) { // the real names are in package maillog
+		kinds := func(word string) (uint8, bool) { // the real kind names are defined in package maillog
 			return 1, word != "session" && regexp.MustCompile(`^[a-z_]+$`).MatchString(word)
 		}
-		if f, faults := Read(name, text, kinds); len(faults) > 0 {
-			t.Errorf("%s: %+v", name, faults[0])
+		if f, errs := Read(name, text, kinds); len(errs) > 0 {
+			t.Errorf("%s: %+v", name, errs[0])
 		} else if len(f.Samples) == 0 {
 			t.Errorf("%s has no samples", name)
 		}

@@ -8,76 +8,78 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file has the patterns. By their form nobody else can be blamed:
+// This file implements patterns. These rules keep a client from forging the address in a matching line:
 //
-//   - A pattern fits a whole line, and each place has exactly one end. Nothing is searched for twice, so the time is linear.
-//   - The address is found from one end of the line, and between that end and the address only texts stand that no client can write: fixed
-//     words, and places whose characters end where the next fixed word begins.
-//   - In front of the address a client's text may stand in quotes, if a sample proves that the program escapes quotes in it.
+//   - A pattern matches the whole line, and each placeholder has exactly one possible end. There is no backtracking, so
+//     matching takes linear time.
+//   - The address is located from one end of the line. Only text that a client cannot control may appear between that
+//     end and the address: literals, and placeholders whose character set ends where the next literal begins.
+//   - Quoted client text may precede the address if a sample proves that the program escapes quotes in it.
 
-// place is what varies in a line.
-type place uint8
+// A placeholder is a variable field of a pattern, such as {ip}.
+type placeholder uint8
 
 const (
-	ip      place = iota // IPv4 or IPv6, with or without brackets
-	session              // what the program itself calls a session or message; remembers the address for lines without one
-	number
-	id // one word
-	text
-	login
-	recipient
-	sender
+	fieldIP      placeholder = iota // IPv4 or IPv6 address, with or without brackets
+	fieldSession                    // session or message ID, which links lines without an address to the client
+	fieldNumber
+	fieldID // a single word
+	fieldText
+	fieldLogin
+	fieldRecipient
+	fieldSender
 )
 
-var placeNames = []string{"ip", "session", "number", "id", "text", "login", "recipient", "sender"}
+var placeholderNames = []string{"ip", "session", "number", "id", "text", "login", "recipient", "sender"}
 
-const allPlaces = "{time}, {ip}, {session}, {number}, {id}, {text}, {login}, {recipient} and {sender}"
+const allPlaceholders = "{time}, {ip}, {session}, {number}, {id}, {text}, {login}, {recipient} and {sender}"
 
-// client says that a client may write anything there.
-func (p place) client() bool { return p >= text }
+// isClientControlled reports whether a client can put arbitrary text into the placeholder.
+func (p placeholder) isClientControlled() bool { return p >= fieldText }
 
-// part is a place and the fixed words behind it.
-type part struct {
-	place  place
-	quoted bool // a client's text between double quotes
-	behind []byte
+// A segment is a placeholder and the literal text that follows it.
+type segment struct {
+	placeholder placeholder
+	quoted      bool // the placeholder is client text in double quotes
+	suffix      []byte
 }
 
 type pattern struct {
-	kind       uint8 // as the caller of Read numbers them; 0: the line only tells the address of a session
-	line       int
-	format     *Format
-	tag        string // the program's name; empty: the pattern begins with {time}
-	first      []byte // the fixed words in front of the first part
-	parts      []part
-	fromEnd    int // the parts from this one on are read from the end of the line
-	needsProof bool
+	kind              uint8 // event kind from the KindLookup; 0 if the line only links a session to an address
+	line              int
+	format            *Format
+	tag               string // syslog tag; empty if the pattern begins with {time}
+	prefix            []byte // literal text before the first segment
+	segments          []segment
+	firstFromEnd      int // index of the first segment that is matched from the end of the line
+	needsEscapeSample bool
 }
 
-// parsePattern reads "{time} ..." or "TAG: ...".
+// parsePattern parses a pattern of the form "{time} ..." or "TAG: ...".
 func parsePattern(kind uint8, s string) (*pattern, error) {
 	p := &pattern{kind: kind}
-	s, own := strings.CutPrefix(s, "{time} ")
-	if !own {
+	s, hasTime := strings.CutPrefix(s, "{time} ")
+	if !hasTime {
 		tag, rest, ok := strings.Cut(s, ": ")
 		if !ok || tag == "" || strings.Trim(tag, idBytes) != "" {
-			return nil, hint.New(example, "a pattern begins with {time}, or with the name of the program in syslog and a colon")
+			return nil, hint.New(examplePattern, "a pattern begins with {time}, or with the name of the program in syslog and a colon")
 		}
 		p.tag, s = tag, rest
 	}
-	words, places, err := split(strings.TrimSpace(s))
+	words, placeholders, err := splitPlaceholders(strings.TrimSpace(s))
 	if err != nil {
 		return nil, err
 	}
-	p.first = words[0]
-	for i, x := range places {
-		p.parts = append(p.parts, part{place: x, behind: words[i+1], quoted: x.client() && bytes.HasSuffix(words[i], []byte(`"`)) && bytes.HasPrefix(words[i+1], []byte(`"`))})
+	p.prefix = words[0]
+	for i, x := range placeholders {
+		p.segments = append(p.segments, segment{placeholder: x, suffix: words[i+1], quoted: x.isClientControlled() && bytes.HasSuffix(words[i], []byte(`"`)) && bytes.HasPrefix(words[i+1], []byte(`"`))})
 	}
-	return p, p.check()
+	return p, p.validate()
 }
 
-// split separates the places from the fixed words around them. There is one more of these.
-func split(s string) (words [][]byte, places []place, err error) {
+// splitPlaceholders splits s into placeholders and the literals around them. It returns one more literal than
+// placeholders.
+func splitPlaceholders(s string) (words [][]byte, placeholders []placeholder, err error) {
 	word := ""
 	for s != "" {
 		i := strings.IndexByte(s, '{')
@@ -86,59 +88,61 @@ func split(s string) (words [][]byte, places []place, err error) {
 			break
 		}
 		name := s[i+1 : i+1+j]
-		n := slices.Index(placeNames, name)
-		if n < 0 && (name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "") { // a brace of the line's own
+		n := slices.Index(placeholderNames, name)
+		if n < 0 && (name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "") { // a literal brace
 			word, s = word+s[:i+1], s[i+1:]
 			continue
 		}
 		if n < 0 {
-			return nil, nil, hint.New("there are "+allPlaces, "{%s} is no place, or stands where it may not", name)
+			return nil, nil, hint.New("there are "+allPlaceholders, "{%s} is no place, or stands where it may not", name)
 		}
-		words, places = append(words, []byte(word+s[:i])), append(places, place(n))
+		words, placeholders = append(words, []byte(word+s[:i])), append(placeholders, placeholder(n))
 		word, s = "", s[i+j+2:]
 	}
-	return append(words, []byte(word+s)), places, nil
+	return append(words, []byte(word+s)), placeholders, nil
 }
 
-// check refuses a pattern by which somebody else could be blamed, and sets from where it is read.
-func (p *pattern) check() error {
+// validate rejects a pattern that would let a client forge the address, and decides from which end the pattern is
+// matched.
+func (p *pattern) validate() error {
 	anchors, last := 0, -1
-	for i, x := range p.parts {
+	for i, x := range p.segments {
 		switch {
-		case x.place == ip || x.place == session:
+		case x.placeholder == fieldIP || x.placeholder == fieldSession:
 			anchors++
 			last = i
-			if slices.ContainsFunc(p.parts[:i], func(o part) bool { return o.place == x.place }) {
-				return hint.New("what else varies is {id}, or {text}", "{%s} stands there twice", placeNames[x.place])
+			if slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }) {
+				return hint.New("what else varies is {id}, or {text}", "{%s} stands there twice", placeholderNames[x.placeholder])
 			}
-		case x.place >= login && slices.ContainsFunc(p.parts[:i], func(o part) bool { return o.place == x.place }):
-			return hint.New("what else varies is {text}", "{%s} stands there twice", placeNames[x.place])
+		case x.placeholder >= fieldLogin && slices.ContainsFunc(p.segments[:i], func(o segment) bool { return o.placeholder == x.placeholder }):
+			return hint.New("what else varies is {text}", "{%s} stands there twice", placeholderNames[x.placeholder])
 		}
-		if i+1 < len(p.parts) && len(x.behind) == 0 {
-			return hint.New("one {text} stands for all of it", "nothing stands between {%s} and {%s}, so nobody knows where one ends", placeNames[x.place], placeNames[p.parts[i+1].place])
+		if i+1 < len(p.segments) && len(x.suffix) == 0 {
+			return hint.New("one {text} stands for all of it", "nothing stands between {%s} and {%s}, so nobody knows where one ends", placeholderNames[x.placeholder], placeholderNames[p.segments[i+1].placeholder])
 		}
-		if len(x.behind) > 0 && x.place != ip && !x.place.client() && strings.IndexByte(bytesOf(x.place), x.behind[0]) >= 0 {
-			return hint.New("take it into the place, or write {text}", "{%s} may itself have the %q that stands behind it", placeNames[x.place], x.behind[0])
+		if len(x.suffix) > 0 && x.placeholder != fieldIP && !x.placeholder.isClientControlled() && strings.IndexByte(allowedBytes(x.placeholder), x.suffix[0]) >= 0 {
+			return hint.New("take it into the place, or write {text}", "{%s} may itself have the %q that stands behind it", placeholderNames[x.placeholder], x.suffix[0])
 		}
 	}
 	if anchors == 0 || p.kind == 0 && anchors < 2 {
 		return hint.New("the address of the client is {ip}; if another line has it, {session} is the name that both lines have", "the pattern does not say who it was")
 	}
-	// From the left every text of a client in front of the last anchor must be quoted, from the right there must be none behind the first one.
-	left := p.parts[:last+1]
-	open := func(x part) bool { return x.place.client() && !x.quoted }
-	client := func(x part) bool { return x.place.client() }
-	first := slices.IndexFunc(p.parts, func(x part) bool { return x.place == ip || x.place == session })
+	// To match from the left, all client text before the last {ip} or {session} must be quoted. To match from the
+	// right, no client text may follow the first one.
+	left := p.segments[:last+1]
+	open := func(x segment) bool { return x.placeholder.isClientControlled() && !x.quoted }
+	client := func(x segment) bool { return x.placeholder.isClientControlled() }
+	first := slices.IndexFunc(p.segments, func(x segment) bool { return x.placeholder == fieldIP || x.placeholder == fieldSession })
 	switch {
 	case !slices.ContainsFunc(left, client):
-		p.fromEnd = len(p.parts)
-	case !slices.ContainsFunc(p.parts[first:], client):
-		if p.fromEnd = first; len(p.first) == 0 {
+		p.firstFromEnd = len(p.segments)
+	case !slices.ContainsFunc(p.segments[first:], client):
+		if p.firstFromEnd = first; len(p.prefix) == 0 {
 			return hint.New("take more of the line into the pattern, from its beginning on", "a client's text stands at the beginning, so that a client could make other lines fit")
 		}
-		return p.checkEnd()
+		return p.validateFromEnd()
 	case !slices.ContainsFunc(left, open):
-		p.fromEnd, p.needsProof = len(p.parts), true
+		p.firstFromEnd, p.needsEscapeSample = len(p.segments), true
 	default:
 		return hint.New("leave this line out, and look for another one about the same; what cannot be blamed on anybody else has nothing of the client between the address and one end of the line",
 			"a client can write in front of the address and behind it, and so put another address there")
@@ -146,12 +150,13 @@ func (p *pattern) check() error {
 	return nil
 }
 
-// checkEnd refuses a pattern that is read from the end if a place could begin in the words in front of it.
-func (p *pattern) checkEnd() error {
-	for i := max(1, p.fromEnd); i < len(p.parts); i++ {
-		before, of := p.parts[i-1].behind, bytesOf(p.parts[i].place)
-		if strings.Trim(string(before), of) == "" || p.parts[i].place != ip && strings.IndexByte(of, before[len(before)-1]) >= 0 {
-			return hint.New("take more of the words in front of it into the pattern", "{%s} may begin in the %q in front of it", placeNames[p.parts[i].place], before)
+// validateFromEnd rejects a pattern that is matched from the end if a placeholder could extend into the preceding
+// literal.
+func (p *pattern) validateFromEnd() error {
+	for i := max(1, p.firstFromEnd); i < len(p.segments); i++ {
+		before, of := p.segments[i-1].suffix, allowedBytes(p.segments[i].placeholder)
+		if strings.Trim(string(before), of) == "" || p.segments[i].placeholder != fieldIP && strings.IndexByte(of, before[len(before)-1]) >= 0 {
+			return hint.New("take more of the words in front of it into the pattern", "{%s} may begin in the %q in front of it", placeholderNames[p.segments[i].placeholder], before)
 		}
 	}
 	return nil
@@ -163,78 +168,80 @@ const (
 	ipBytes = digits + "abcdefABCDEF:."
 )
 
-// bytesOf are the bytes of a place that no client's text can leave.
-func bytesOf(p place) string {
+// allowedBytes returns the character set of a placeholder that is not client-controlled.
+func allowedBytes(p placeholder) string {
 	switch p {
-	case ip:
+	case fieldIP:
 		return ipBytes
-	case number:
+	case fieldNumber:
 		return digits
 	}
 	return idBytes
 }
 
-// set is a set of bytes.
-type set [256]bool
+// A byteSet is a lookup table that is true for each byte in the set.
+type byteSet [256]bool
 
-func setOf(s string) *set {
-	var is set
+func newByteSet(s string) *byteSet {
+	var is byteSet
 	for i := range len(s) {
 		is[s[i]] = true
 	}
 	return &is
 }
 
-var sets = [...]*set{ip: setOf(ipBytes), session: setOf(idBytes), number: setOf(digits), id: setOf(idBytes)}
+var allowedByteSets = [...]*byteSet{fieldIP: newByteSet(ipBytes), fieldSession: newByteSet(idBytes), fieldNumber: newByteSet(digits), fieldID: newByteSet(idBytes)}
 
-// whole is how long a line may be for its end to be the end. No syslogd cuts a line before 1024 bytes, its header included (RFC 3164, section 4.1).
-const whole = 800
+// maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
+// bytes, including its header (RFC 3164, section 4.1).
+const maxUntruncatedLen = 800
 
-// fits reads a line into f. It has no header: what follows the time, or the program's name.
-func (p *pattern) fits(b []byte, f *Found) bool {
-	if !hasBlank(b, p.first) || p.fromEnd < len(p.parts) && len(b) > whole {
+// match reports whether b matches the pattern, and stores the placeholder values in f. b is the text after the
+// timestamp or syslog tag.
+func (p *pattern) match(b []byte, f *Match) bool {
+	if !hasLiteralPrefix(b, p.prefix) || p.firstFromEnd < len(p.segments) && len(b) > maxUntruncatedLen {
 		return false
 	}
-	b = b[len(p.first):]
-	for i := len(p.parts) - 1; i >= p.fromEnd; i-- {
-		x := &p.parts[i]
-		n := len(b) - len(x.behind)
-		if n < 0 || !hasBlank(b[n:], x.behind) {
+	b = b[len(p.prefix):]
+	for i := len(p.segments) - 1; i >= p.firstFromEnd; i-- {
+		x := &p.segments[i]
+		n := len(b) - len(x.suffix)
+		if n < 0 || !hasLiteralPrefix(b[n:], x.suffix) {
 			return false
 		}
 		at := 0
 		if i > 0 {
-			at = x.start(b[:n], p.parts[i-1].behind)
+			at = x.findStart(b[:n], p.segments[i-1].suffix)
 		}
-		if at >= n || !x.holds(b[at:n]) {
+		if at >= n || !x.isValidValue(b[at:n]) {
 			return false
 		}
-		f.put(x.place, b[at:n])
+		f.setField(x.placeholder, b[at:n])
 		b = b[:at]
 	}
-	for i := range p.fromEnd {
-		x := &p.parts[i]
-		n := len(b) - len(x.behind)
-		if i < p.fromEnd-1 || p.fromEnd == len(p.parts) { // else what follows was read from the end
-			n = x.end(b, f)
+	for i := range p.firstFromEnd {
+		x := &p.segments[i]
+		n := len(b) - len(x.suffix)
+		if i < p.firstFromEnd-1 || p.firstFromEnd == len(p.segments) { // otherwise the rest was already matched from the end
+			n = x.findEnd(b, f)
 		}
-		if n < 0 || n == 0 && !x.place.client() || !hasBlank(b[n:], x.behind) {
+		if n < 0 || n == 0 && !x.placeholder.isClientControlled() || !hasLiteralPrefix(b[n:], x.suffix) {
 			return false
 		}
-		f.put(x.place, b[:n])
-		b = b[n+len(x.behind):]
+		f.setField(x.placeholder, b[:n])
+		b = b[n+len(x.suffix):]
 	}
 	return len(b) == 0
 }
 
-// end returns where a place ends that begins with b, or -1.
-func (x *part) end(b []byte, f *Found) int {
+// findEnd returns the length of the placeholder value at the start of b, or -1.
+func (x *segment) findEnd(b []byte, f *Match) int {
 	n := 0
 	switch {
-	case x.place == ip:
-		return x.endOfAddress(b)
-	case !x.place.client():
-		for is := sets[x.place]; n < len(b) && is[b[n]]; n++ {
+	case x.placeholder == fieldIP:
+		return x.findAddrEnd(b)
+	case !x.placeholder.isClientControlled():
+		for is := allowedByteSets[x.placeholder]; n < len(b) && is[b[n]]; n++ {
 		}
 		return n
 	case x.quoted:
@@ -245,22 +252,23 @@ func (x *part) end(b []byte, f *Found) int {
 			}
 		}
 		return n
-	case len(x.behind) == 0:
+	case len(x.suffix) == 0:
 		return len(b)
 	}
-	return index(b, x.behind)
+	return indexLiteral(b, x.suffix)
 }
 
-// endOfAddress returns where the address ends that b begins with. A colon behind it could be a part of it.
-func (x *part) endOfAddress(b []byte) int {
+// findAddrEnd returns the length of the IP address at the start of b. It takes care not to include a literal colon that
+// follows the address.
+func (x *segment) findAddrEnd(b []byte) int {
 	if len(b) > 0 && b[0] == '[' {
 		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
 	}
 	n := 0
-	for n < len(b) && sets[ip][b[n]] {
+	for n < len(b) && allowedByteSets[fieldIP][b[n]] {
 		n++
 	}
-	if len(x.behind) == 0 || x.behind[0] != ':' {
+	if len(x.suffix) == 0 || x.suffix[0] != ':' {
 		return n
 	}
 	if dot := bytes.LastIndexByte(b[:n], '.'); dot >= 0 {
@@ -269,36 +277,37 @@ func (x *part) endOfAddress(b []byte) int {
 	return n - 1
 }
 
-// start returns where a place begins that ends with b. before are the fixed words in front of it.
-func (x *part) start(b, before []byte) int {
-	if x.place == ip && len(b) > 0 && b[len(b)-1] == ']' {
+// findStart returns the offset of the placeholder value that ends at the end of b. before is the preceding literal.
+func (x *segment) findStart(b, before []byte) int {
+	if x.placeholder == fieldIP && len(b) > 0 && b[len(b)-1] == ']' {
 		return max(0, bytes.LastIndexByte(b, '['))
 	}
-	n, is := len(b), sets[x.place]
+	n, is := len(b), allowedByteSets[x.placeholder]
 	for n > 0 && is[b[n-1]] {
 		n--
 	}
-	for i := len(before); i > 0 && is[before[i-1]]; i-- { // words such as "client:" end like an address
+	for i := len(before); i > 0 && is[before[i-1]]; i-- { // a literal such as "client:" ends with address characters
 		n++
 	}
 	return n
 }
 
-// holds reports whether b has only what the place may have.
-func (x *part) holds(b []byte) bool {
-	if x.place == ip && b[0] == '[' {
-		return true // whoever takes the address looks at all of it
+// isValidValue reports whether b contains only bytes that the placeholder allows.
+func (x *segment) isValidValue(b []byte) bool {
+	if x.placeholder == fieldIP && b[0] == '[' {
+		return true // the caller validates the address when it parses it
 	}
 	for _, c := range b {
-		if !sets[x.place][c] {
+		if !allowedByteSets[x.placeholder][c] {
 			return false
 		}
 	}
 	return true
 }
 
-// hasBlank reports whether b begins with words. A blank in them stands for a tab too: a tab becomes a blank when a line is copied.
-func hasBlank(b, words []byte) bool {
+// hasLiteralPrefix reports whether b begins with words. A space in words also matches a tab, because tabs become spaces
+// when a line is copied and pasted.
+func hasLiteralPrefix(b, words []byte) bool {
 	if len(b) < len(words) {
 		return false
 	}
@@ -310,8 +319,8 @@ func hasBlank(b, words []byte) bool {
 	return true
 }
 
-// index is where words first stand in b, or -1.
-func index(b, words []byte) int {
+// indexLiteral returns the offset of the first occurrence of words in b, or -1.
+func indexLiteral(b, words []byte) int {
 	for at := 0; ; at++ {
 		i := bytes.IndexByte(b[at:], words[0])
 		if words[0] == ' ' {
@@ -320,7 +329,7 @@ func index(b, words []byte) int {
 		if i < 0 {
 			return -1
 		}
-		if at += i; hasBlank(b[at:], words) {
+		if at += i; hasLiteralPrefix(b[at:], words) {
 			return at
 		}
 	}

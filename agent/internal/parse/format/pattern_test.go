@@ -26,12 +26,12 @@ func TestPatternMatch(t *testing.T) {
 		{"read from the end", fromEnd, "login failed for anna from 192.0.2.1", "ip=192.0.2.1 login=anna"},
 		{"address in the login", fromEnd, "login failed for a from 198.51.100.9 from 192.0.2.1", "ip=192.0.2.1 login=a from 198.51.100.9"},
 		{"trailing text", fromEnd, "login failed for anna from 192.0.2.1 x", ""},
-		{"possibly truncated", fromEnd, "login failed for " + strings.Repeat("a", whole) + " from 198.51.100.9", ""},
+		{"possibly truncated", fromEnd, "login failed for " + strings.Repeat("a", maxUntruncatedLen) + " from 198.51.100.9", ""},
 		{"address in quotes", quoted, `user "a\" from 198.51.100.9: " from 192.0.2.1: no`, `ip=192.0.2.1 login=a\" from 198.51.100.9: `},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var f Found
-			ok := Lines(mustRead(t, "x", "auth_failure gw: "+c.pattern).patterns).Read([]byte(c.line), &f)
+			var f Match
+			ok := Patterns(mustRead(t, "x", "auth_failure gw: "+c.pattern).patterns).Match([]byte(c.line), &f)
 			var fields []string
 			for i, value := range [][]byte{f.IP, f.Session, f.Login, f.To, f.From} {
 				if len(value) > 0 {

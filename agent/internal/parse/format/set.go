@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// A Set has the formats of a host. It never changes, and can be used by many at once.
+// A Set holds all formats configured on a host. It is immutable and safe for concurrent use.
 type Set struct {
 	Formats []*Format
-	tags    map[string]Lines
+	tags    map[string]Patterns
 }
 
-// NewSet returns the set of these formats.
+// NewSet returns a Set that contains the given formats.
 func NewSet(formats []*Format) *Set {
-	s := &Set{Formats: formats, tags: map[string]Lines{}}
+	s := &Set{Formats: formats, tags: map[string]Patterns{}}
 	for _, f := range formats {
 		for _, p := range f.patterns {
 			if p.tag != "" {
@@ -24,19 +24,19 @@ func NewSet(formats []*Format) *Set {
 	return s
 }
 
-// Lines are the patterns for the lines of a program.
-type Lines []*pattern
+// Patterns is the list of patterns that apply to one program's log lines.
+type Patterns []*pattern
 
-// OfProgram returns the patterns for a program that writes to syslog or the journal. It may be called on a nil Set.
-func (s *Set) OfProgram(tag []byte) Lines {
+// ForTag returns the patterns for a syslog or journal tag. It may be called on a nil Set.
+func (s *Set) ForTag(tag []byte) Patterns {
 	if s == nil {
 		return nil
 	}
 	return s.tags[string(tag)]
 }
 
-// OfLog returns the patterns for a file whose lines begin with a time. With an empty path it returns all of them.
-func (s *Set) OfLog(path string) (list Lines) {
+// ForLog returns the {time} patterns that apply to the log file at path, or all {time} patterns if path is empty.
+func (s *Set) ForLog(path string) (list Patterns) {
 	if s == nil {
 		return nil
 	}
@@ -53,51 +53,51 @@ func (s *Set) OfLog(path string) (list Lines) {
 	return list
 }
 
-// Found is what a pattern found in a line. The texts lie in the line.
-type Found struct {
-	Format  string // its name; also if the line only begins like one of its patterns
+// A Match holds the fields that a pattern extracted from a line. The slices point into the line.
+type Match struct {
+	Format  string // format name; also set if only a pattern's prefix matches
 	Kind    uint8
-	IP      []byte // maybe in brackets; nil: the session tells it
+	IP      []byte // may include brackets; nil if Session identifies the client
 	Session []byte
 	Login   []byte
-	To      []byte // recipient
-	From    []byte // sender
-	Escaped bool   // a client's text has an escaped quote
-	by      *pattern
+	To      []byte // recipient address
+	From    []byte // sender address
+	Escaped bool   // quoted client text contains an escaped quote
+	pattern *pattern
 }
 
-func (f *Found) put(p place, b []byte) {
+func (f *Match) setField(p placeholder, b []byte) {
 	switch p {
-	case ip:
+	case fieldIP:
 		f.IP = b
-	case session:
+	case fieldSession:
 		f.Session = b
-	case login:
+	case fieldLogin:
 		f.Login = b
-	case recipient:
+	case fieldRecipient:
 		f.To = b
-	case sender:
+	case fieldSender:
 		f.From = b
 	}
 }
 
-// likeness is how many bytes a line must share with a pattern to begin like it.
-const likeness = 8
+// minNearMatchLen is the minimum length of a pattern's literal prefix for a prefix-only match to be reported.
+const minNearMatchLen = 8
 
-// Read reads a line without its header: what follows the time, or the program's name. The first pattern that fits counts. f.Format is empty if
-// the line does not even begin like one.
-func (l Lines) Read(b []byte, f *Found) bool {
-	like := ""
+// Match matches b, the text after the timestamp or syslog tag, against the patterns. The first matching pattern wins.
+// f.Format is empty if b does not even match a pattern's prefix.
+func (l Patterns) Match(b []byte, f *Match) bool {
+	nearMatch := ""
 	for _, p := range l {
-		*f = Found{}
-		if p.fits(b, f) {
-			f.Format, f.Kind, f.by = p.format.Name, p.kind, p
+		*f = Match{}
+		if p.match(b, f) {
+			f.Format, f.Kind, f.pattern = p.format.Name, p.kind, p
 			return true
 		}
-		if len(p.first) >= likeness && hasBlank(b, p.first) {
-			like = p.format.Name
+		if len(p.prefix) >= minNearMatchLen && hasLiteralPrefix(b, p.prefix) {
+			nearMatch = p.format.Name
 		}
 	}
-	*f = Found{Format: like}
+	*f = Match{Format: nearMatch}
 	return false
 }

@@ -8,7 +8,7 @@ import (
 //go:embed shipped
 var shipped embed.FS
 
-// Shipped returns the texts of the formats that come with the program, by name.
+// Shipped returns the text of each built-in format, keyed by name.
 func Shipped() map[string]string {
 	texts := map[string]string{}
 	files, err := fs.Glob(shipped, "shipped/*")
@@ -20,7 +20,7 @@ func Shipped() map[string]string {
 		texts[path[len("shipped/"):]] = string(b)
 	}
 	if err != nil {
-		panic(err) // the compiler has put them there
+		panic(err) // reading embedded files cannot fail
 	}
 	return texts
 }

@@ -5,15 +5,15 @@ import (
 	"net/netip"
 )
 
-// parseAddr reads the text of an IP address strictly: no leading zeros, no names, nothing left over. It unmaps
-// IPv4-mapped addresses and drops a zone. It refuses 0.0.0.0 and ::, which are nobody's.
+// parseAddr parses an IP address strictly, without leading zeros, host names or trailing text. It unmaps IPv4-mapped
+// addresses and drops a zone. It rejects the unspecified addresses 0.0.0.0 and ::.
 func parseAddr(b []byte) (netip.Addr, bool) {
-	// 45 bytes hold the longest IPv6 text; a zone id may be as long again.
+	// The longest IPv6 address has 45 bytes, and a zone ID may be about as long again.
 	if len(b) < 2 || len(b) > 96 {
 		return netip.Addr{}, false
 	}
 	var v4 [4]byte
-	if parse4(b, &v4) {
+	if parseIPv4(b, &v4) {
 		a := netip.AddrFrom4(v4)
 		return a, !a.IsUnspecified()
 	}
@@ -28,13 +28,13 @@ func parseAddr(b []byte) (netip.Addr, bool) {
 			break
 		}
 		if !isHex(c) && c != '.' {
-			return netip.Addr{}, false // "unknown" and the like, without making an error value
+			return netip.Addr{}, false // reject text such as "unknown" without allocating an error
 		}
 	}
 	if !colon || len(b) > 45 {
 		return netip.Addr{}, false
 	}
-	a, ok := parse6(b)
+	a, ok := parseIPv6(b)
 	if !ok {
 		return netip.Addr{}, false
 	}
@@ -42,9 +42,9 @@ func parseAddr(b []byte) (netip.Addr, bool) {
 	return a, !a.IsUnspecified()
 }
 
-// dotted reads a dotted quad at the start of b and returns its length; 0 if there is none. The caller judges what
-// follows.
-func dotted(b []byte, out *[4]byte) int {
+// scanIPv4 parses a dotted quad at the start of b and returns its length, or 0 if there is none. The caller must check
+// the text that follows.
+func scanIPv4(b []byte, out *[4]byte) int {
 	n, part := 0, 0
 	for n < len(b) {
 		v := uint(b[n] - '0')
@@ -54,7 +54,7 @@ func dotted(b []byte, out *[4]byte) int {
 		n++
 		if n < len(b) && b[n]-'0' < 10 {
 			if v == 0 {
-				return 0 // leading zero: octal to some, decimal to others
+				return 0 // a leading zero is ambiguous between octal and decimal
 			}
 			v = v*10 + uint(b[n]-'0')
 			n++
@@ -80,13 +80,13 @@ func dotted(b []byte, out *[4]byte) int {
 	return 0
 }
 
-func parse4(b []byte, out *[4]byte) bool { return len(b) > 0 && dotted(b, out) == len(b) }
+func parseIPv4(b []byte, out *[4]byte) bool { return len(b) > 0 && scanIPv4(b, out) == len(b) }
 
-// parse6 reads the text of RFC 4291: up to eight groups of one to four hex digits, one "::", a dotted quad at the end. It
-// stands in for netip.ParseAddr, which allocates a string and an error.
-func parse6(b []byte) (netip.Addr, bool) {
+// parseIPv6 parses the RFC 4291 text form: up to eight groups of one to four hex digits, at most one "::", and an
+// optional trailing dotted quad. It replaces netip.ParseAddr, which allocates a string and an error.
+func parseIPv6(b []byte) (netip.Addr, bool) {
 	var out [16]byte
-	n, gap, i := 0, -1, 0 // bytes written, where "::" stood, position
+	n, gap, i := 0, -1, 0 // bytes written, offset of "::" in out, read position in b
 	if len(b) >= 2 && b[0] == ':' {
 		if b[1] != ':' {
 			return netip.Addr{}, false
@@ -104,7 +104,7 @@ func parse6(b []byte) (netip.Addr, bool) {
 		}
 		if i < len(b) && b[i] == '.' {
 			var v4 [4]byte
-			if n > 12 || !parse4(b[start:], &v4) {
+			if n > 12 || !parseIPv4(b[start:], &v4) {
 				return netip.Addr{}, false
 			}
 			n += copy(out[n:], v4[:])
@@ -142,19 +142,18 @@ func parse6(b []byte) (netip.Addr, bool) {
 	return netip.AddrFrom16(out), true
 }
 
-// client reads HOST[IP] or HOST[IP]:PORT at the start of b, as Postfix writes its client. rest is what follows. HOST has
-// passed Postfix's own check, so it has only the bytes of host names. Any other byte means that this is not the place of
-// the client.
-func client(b []byte) (a netip.Addr, rest []byte, ok bool) {
-	i := run(b, aHost, 256)
+// parseHostAddr parses a Postfix client, HOST[IP] or HOST[IP]:PORT, at the start of b and returns the remaining text.
+// Postfix has validated HOST, so any byte that is invalid in a host name means that b does not start with a client.
+func parseHostAddr(b []byte) (a netip.Addr, rest []byte, ok bool) {
+	i := countLeading(b, classHost, 256)
 	if i == 0 || i > 255 {
 		return a, nil, false
 	}
-	return bracketed(b[i:])
+	return parseBracketedAddr(b[i:])
 }
 
-// bracketed reads [IP] or [IP]:PORT at the start of b, which is how postscreen writes its peer.
-func bracketed(b []byte) (a netip.Addr, rest []byte, ok bool) {
+// parseBracketedAddr parses [IP] or [IP]:PORT at the start of b, which is how postscreen logs a client.
+func parseBracketedAddr(b []byte) (a netip.Addr, rest []byte, ok bool) {
 	if len(b) == 0 || b[0] != '[' {
 		return a, nil, false
 	}
@@ -166,7 +165,7 @@ func bracketed(b []byte) (a netip.Addr, rest []byte, ok bool) {
 		return a, nil, false
 	}
 	b = b[i+1:]
-	if port(b) {
+	if hasPortPrefix(b) {
 		n := 1
 		for n < len(b) && isDigit(b[n]) {
 			n++
@@ -179,59 +178,59 @@ func bracketed(b []byte) (a netip.Addr, rest []byte, ok bool) {
 	return a, b, true
 }
 
-func port(b []byte) bool { return len(b) > 1 && b[0] == ':' && isDigit(b[1]) }
+func hasPortPrefix(b []byte) bool { return len(b) > 1 && b[0] == ':' && isDigit(b[1]) }
 
-// class tells what a byte may be part of.
-var class = func() (t [256]uint8) {
+// byteClass maps each byte to a bit mask of the character classes that it belongs to.
+var byteClass = func() (t [256]uint8) {
 	for c := range t {
 		switch {
 		case '0' <= c && c <= '9':
-			t[c] = aDigit | anAlnum | aHost | aHex
+			t[c] = classDigit | classAlnum | classHost | classHex
 		case 'a' <= c|0x20 && c|0x20 <= 'f':
-			t[c] = aLetter | anAlnum | aHost | aHex
+			t[c] = classLetter | classAlnum | classHost | classHex
 		case 'a' <= c|0x20 && c|0x20 <= 'z':
-			t[c] = aLetter | anAlnum | aHost
+			t[c] = classLetter | classAlnum | classHost
 		case c == '.' || c == '-' || c == '_':
-			t[c] = aHost
+			t[c] = classHost
 		case c == '<' || c == '>' || c == '"' || c == '\\':
-			t[c] = inEcho
+			t[c] = classEchoSyntax
 		}
 		if 'A' <= c && c <= 'Z' {
-			t[c] |= anUpper
+			t[c] |= classUpper
 		}
 	}
 	return t
 }()
 
 const (
-	aDigit = 1 << iota
-	aLetter
-	anUpper
-	aHex
-	aHost
-	anAlnum
-	inEcho // means something inside an echo, see skipEcho
+	classDigit = 1 << iota
+	classLetter
+	classUpper
+	classHex
+	classHost
+	classAlnum
+	classEchoSyntax // quotes, backslash and angle brackets; see skipEcho
 )
 
-func isDigit(c byte) bool { return c-'0' < 10 }
-func isUpper(c byte) bool { return c-'A' < 26 }
-func isAlpha(c byte) bool { return c|0x20-'a' < 26 }
-func isAlnum(c byte) bool { return class[c]&anAlnum != 0 }
-func isHost(c byte) bool  { return class[c]&aHost != 0 }
-func isHex(c byte) bool   { return class[c]&aHex != 0 }
+func isDigit(c byte) bool    { return c-'0' < 10 }
+func isUpper(c byte) bool    { return c-'A' < 26 }
+func isAlpha(c byte) bool    { return c|0x20-'a' < 26 }
+func isAlnum(c byte) bool    { return byteClass[c]&classAlnum != 0 }
+func isHostByte(c byte) bool { return byteClass[c]&classHost != 0 }
+func isHex(c byte) bool      { return byteClass[c]&classHex != 0 }
 
-// run is how many bytes of a class begin b, up to most.
-func run(b []byte, of uint8, most int) int {
-	b = b[:min(len(b), most)]
+// countLeading returns the number of leading bytes of b that are in the character class, up to limit.
+func countLeading(b []byte, class uint8, limit int) int {
+	b = b[:min(len(b), limit)]
 	n := 0
 	for n+8 <= len(b) {
 		c := (*[8]byte)(b[n:])
-		if class[c[0]]&class[c[1]]&class[c[2]]&class[c[3]]&class[c[4]]&class[c[5]]&class[c[6]]&class[c[7]]&of == 0 {
+		if byteClass[c[0]]&byteClass[c[1]]&byteClass[c[2]]&byteClass[c[3]]&byteClass[c[4]]&byteClass[c[5]]&byteClass[c[6]]&byteClass[c[7]]&class == 0 {
 			break
 		}
 		n += 8
 	}
-	for n < len(b) && class[b[n]]&of != 0 {
+	for n < len(b) && byteClass[b[n]]&class != 0 {
 		n++
 	}
 	return n

@@ -7,8 +7,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
-// mixedLog is a made-up hour of a busy MX: sessions that deliver, dictionary attacks, logins, and other programs' lines.
-func mixedLog(n int) [][]byte {
+// postfixLog returns n lines of a synthetic log of a busy MX, with deliveries, dictionary attacks, logins and lines of
+// other programs.
+func postfixLog(n int) [][]byte {
 	var log [][]byte
 	add := func(i int, tag, format string, args ...any) {
 		log = append(log, fmt.Appendf(nil, "Mar  2 %02d:%02d:%02d mx1 postfix/%s[%d]: ", 10+i/3600%2, i/60%60, i%60, tag, 1000+i%50))
@@ -46,7 +47,7 @@ func mixedLog(n int) [][]byte {
 	return log[:n]
 }
 
-// eximLog, dovecotLog and so on are the same hour on other servers, in the mix of lines that each of them writes.
+// eximLog is the Exim equivalent of postfixLog, with the mix of lines that is typical for Exim.
 func eximLog(n int) (log [][]byte) {
 	for i := 0; len(log) < n; i++ {
 		ip, id := fmt.Sprintf("198.18.%d.%d", i%97, i%251), fmt.Sprintf("1rg%03d-%011d-%04d", i%1000, i, i%10000)
@@ -76,8 +77,8 @@ func eximLog(n int) (log [][]byte) {
 	return log[:n]
 }
 
-// tagged makes lines with a syslog header.
-func tagged(n int, each func(i int, ip string, add func(tag, format string, args ...any))) (log [][]byte) {
+// syslogLines generates n lines with a syslog header.
+func syslogLines(n int, each func(i int, ip string, add func(tag, format string, args ...any))) (log [][]byte) {
 	for i := 0; len(log) < n; i++ {
 		each(i, fmt.Sprintf("198.18.%d.%d", i%97, i%251), func(tag, format string, args ...any) {
 			log = append(log, fmt.Appendf(fmt.Appendf(nil, "Mar  2 %02d:%02d:%02d mx1 %s: ", 10+i/36000%2, i/600%60, i/10%60, tag), format, args...))
@@ -87,7 +88,7 @@ func tagged(n int, each func(i int, ip string, add func(tag, format string, args
 }
 
 func dovecotLog(n int) [][]byte {
-	return tagged(n, func(i int, ip string, add func(string, string, ...any)) {
+	return syslogLines(n, func(i int, ip string, add func(string, string, ...any)) {
 		switch i % 4 {
 		case 0:
 			add("dovecot", "imap-login: Login: user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<abcdEFGH+/%d>", i, ip, i, i)
@@ -107,7 +108,7 @@ func dovecotLog(n int) [][]byte {
 }
 
 func sendmailLog(n int) [][]byte {
-	return tagged(n, func(i int, ip string, add func(string, string, ...any)) {
+	return syslogLines(n, func(i int, ip string, add func(string, string, ...any)) {
 		q := fmt.Sprintf("622A1ab%07d", i)
 		switch i % 3 {
 		case 0:
@@ -127,7 +128,7 @@ func sendmailLog(n int) [][]byte {
 }
 
 func opensmtpdLog(n int) [][]byte {
-	return tagged(n, func(i int, ip string, add func(string, string, ...any)) {
+	return syslogLines(n, func(i int, ip string, add func(string, string, ...any)) {
 		add("smtpd[77]", "%016x smtp connected address=%s host=mail%d.example.net", i, ip, i%9)
 		switch i % 3 {
 		case 0:
@@ -147,7 +148,7 @@ func opensmtpdLog(n int) [][]byte {
 }
 
 func courierLog(n int) [][]byte {
-	return tagged(n, func(i int, ip string, add func(string, string, ...any)) {
+	return syslogLines(n, func(i int, ip string, add func(string, string, ...any)) {
 		add("courieresmtpd", "started,ip=[::ffff:%s]", ip)
 		switch i % 3 {
 		case 0:
@@ -178,7 +179,7 @@ func BenchmarkParse(b *testing.B) {
 		log     func(int) [][]byte
 		formats *format.Set
 	}{
-		{"postfix", mixedLog, nil}, {"postfix-with-formats", mixedLog, allFormats(b)}, {"exim", eximLog, nil}, {"dovecot", dovecotLog, nil}, {"sendmail", sendmailLog, nil},
+		{"postfix", postfixLog, nil}, {"postfix-with-formats", postfixLog, allFormats(b)}, {"exim", eximLog, nil}, {"dovecot", dovecotLog, nil}, {"sendmail", sendmailLog, nil},
 		{"opensmtpd", opensmtpdLog, nil}, {"courier", courierLog, nil}, {"format", gatewayLog, allFormats(b)},
 	} {
 		b.Run("mta="+m.name, func(b *testing.B) {
@@ -189,7 +190,7 @@ func BenchmarkParse(b *testing.B) {
 				p.Switch("file:/var/log/gateway.log", Auto)
 			}
 			var e Event
-			for _, l := range log { // also makes the tables
+			for _, l := range log { // this pass also allocates the parser's tables
 				bytes += len(l)
 				if p.Parse(l, corpusRef, &e) {
 					events++

@@ -13,15 +13,15 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the expected events in testdata")
 
-// corpusRef is when the corpus is read.
+// corpusRef is the reference time at which the test corpus is parsed.
 var corpusRef = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
 const corpusSeed = 42
 
-// corpusTraps are the traps of the corpora.
-var corpusTraps = trapsOf("honeypot@example.org", "user+tag@example.org", "box-*@example.org", "@trap.example.net")
+// corpusTraps are the spamtraps that the corpus files use.
+var corpusTraps = mustTraps("honeypot@example.org", "user+tag@example.org", "box-*@example.org", "@trap.example.net")
 
-func trapsOf(list ...string) *Traps {
+func mustTraps(list ...string) *Traps {
 	t := new(Traps)
 	for _, s := range list {
 		if err := t.Add(s); err != nil {
@@ -33,7 +33,7 @@ func trapsOf(list ...string) *Traps {
 
 var corpora = []string{"testdata/headers.txt", "testdata/postfix.txt", "testdata/exim.txt", "testdata/opensmtpd.txt", "testdata/sendmail.txt", "testdata/courier.txt", "testdata/dovecot.txt", "testdata/hostile.txt"}
 
-func describe(e *Event, ok bool) string {
+func describeEvent(e *Event, ok bool) string {
 	if !ok {
 		return "none"
 	}
@@ -83,24 +83,24 @@ func describe(e *Event, ok bool) string {
 	return s
 }
 
-const expectMark = "\t= "
+const expectPrefix = "\t= "
 
-// corpus returns the raw lines of a file.
-func corpus(t testing.TB, file string) [][]byte {
+// readCorpus returns the log lines of a corpus file, without comments and expectations.
+func readCorpus(t testing.TB, file string) [][]byte {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var lines [][]byte
 	for _, l := range bytes.Split(b, []byte("\n")) {
-		if len(l) > 0 && l[0] != '#' && !bytes.HasPrefix(l, []byte(expectMark)) {
+		if len(l) > 0 && l[0] != '#' && !bytes.HasPrefix(l, []byte(expectPrefix)) {
 			lines = append(lines, l)
 		}
 	}
 	return lines
 }
 
-func TestCorpus(t *testing.T) {
+func TestCorpusLinesYieldExpectedEvents(t *testing.T) {
 	for _, file := range corpora {
 		t.Run(file, func(t *testing.T) {
 			b, err := os.ReadFile(file)
@@ -111,7 +111,7 @@ func TestCorpus(t *testing.T) {
 			var out []string
 			got, raw, cases := "", "", 0
 			for i, l := range strings.Split(strings.TrimSuffix(string(b), "\n"), "\n") {
-				if want, ok := strings.CutPrefix(l, expectMark); ok {
+				if want, ok := strings.CutPrefix(l, expectPrefix); ok {
 					if !*update && want != got {
 						t.Errorf("%s:%d:\nline %s\nwant %s\ngot  %s", file, i+1, raw, want, got)
 					}
@@ -128,14 +128,14 @@ func TestCorpus(t *testing.T) {
 				}
 				var e Event
 				ok := p.Parse([]byte(l), corpusRef, &e)
-				raw, got = l, describe(&e, ok)
-				out = append(out, expectMark+got)
+				raw, got = l, describeEvent(&e, ok)
+				out = append(out, expectPrefix+got)
 				cases++
 				if ok && e.Source == netip.MustParseAddr("198.51.100.9") {
-					t.Errorf("%s:%d: an innocent is blamed: %s", file, i+1, l)
+					t.Errorf("%s:%d: event has the forged address: %s", file, i+1, l)
 				}
 				if ok && bytes.Contains(e.List, []byte("evil")) {
-					t.Errorf("%s:%d: a client names a list: %s", file, i+1, l)
+					t.Errorf("%s:%d: event has a forged DNSBL zone: %s", file, i+1, l)
 				}
 			}
 			if cases < 20 {
@@ -150,17 +150,17 @@ func TestCorpus(t *testing.T) {
 	}
 }
 
-func TestNoAllocations(t *testing.T) {
+func TestParseDoesNotAllocate(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: counts allocations")
 	}
 	var lines [][]byte
 	for _, file := range corpora {
-		lines = append(lines, corpus(t, file)...)
+		lines = append(lines, readCorpus(t, file)...)
 	}
 	p := New(Options{Seed: corpusSeed, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	var e Event
-	for _, l := range lines { // the tables are made at their first use
+	for _, l := range lines { // warm up, because the tables are allocated on first use
 		p.Parse(l, corpusRef, &e)
 	}
 	for _, l := range lines {
@@ -170,12 +170,12 @@ func TestNoAllocations(t *testing.T) {
 	}
 }
 
-// TestCutLines: a line may end anywhere. In any part of a line of the corpora, beginning anywhere too, there is no panic.
-func TestCutLines(t *testing.T) {
+// TestTruncatedLinesDoNotPanic parses prefixes and suffixes of every corpus line.
+func TestTruncatedLinesDoNotPanic(t *testing.T) {
 	p := New(Options{Seed: corpusSeed, MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	var e Event
 	for _, file := range corpora {
-		for _, l := range corpus(t, file) {
+		for _, l := range readCorpus(t, file) {
 			l = l[:min(len(l), 300)]
 			for i := range l {
 				p.Parse(l[:i], corpusRef, &e)
@@ -187,23 +187,23 @@ func TestCutLines(t *testing.T) {
 	}
 }
 
-// TestZeroBytes: a file that was cut off by a power failure.
-func TestZeroBytes(t *testing.T) {
+// TestParseSkipsLeadingNULBytes covers the NUL bytes that a power failure can leave in a log file.
+func TestParseSkipsLeadingNULBytes(t *testing.T) {
 	const line = "Mar  2 10:00:00 mx1 postfix/smtpd[1]: connect from mail.example.net[192.0.2.1]"
 	for zeros, want := range map[string]bool{"\x00": true, strings.Repeat("\x00", 5000): true, "\x00x": false, "\x00\xef\xbb\xbf\x00": false} {
 		var e Event
 		if got := New(Options{}).Parse([]byte(zeros+line), corpusRef, &e); got != want {
-			t.Errorf("behind %d bytes: %v", len(zeros), got)
+			t.Errorf("Parse after a prefix of %d bytes = %v", len(zeros), got)
 		}
 	}
 	if New(Options{}).Parse(make([]byte, 100), corpusRef, new(Event)) {
-		t.Error("an event of nothing")
+		t.Error("a line of NUL bytes yielded an event")
 	}
 }
 
-func TestNewYear(t *testing.T) {
+func TestSyslogTimestampYearIsInferred(t *testing.T) {
 	berlin := time.FixedZone("CET", 3600)
-	for _, c := range []struct{ stamp, ref, want string }{
+	for _, c := range []struct{ timestamp, ref, want string }{
 		{"Dec 31 23:59:58", "2026-01-01T00:00:02+01:00", "2025-12-31T23:59:58+01:00"},
 		{"Jan  1 00:00:05", "2025-12-31T23:59:58+01:00", "2026-01-01T00:00:05+01:00"},
 		{"Jan  1 00:00:05", "2026-12-31T00:00:04+01:00", "2026-01-01T00:00:05+01:00"},
@@ -216,15 +216,15 @@ func TestNewYear(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		line := []byte(c.stamp + " mx postfix/smtpd[1]: connect from a[192.0.2.1]")
+		line := []byte(c.timestamp + " mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 		var e Event
-		for range 2 { // the second time from the cache
+		for range 2 { // the second iteration uses the cache
 			if !p.Parse(line, ref.In(berlin), &e) || e.Time.Format(time.RFC3339) != c.want {
-				t.Errorf("%s read at %s: %v, want %s", c.stamp, c.ref, e.Time, c.want)
+				t.Errorf("%s read at %s: %v, want %s", c.timestamp, c.ref, e.Time, c.want)
 			}
 		}
 	}
-	// The cache must not hand a stamp's year to a read a year later.
+	// The cache must not reuse the inferred year when the reference time is a year later.
 	p, line := New(Options{}), []byte("Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]")
 	var e Event
 	for y := 2026; y < 2030; y++ {
@@ -235,19 +235,18 @@ func TestNewYear(t *testing.T) {
 	}
 }
 
-// TestUserHash: the same name in any case is the same user, under the same seed only.
-func TestUserHash(t *testing.T) {
+func TestUserHashIgnoresCaseAndDependsOnSeed(t *testing.T) {
 	p, q := New(Options{Seed: 1}), New(Options{Seed: 2})
 	if p.userHash([]byte("Alice")) != p.userHash([]byte("aLICE")) || p.userHash([]byte("alice")) == p.userHash([]byte("alicf")) ||
 		p.userHash([]byte("alice")) == q.userHash([]byte("alice")) || p.userHash(nil) != 0 {
-		t.Error("user hash")
+		t.Error("userHash must ignore case, depend on the name and seed, and be 0 for no name")
 	}
 }
 
-func TestKindNames(t *testing.T) {
+func TestKindNamesRoundTrip(t *testing.T) {
 	for k := None; k < NumKinds; k++ {
 		if got, ok := ParseKind(k.String()); !ok || got != k {
-			t.Errorf("kind %d is %q and back %d", k, k, got)
+			t.Errorf("kind %d has name %q, which parses as %d", k, k, got)
 		}
 	}
 }

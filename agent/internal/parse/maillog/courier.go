@@ -2,42 +2,43 @@ package maillog
 
 import "bytes"
 
-// courier reads the lines of Courier, and the logins of Cyrus, which logs under the same tags. Courier writes its clients as
-// ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Its logins are in courier_login.go.
-type courier struct {
-	*shared
-	mailboxes mailboxes
+// courierParser parses Courier's log lines, and Cyrus logins, which use the same syslog tags. Courier logs a client as
+// ip=[::ffff:192.0.2.1] (imapd, pop3d) or relay=::ffff:192.0.2.1 (courieresmtpd). Logins are parsed in
+// courier_login.go.
+type courierParser struct {
+	*commonState
+	daemons courierDaemons
 }
 
-func (p *courier) parse(h *header, e *Event) bool {
+func (p *courierParser) parse(h *header, e *Event) bool {
 	tag, m := h.tag, h.msg
 	if i := bytes.LastIndexByte(tag, '/'); i >= 0 {
-		tag = tag[i+1:] // cyrus/imap
+		tag = tag[i+1:] // strip the prefix of a tag such as cyrus/imap
 	}
 	switch string(tag) {
 	case "courieresmtpd", "esmtpd":
-		if !p.smtp(m, e) {
+		if !p.parseSMTP(m, e) {
 			return false
 		}
-		// "from=<S>,to=<R>: ..."
-		if _, s, ok := bytes.Cut(m, []byte("from=<")); ok && !automatic(upTo(s)) && p.traps.behind(s, markComma) {
+		// Look for a spamtrap in "from=<S>,to=<R>: ...".
+		if _, s, ok := bytes.Cut(m, []byte("from=<")); ok && !isAutomatedSender(untilClosingAngle(s)) && p.traps.matchAfterMarker(s, courierToMarker) {
 			e.Kind = Trap
 		}
 		return true
 	case "courierd":
-		return p.queue(m, e)
+		return p.parseQueueLine(m, e)
 	case "courieresmtp", "courierlocal":
-		if p.out.wanted {
-			p.delivered(m, e)
+		if p.outgoingState.enabled {
+			p.parseDeliveryResult(m, e)
 		}
 		return false
 	}
-	e.mailbox = true
-	return p.mailbox(h, tag, e)
+	e.fromMailboxServer = true
+	return p.parseMailboxLine(h, tag, e)
 }
 
-// firstIP reads an address up to end.
-func firstIP(b []byte, end byte, e *Event) (rest []byte, ok bool) {
+// parseSourceUntil parses the IP address that precedes the delimiter end into e.Source.
+func parseSourceUntil(b []byte, end byte, e *Event) (rest []byte, ok bool) {
 	n := bytes.IndexByte(b[:min(len(b), 100)], end)
 	if n < 0 {
 		return nil, false
@@ -46,93 +47,97 @@ func firstIP(b []byte, end byte, e *Event) (rest []byte, ok bool) {
 	return b[n+1:], ok
 }
 
-// smtp reads "started,ip=[IP]" and "error,relay=IP,[port=N,][ident=I,]{from=<S>,to=<R>: NNN text|msg="NNN text",cmd: TEXT}".
-func (p *courier) smtp(m []byte, e *Event) bool {
-	if b, ok := cut(m, "started,ip=["); ok {
+// parseSMTP parses these lines of courieresmtpd:
+//
+//	started,ip=[IP]
+//	error,relay=IP,[port=N,][ident=I,]{from=<S>,to=<R>: NNN text|msg="NNN text",cmd: TEXT}
+func (p *courierParser) parseSMTP(m []byte, e *Event) bool {
+	if b, ok := cutPrefix(m, "started,ip=["); ok {
 		e.Kind = Connect
-		_, ok = firstIP(b, ']', e)
+		_, ok = parseSourceUntil(b, ']', e)
 		return ok
 	}
-	b, ok := cut(m, "error,relay=")
+	b, ok := cutPrefix(m, "error,relay=")
 	if !ok {
 		return false
 	}
-	if b, ok = firstIP(b, ',', e); !ok {
+	if b, ok = parseSourceUntil(b, ',', e); !ok {
 		return false
 	}
 	var session uint64
-	if c, ok := cut(b, "port="); ok {
+	if c, ok := cutPrefix(b, "port="); ok {
 		if c, b, ok = bytes.Cut(c, []byte(",")); !ok {
 			return false
 		}
 		session = p.queueKey(c)
 	}
-	if has(b, "ident=") { // the client's host says this, and may say anything
+	if hasPrefix(b, "ident=") { // the ident reply is controlled by the client's host
 		i := bytes.Index(b, []byte(",from=<"))
 		if i < 0 {
 			i = bytes.Index(b, []byte(`,msg="`))
 		}
 		b = b[i+1:]
 	}
-	if c, ok := cut(b, `msg="`); ok {
-		p.command(c, e)
+	if c, ok := cutPrefix(b, `msg="`); ok {
+		p.parseRejectedCommand(c, e)
 		return true
 	}
 	e.Kind = Other
-	if !has(b, "from=<") {
+	if !hasPrefix(b, "from=<") {
 		return true
 	}
-	// The text stands behind the last ">: ". S and R cannot hold another: Courier writes blanks for special characters in
-	// them, but for some versions. An address of 128 bytes and more ends in dots instead.
-	i, n := last(b, ">: "), len(">: ")
+	// The reply follows the last ">: ". The sender and recipient cannot contain that string, because most Courier
+	// versions replace special characters in them with spaces. An address of 128 bytes or more ends in dots instead.
+	i, n := lastIndex(b, ">: "), len(">: ")
 	if i < 0 {
 		i, n = bytes.Index(b, []byte("...: ")), len("...: ")
 	}
 	if i < 0 {
 		return true
 	}
-	_, r, _ := bytes.Cut(b[:i+1], markComma)
-	to := upTo(r) // nil if it is truncated, because many recipients would then look the same
-	switch e.Kind = courierReply(b[i+n:]); e.Kind {
+	_, r, _ := bytes.Cut(b[:i+1], courierToMarker)
+	to := untilClosingAngle(r) // nil if truncated, because many recipients would then look the same
+	switch e.Kind = classifyCourierReply(b[i+n:]); e.Kind {
 	case UnknownRecipient:
-		e.Automatic, e.User = automatic(upTo(b[len("from=<"):])), p.recipientHash(to)
+		e.Automatic, e.User = isAutomatedSender(untilClosingAngle(b[len("from=<"):])), p.recipientHash(to)
 	case RelayDenied:
-		if e.SameMessage = p.relay.repeats(e, session); len(to) > 0 {
-			e.User = p.relayedHash(to, lastAt(to))
+		if e.SameMessage = p.lastRelayDenied.repeats(e, session); len(to) > 0 {
+			e.User = p.relayRecipientHash(to, lastAtSign(to))
 		}
 	case ProtocolError:
-		e.Kind = Other // a mistyped address
+		e.Kind = Other // a syntax error here is a mistyped address
 	}
 	return true
 }
 
-// command reads `NNN text",cmd: TEXT`, a refused command.
-func (p *courier) command(b []byte, e *Event) {
-	if has(b, "535 Authentication rejected") { // AUTH is not offered
+// parseRejectedCommand parses `NNN text",cmd: TEXT`.
+func (p *courierParser) parseRejectedCommand(b []byte, e *Event) {
+	if hasPrefix(b, "535 Authentication rejected") { // the server does not offer AUTH
 		e.Kind, e.Untried = AuthFailure, true
 		return
 	}
-	if e.Kind = courierReply(b); e.Kind != AuthFailure {
+	if e.Kind = classifyCourierReply(b); e.Kind != AuthFailure {
 		if _, cmd, _ := bytes.Cut(b, []byte(`",cmd: `)); e.Kind == ProtocolError && inTransaction(cmd) {
 			e.Kind = Other
 		}
 		return
 	}
 	if _, login, ok := bytes.Cut(b, []byte(`",cmd: AUTH `)); ok {
-		// "MECHANISM[ INITIAL][ USER]": the user is the last of two words, or what stands behind the second of three.
+		// The arguments are "MECHANISM[ INITIAL][ USER]". The user name is the second of two words, or else everything
+		// after the second word.
 		_, user, _ := bytes.Cut(login, []byte(" "))
 		_, u, both := bytes.Cut(user, []byte(" "))
 		if both {
 			user = u
 		}
-		if p.setLogin(user, e); !both && encoded(user) {
-			e.Login = nil // an initial response without a user, which may hold a password
+		if p.setLogin(user, e); !both && mayBeBase64(user) {
+			e.Login = nil // this is a SASL initial response, which may contain a password
 		}
 	}
 }
 
-// courierReply says what "NNN text" is about.
-func courierReply(b []byte) Kind {
+// classifyCourierReply returns the event kind for the SMTP reply "NNN text".
+func classifyCourierReply(b []byte) Kind {
 	rc, text := splitReply(b)
 	text = text[:min(len(text), 512)]
 	switch {
@@ -141,80 +146,81 @@ func courierReply(b []byte) Kind {
 			return Greylisted
 		}
 		return Other
-	case has(b, "535"):
-		if has(text, "Authentication required") || ourAuthFault(text) { // the first: a command without a login, and nobody has tried one
+	case hasPrefix(b, "535"):
+		if hasPrefix(text, "Authentication required") || isAuthBackendError(text) { // no login was attempted
 			return Other
 		}
 		return AuthFailure
-	case has(text, "User <"): // the recipient follows, which may hold any word
+	case hasPrefix(text, "User <"): // checked first because the recipient that follows may contain any keyword
 		return UnknownRecipient
 	case containsFold(text, "relay"):
 		return RelayDenied
-	case containsFold(text, "user") && containsFold(text, "unknown"), noSuchRecipient(text, rc.hard):
+	case containsFold(text, "user") && containsFold(text, "unknown"), mentionsUnknownRecipient(text, rc.permanent):
 		return UnknownRecipient
-	case namesList(text), containsFold(text, "http:", "https:"):
-		return listing(text)
-	case has(b, "500"), has(b, "501"), has(b, "502"), has(b, "503"), has(b, "504"), has(b, "554 Syntax error"):
+	case mentionsDNSBL(text), containsFold(text, "http:", "https:"):
+		return classifyDNSBLReply(text)
+	case hasPrefix(b, "500"), hasPrefix(b, "501"), hasPrefix(b, "502"), hasPrefix(b, "503"), hasPrefix(b, "504"), hasPrefix(b, "554 Syntax error"):
 		return ProtocolError
-	case has(b, "517"), containsFold(text, "sender"):
+	case hasPrefix(b, "517"), containsFold(text, "sender"):
 		return SenderReject
-	case ourFault(text):
+	case isLocalError(text):
 		return Other
-	case rc.hard && aboutSpam(text):
+	case rc.permanent && mentionsSpam(text):
 		return SpamReject
 	}
 	return Other
 }
 
-// queue reads "newmsg,id=ID: ..." and "started,id=ID,from=<S>,module=M,host=H,addr=<R>", which is a delivery.
-func (p *courier) queue(m []byte, e *Event) bool {
-	if b, ok := cut(m, "newmsg,id="); ok {
-		id, ok := p.newMessage(b, e)
+// parseQueueLine parses courierd's "newmsg,id=ID: ..." and the start of a delivery,
+// "started,id=ID,from=<S>,module=M,host=H,addr=<R>".
+func (p *courierParser) parseQueueLine(m []byte, e *Event) bool {
+	if b, ok := cutPrefix(m, "newmsg,id="); ok {
+		id, ok := p.parseNewMessage(b, e)
 		if ok {
-			p.transit.follow(p.queueKey(id), e, e.Submission)
+			p.transit.trackIfEnabled(p.queueKey(id), e, e.Submission)
 		}
-		if p.out.wanted {
-			p.noteSender(b, e)
+		if p.outgoingState.enabled {
+			p.recordSender(b, e)
 		}
 		return ok
 	}
-	b, ok := cut(m, "started,id=")
-	if !ok || !p.transit.follows {
+	b, ok := cutPrefix(m, "started,id=")
+	if !ok || !p.transit.enabled {
 		return false
 	}
 	id, b, ok := bytes.Cut(b, []byte(",from=<"))
 	if !ok {
 		return false
 	}
-	w := p.transit.look(p.queueKey(id), e.Time.Unix())
-	i := last(b, ",addr=<")
+	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
+	i := lastIndex(b, ",addr=<")
 	if w == nil || i < 0 {
 		return false
 	}
-	if w.from == ByProgram {
-		return false // there is no source
+	if w.senderKind == ByProgram {
+		return false // locally submitted mail has no client address
 	}
-	w.noTraps = w.noTraps || automatic(upTo(b))
-	to := upTo(b[i+len(",addr=<"):])
-	return p.transit.recipient(w, to, to, true, e)
+	w.trapExempt = w.trapExempt || isAutomatedSender(untilClosingAngle(b))
+	to := untilClosingAngle(b[i+len(",addr=<"):])
+	return p.transit.emitRecipient(w, to, to, true, e)
 }
 
-// newMessage reads "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". HELO is the client's. NAME is not, and the
-// line ends with Courier's own words. If HELO is so long that they are missing, nobody gets the credit.
-func (p *courier) newMessage(b []byte, e *Event) (id []byte, ok bool) {
+// parseNewMessage parses "ID[, auth=USER]: dns; HELO (NAME [IP])" or "... ([IP])". The client controls HELO but not
+// NAME, and Courier writes the end of the line. If HELO is so long that the end is truncated, no client is credited.
+func (p *courierParser) parseNewMessage(b []byte, e *Event) (id []byte, ok bool) {
 	n := bytes.IndexAny(b[:min(len(b), 80)], ":,")
-	if n < 0 || len(b) > whole {
+	if n < 0 || len(b) > maxUntruncatedLen {
 		return nil, false
 	}
 	id, b = b[:n], b[n:]
-	user, login := cut(b, ", auth=")
+	user, login := cutPrefix(b, ", auth=")
 	if login {
 		if n = bytes.IndexByte(user, ':'); n < 0 {
 			return nil, false
 		}
 		user, b = user[:n], user[n:]
 	}
-	if b, ok = cut(b, ": dns; "); !ok {
+	if b, ok = cutPrefix(b, ": dns; "); !ok {
 		return nil, false
 	}
 	if b, ok = bytes.CutSuffix(b, []byte("])")); !ok {
@@ -228,10 +234,10 @@ func (p *courier) newMessage(b []byte, e *Event) (id []byte, ok bool) {
 	if len(c) > 0 && c[len(c)-1] == ' ' {
 		c = c[:len(c)-1]
 		n := len(c)
-		for len(c) > 0 && isHost(c[len(c)-1]) {
+		for len(c) > 0 && isHostByte(c[len(c)-1]) {
 			c = c[:len(c)-1]
 		}
-		if len(c) == n { // a blank behind no name
+		if len(c) == n { // the space is not preceded by a host name
 			return nil, false
 		}
 	}

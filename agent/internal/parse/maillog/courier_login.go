@@ -5,104 +5,108 @@ import (
 	"net/netip"
 )
 
-// Courier's logger (courierlogger -start, which imapd and pop3d have) reads 511 bytes at a time. The rest of a longer
-// line becomes a line of its own, with the same tag and no mark. So a login name of 500 characters writes a line of the
-// log from its first byte on. imapd ends a line after 1023 bytes, so the name may write it to its last byte too. Anybody
-// who can connect could have anybody else blocked.
+// The courierlogger process used by imapd and pop3d reads 511 bytes at a time. The rest of a longer line becomes a
+// separate line with the same tag and no continuation marker. A login name of 500 characters therefore controls a log
+// line from its first byte. Since imapd truncates a line after 1023 bytes, the name can also control the line's last
+// byte. Without a defence, any client could get an arbitrary address blocked.
 //
-// So a line of these daemons counts only if
+// A line from these daemons therefore counts only if both conditions hold:
 //
-//   - it names the address and port of a connection that they have told of, where they tell of connections: the client does not know the
-//     ports of others,
-//   - and the line before it, of the same daemon, host and log, was whole: a login with nothing wrong at its end, and not as long as the
-//     logger's lines can be.
+//   - If the daemon logs connections, the line has the address and port of a logged connection. A client does not know
+//     the ports of other clients.
+//   - The previous line from the same daemon, host and log was complete: it ended as expected and was shorter than the
+//     logger's limit.
 //
-// The logger also throws away the line that comes next, which nobody can mend here.
+// The logger also discards the line that follows, which the parser cannot fix.
 //
-// Cyrus logs under the same tags. It is known by never having written such lines.
+// Cyrus logs under the same tags. It is recognized by never having written a Courier-style line.
 
-// torn is the shortest that a cut line may be: 511 bytes without "DEBUG: ", which the logger takes off.
-const torn = 511 - len("DEBUG: ")
+// minTruncatedCourierLen is the minimum length of a line that courierlogger has split: 511 bytes minus the "DEBUG: "
+// prefix, which the logger strips.
+const minTruncatedCourierLen = 511 - len("DEBUG: ")
 
-// A mailboxLog is what one daemon of one host writes into one log.
-type mailboxLog struct {
-	broken   bool // what comes next may be the rest of the line before
-	connects bool // it tells of connections
+// A courierDaemonLog is the parser state for one IMAP or POP3 daemon on one host in one log.
+type courierDaemonLog struct {
+	maybeSplit      bool // the next line may be the remainder of the previous one
+	logsConnections bool // the daemon logs "Connection" lines
 }
 
 const (
-	maxMailboxLogs = 256 // a host has four daemons
-	maxConnections = 4096
+	maxCourierDaemonLogs = 256 // each host has four daemons
+	maxConnections       = 4096
 )
 
-// mailboxes is what is known of all these daemons. The zero value knows nothing.
-type mailboxes struct {
-	logs map[uint64]*mailboxLog
-	// connections holds hashes of daemon, address and port. Each has one place, so that only another connection can push
-	// it out. Closed ones may stay: nobody else has learned their port.
+// courierDaemons holds the state of all Courier IMAP and POP3 daemons. The zero value is ready to use.
+type courierDaemons struct {
+	logs map[uint64]*courierDaemonLog
+	// connections is a direct-mapped table of hashes of daemon, address and port, so only another connection can evict
+	// an entry. Closed connections may stay, because no other client has learned their port.
 	connections []uint64
 }
 
-// log finds what is known of a daemon, or, with add, begins to know it.
-func (x *mailboxes) log(key uint64, add bool) *mailboxLog {
+// lookupLog returns the state of a daemon. If there is none, it creates it if add is set and otherwise returns nil.
+func (x *courierDaemons) lookupLog(key uint64, add bool) *courierDaemonLog {
 	l := x.logs[key]
 	if l != nil || !add {
 		return l
 	}
 	if x.logs == nil {
-		x.logs = map[uint64]*mailboxLog{}
+		x.logs = map[uint64]*courierDaemonLog{}
 		x.connections = make([]uint64, maxConnections)
 	}
-	if len(x.logs) >= maxMailboxLogs {
+	if len(x.logs) >= maxCourierDaemonLogs {
 		for k := range x.logs {
 			delete(x.logs, k)
 			break
 		}
 	}
-	l = new(mailboxLog)
+	l = new(courierDaemonLog)
 	x.logs[key] = l
 	return l
 }
 
-func (x *mailboxes) connected(sum uint64) bool { return x.connections[sum%maxConnections] == sum }
-func (x *mailboxes) connect(sum uint64)        { x.connections[sum%maxConnections] = sum }
+func (x *courierDaemons) hasConnection(sum uint64) bool {
+	return x.connections[sum%maxConnections] == sum
+}
+func (x *courierDaemons) addConnection(sum uint64) { x.connections[sum%maxConnections] = sum }
 
-// connection is the hash of a connection to a daemon. port is the text in the log, empty if there is none.
-func (p *courier) connection(tag []byte, a netip.Addr, port []byte) uint64 {
+// connectionHash identifies a connection to a daemon. port is the text from the log, and is empty if no port was
+// logged.
+func (p *courierParser) connectionHash(tag []byte, a netip.Addr, port []byte) uint64 {
 	b := a.As16()
 	return hash(hash(hash(p.seed^p.host, tag, false), b[:], false), port, false)
 }
 
-// mailbox reads what imapd and pop3d write, and Cyrus.
-func (p *courier) mailbox(h *header, tag []byte, e *Event) bool {
+// parseMailboxLine parses a line from Courier's imapd or pop3d, or from Cyrus.
+func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	m := h.msg
-	key := hash(p.seed^p.host^uint64(h.log), tag, false)
-	l := p.mailboxes.log(key, has(m, "Connection, ip=[") || has(m, "LOGIN"))
+	key := hash(p.seed^p.host^uint64(h.logID), tag, false)
+	l := p.daemons.lookupLog(key, hasPrefix(m, "Connection, ip=[") || hasPrefix(m, "LOGIN"))
 	if l == nil {
-		return p.cyrus(m, e)
+		return p.parseCyrus(m, e)
 	}
-	believed := !l.broken
-	l.broken = h.cut || len(m)+h.blanks >= torn
-	if l.broken {
+	trusted := !l.maybeSplit
+	l.maybeSplit = h.truncated || len(m)+h.trimmedSpaces >= minTruncatedCourierLen
+	if l.maybeSplit {
 		return false
 	}
-	if has(m, "LOGIN") {
-		return p.login(tag, m, l, believed, e)
+	if hasPrefix(m, "LOGIN") {
+		return p.parseLogin(tag, m, l, trusted, e)
 	}
-	if b, ok := cut(m, "Connection, "); ok && has(b, "ip=[") {
-		// "ip=[IP][, port=[N]]"
-		a, port, rest, ok := addressAndPort(b)
-		if l.broken = !ok || len(rest) > 0; l.broken || !believed {
+	if b, ok := cutPrefix(m, "Connection, "); ok && hasPrefix(b, "ip=[") {
+		// The rest of the line is "ip=[IP][, port=[N]]".
+		a, port, rest, ok := parseCourierAddrPort(b)
+		if l.maybeSplit = !ok || len(rest) > 0; l.maybeSplit || !trusted {
 			return false
 		}
-		l.connects = true
-		p.mailboxes.connect(p.connection(tag, a, port))
+		l.logsConnections = true
+		p.daemons.addConnection(p.connectionHash(tag, a, port))
 		e.Kind, e.Source = Connect, a
 		return true
 	}
-	if b, ok := cut(m, "Disconnected, "); ok && has(b, "ip=[") {
-		a, _, rest, ok := addressAndPort(b)
-		if l.broken = !ok || len(rest) > 0 && !has(rest, ", time="); l.broken || !believed {
+	if b, ok := cutPrefix(m, "Disconnected, "); ok && hasPrefix(b, "ip=[") {
+		a, _, rest, ok := parseCourierAddrPort(b)
+		if l.maybeSplit = !ok || len(rest) > 0 && !hasPrefix(rest, ", time="); l.maybeSplit || !trusted {
 			return false
 		}
 		e.Kind, e.Source = Disconnect, a
@@ -111,48 +115,51 @@ func (p *courier) mailbox(h *header, tag []byte, e *Event) bool {
 	return false
 }
 
-// login reads "LOGIN FAILED, {user=U|method=M}, ip=[IP][, port=[N]]" and "LOGIN, user=U, ip=[IP][, port=[N]][,
-// protocol=P][, stls=1]". U is the client's and nothing behind it is. So the last ip= counts, and only known words may
-// follow.
-func (p *courier) login(tag, m []byte, l *mailboxLog, believed bool, e *Event) bool {
-	l.broken = true
-	b, failed := cut(m, "LOGIN FAILED, ")
+// parseLogin parses these lines:
+//
+//	LOGIN FAILED, {user=U|method=M}, ip=[IP][, port=[N]]
+//	LOGIN, user=U, ip=[IP][, port=[N]][, protocol=P][, stls=1]
+//
+// The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
+func (p *courierParser) parseLogin(tag, m []byte, l *courierDaemonLog, trusted bool, e *Event) bool {
+	l.maybeSplit = true
+	b, failed := cutPrefix(m, "LOGIN FAILED, ")
 	if !failed {
 		var ok bool
-		if b, ok = cut(m, "LOGIN, "); !ok || !has(b, "user=") {
+		if b, ok = cutPrefix(m, "LOGIN, "); !ok || !hasPrefix(b, "user=") {
 			return false
 		}
 	}
-	i, from := last(b, ", ip=["), 2
+	i, from := lastIndex(b, ", ip=["), 2
 	if i < 0 {
-		if !failed { // the first versions name nobody
+		if !failed { // early Courier versions log no user for a failed login
 			return false
 		}
 		i, from = 0, 0
 	}
-	a, port, rest, ok := addressAndPort(b[i+from:])
-	if !ok || len(rest) > 0 && (failed || !has(rest, ", protocol=") && !has(rest, ", stls=")) {
+	a, port, rest, ok := parseCourierAddrPort(b[i+from:])
+	if !ok || len(rest) > 0 && (failed || !hasPrefix(rest, ", protocol=") && !hasPrefix(rest, ", stls=")) {
 		return false
 	}
-	if l.connects && !p.mailboxes.connected(p.connection(tag, a, port)) && !p.mailboxes.connected(p.connection(tag, a, nil)) {
+	if l.logsConnections && !p.daemons.hasConnection(p.connectionHash(tag, a, port)) && !p.daemons.hasConnection(p.connectionHash(tag, a, nil)) {
 		return false
 	}
-	if l.broken = false; !believed {
+	if l.maybeSplit = false; !trusted {
 		return false
 	}
 	e.Kind, e.Source = AuthSuccess, a
 	if failed {
 		e.Kind = AuthFailure
 	}
-	if u, named := cut(b[:i], "user="); named {
+	if u, named := cutPrefix(b[:i], "user="); named {
 		p.setLogin(u, e)
 	}
 	return true
 }
 
-// addressAndPort reads "ip=[IP][, port=[N]]". port is empty if there is none.
-func addressAndPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
-	b, ok = cut(b, "ip=[")
+// parseCourierAddrPort parses "ip=[IP][, port=[N]]". port is empty if it is absent.
+func parseCourierAddrPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
+	b, ok = cutPrefix(b, "ip=[")
 	n := bytes.IndexByte(b[:min(len(b), 100)], ']')
 	if !ok || n < 0 {
 		return a, nil, nil, false
@@ -161,7 +168,7 @@ func addressAndPort(b []byte) (a netip.Addr, port, rest []byte, ok bool) {
 		return a, nil, nil, false
 	}
 	b = b[n+1:]
-	if c, ok := cut(b, ", port=["); ok {
+	if c, ok := cutPrefix(b, ", port=["); ok {
 		n := bytes.IndexByte(c[:min(len(c), 6)], ']')
 		if n < 0 {
 			return a, nil, nil, false

@@ -2,114 +2,117 @@ package maillog
 
 import "bytes"
 
-// cyrus reads "badlogin: NAME [IP] MECH ..." and "login: NAME [IP] USER MECH User logged in...". NAME comes from a PTR
-// record, of which the C library lets only host names pass. The first versions write no blank behind it. Nothing else of
-// the client's stands in front of the address. Since 3.13 the lines have another form, see cyrusEvent.
-func (n *names) cyrus(m []byte, e *Event) bool {
-	if b, ok := cut(m, "event=login."); ok {
-		return n.cyrusEvent(b, e)
+// parseCyrus parses "badlogin: NAME [IP] MECH ..." and "login: NAME [IP] USER MECH User logged in...". NAME comes from
+// a PTR record, and the C library accepts only valid host names there. Early versions omit the space after it. No other
+// client-controlled text precedes the address. For the format used since 3.13, see parseCyrusEvent.
+func (n *nameHasher) parseCyrus(m []byte, e *Event) bool {
+	if b, ok := cutPrefix(m, "event=login."); ok {
+		return n.parseCyrusEvent(b, e)
 	}
-	b, failed := cut(m, "badlogin: ")
+	b, failed := cutPrefix(m, "badlogin: ")
 	if !failed {
 		var ok bool
-		if b, ok = cut(m, "login: "); !ok {
+		if b, ok = cutPrefix(m, "login: "); !ok {
 			return false
 		}
 	}
-	if i := run(b, aHost, 256); i > 0 {
-		b, _ = cut(b[i:], " ")
+	if i := countLeading(b, classHost, 256); i > 0 {
+		b, _ = cutPrefix(b[i:], " ")
 	}
-	a, rest, ok := bracketed(b)
+	a, rest, ok := parseBracketedAddr(b)
 	if !ok || len(rest) == 0 || rest[0] != ' ' {
 		return false
 	}
 	e.Source, rest = a, rest[1:]
 	if !failed {
 		i := bytes.IndexByte(rest, ' ')
-		if i < 0 || last(rest, " User logged in") < i {
+		if i < 0 || lastIndex(rest, " User logged in") < i {
 			return false
 		}
 		e.Kind = AuthSuccess
 		n.setLogin(rest[:i], e)
 		return true
 	}
-	u, why := cyrusFailure(rest)
-	if e.Kind = cyrusReason(why); e.Kind == AuthFailure && len(u) > 0 {
+	u, reason := splitCyrusFailure(rest)
+	if e.Kind = classifyCyrusReason(reason); e.Kind == AuthFailure && len(u) > 0 {
 		n.setLogin(u, e)
 	}
 	return true
 }
 
-// cyrusFailure reads what follows the address of a failed login:
+// splitCyrusFailure extracts the user and the reason from the text that follows the address in a failed login:
 //
-//	MECH (USER) [WHY]
+//	MECH (USER) [REASON]
 //	plaintext (USER) invalid user
-//	APOP (<CHALLENGE>) WHY
-//	plaintext USER WHY               before 3.5, and so the next
-//	MECH [WHY]
-//	MECH WHY                         ManageSieve
+//	APOP (<CHALLENGE>) REASON
+//	plaintext USER REASON            before 3.5
+//	MECH [REASON]                    before 3.5
+//	MECH REASON                      ManageSieve
 //
-// WHY may have "SASL(-N): " in front. The client wrote USER and MECH, and a part of WHY if USER is -notset-. A name that
-// is no user's may be anything.
-func cyrusFailure(b []byte) (user, why []byte) {
+// REASON may start with "SASL(-N): ". The client controls USER and MECH, and part of REASON if USER is -notset-. The
+// name of a nonexistent user may contain any text.
+func splitCyrusFailure(b []byte) (user, reason []byte) {
 	if bytes.HasSuffix(bytes.TrimSuffix(b, []byte("]")), noMechanism) {
 		return nil, noMechanism
 	}
 	mech, b, _ := bytes.Cut(b, []byte(" "))
-	c, parens := cut(b, "(")
+	c, parens := cutPrefix(b, "(")
 	user, invalid := bytes.CutSuffix(c, []byte(" invalid user"))
 	switch {
 	case string(mech) == "APOP":
-		_, why, _ = bytes.Cut(c, []byte(") "))
-		return nil, why
+		_, reason, _ = bytes.Cut(c, []byte(") "))
+		return nil, reason
 	case invalid && parens:
 		return bytes.TrimSuffix(user, []byte(")")), nil
 	case invalid:
 		return user, nil
-	case has(c, "-notset-) [") && parens:
+	case hasPrefix(c, "-notset-) [") && parens:
 		return nil, c[len("-notset-) ["):]
 	case parens:
-		i := last(c, ") [")
+		i := lastIndex(c, ") [")
 		if i < 0 {
 			return nil, nil
 		}
 		return c[:i], c[i+3:]
-	case has(mech, "plaintext"):
-		if i := last(c, " SASL("); i >= 0 {
+	case hasPrefix(mech, "plaintext"):
+		if i := lastIndex(c, " SASL("); i >= 0 {
 			return c[:i], c[i+1:]
 		}
 		return nil, nil
 	}
-	why, _ = cut(c, "[")
-	return nil, why
+	reason, _ = cutPrefix(c, "[")
+	return nil, reason
 }
 
 var noMechanism = []byte("no mechanism available")
 
-// cyrusReason says what a failure is. It is Other if no password was checked.
-func cyrusReason(why []byte) Kind {
-	if has(why, "SASL(") {
-		_, why, _ = bytes.Cut(why, []byte("): "))
+// classifyCyrusReason returns AuthFailure for a failed login, or Other if no password was checked.
+func classifyCyrusReason(reason []byte) Kind {
+	if hasPrefix(reason, "SASL(") {
+		_, reason, _ = bytes.Cut(reason, []byte("): "))
 	}
 	switch {
-	case passwordUnchecked(why):
+	case passwordUnchecked(reason):
 		return Other
-	case has(why, "generic failure: All-whitespace username"):
+	case hasPrefix(reason, "generic failure: All-whitespace username"):
 		return AuthFailure
-	case has(why, "generic failure"), has(why, "remote authentication server unavailable"), has(why, "no memory available"):
+	case hasPrefix(reason, "generic failure"), hasPrefix(reason, "remote authentication server unavailable"), hasPrefix(reason, "no memory available"):
 		return Other
 	}
 	return AuthFailure
 }
 
-// cyrusEvent reads what follows "event=login." since 3.13: "bad r.clienthost=HOST u.username=U ... error=WHY" and "good
-// r.sessionid=ID r.clienthost=HOST u.username=U ...". HOST is "NAME [IP]" in quotes, or [IP]. What follows it is the
-// client's.
-func (n *names) cyrusEvent(b []byte, e *Event) bool {
-	b, failed := cut(b, "bad ")
+// parseCyrusEvent parses the text after "event=login.", which Cyrus logs since 3.13:
+//
+//	bad r.clienthost=HOST u.username=U ... error=REASON
+//	good r.sessionid=ID r.clienthost=HOST u.username=U ...
+//
+// HOST is "NAME [IP]" in quotes, or [IP]. The text after it is client-controlled.
+func (n *nameHasher) parseCyrusEvent(b []byte, e *Event) bool {
+	b, failed := cutPrefix(b, "bad ")
 	if !failed {
 		var ok bool
-		if b, ok = cut(b, "good r.sessionid="); !ok {
+		if b, ok = cutPrefix(b, "good r.sessionid="); !ok {
 			return false
 		}
 		i := bytes.IndexByte(b[:min(len(b), 256)], ' ')
@@ -118,11 +121,11 @@ func (n *names) cyrusEvent(b []byte, e *Event) bool {
 		}
 		b = b[i+1:]
 	}
-	b, ok := cyrusHost(b, e)
+	b, ok := parseCyrusHost(b, e)
 	if !ok {
 		return false
 	}
-	u, quoted := cut(b, `"`)
+	u, quoted := cutPrefix(b, `"`)
 	i, end := 0, byte(' ')
 	if quoted {
 		end = '"'
@@ -135,44 +138,44 @@ func (n *names) cyrusEvent(b []byte, e *Event) bool {
 	i = min(i, len(u))
 	e.Kind = AuthSuccess
 	if failed {
-		_, why, _ := bytes.Cut(u[i:], []byte(" error="))
-		why, _ = cut(why, `"`)
-		if e.Kind = cyrusReason(why); e.Kind != AuthFailure {
+		_, reason, _ := bytes.Cut(u[i:], []byte(" error="))
+		reason, _ = cutPrefix(reason, `"`)
+		if e.Kind = classifyCyrusReason(reason); e.Kind != AuthFailure {
 			return true
 		}
 	}
-	whole := !quoted || has(u[i:], `" `)
+	complete := !quoted || hasPrefix(u[i:], `" `)
 	if u = u[:i]; string(u) != "~null~" {
 		n.setLogin(u, e)
 		if quoted {
-			e.Login = n.unquoted(e.Login)
+			e.Login = n.unquoteLogin(e.Login)
 		}
-		if !whole {
+		if !complete {
 			e.Login = nil
 		}
 	}
 	return true
 }
 
-// cyrusHost reads "r.clienthost=HOST u.username=".
-func cyrusHost(b []byte, e *Event) (rest []byte, ok bool) {
-	if b, ok = cut(b, "r.clienthost="); !ok {
+// parseCyrusHost parses "r.clienthost=HOST u.username=".
+func parseCyrusHost(b []byte, e *Event) (rest []byte, ok bool) {
+	if b, ok = cutPrefix(b, "r.clienthost="); !ok {
 		return nil, false
 	}
-	b, quoted := cut(b, `"`)
+	b, quoted := cutPrefix(b, `"`)
 	if quoted {
-		i := run(b, aHost, 256)
-		if b, ok = cut(b[i:], " "); !ok || i == 0 {
+		i := countLeading(b, classHost, 256)
+		if b, ok = cutPrefix(b[i:], " "); !ok || i == 0 {
 			return nil, false
 		}
 	}
-	if e.Source, b, ok = bracketed(b); !ok {
+	if e.Source, b, ok = parseBracketedAddr(b); !ok {
 		return nil, false
 	}
 	if quoted {
-		if b, ok = cut(b, `"`); !ok {
+		if b, ok = cutPrefix(b, `"`); !ok {
 			return nil, false
 		}
 	}
-	return cut(b, " u.username=")
+	return cutPrefix(b, " u.username=")
 }

@@ -2,14 +2,14 @@ package maillog
 
 import "bytes"
 
-// listing is the kind of a refusal because of a DNS list. A list that does not work (asked through a public resolver, too
-// many queries, a wrong zone) answers as if every client were listed. Only the list's own text at the end of the refusal
-// shows that. It is our fault then, not the client's.
-func listing(text []byte) Kind {
+// classifyDNSBLReply returns DNSBLReject for a DNSBL rejection, or Other if the DNSBL returned an error. A failing
+// DNSBL (queried through a public resolver, over its query limit, or with a wrong zone) appears to list every client.
+// Only the DNSBL's text at the end of the rejection reveals this local problem.
+func classifyDNSBLReply(text []byte) Kind {
 	if i := bytes.Index(text, []byte(" blocked using ")); i >= 0 {
-		text = text[i:] // in front may stand a HELO or sender, which is the client's text
+		text = text[i:] // skip the HELO name or sender, which the client controls
 	}
-	if i := bytes.Index(text, markFrom); i >= 0 {
+	if i := bytes.Index(text, postfixFromMarker); i >= 0 {
 		text = text[:i]
 	}
 	if ListError(text) {
@@ -18,17 +18,20 @@ func listing(text []byte) Kind {
 	return DNSBLReject
 }
 
-// ListError says whether a refusal because of a DNS list is due to an error of the list. text is the mail server's reply.
-func ListError(text []byte) bool { return containsFold(text[:min(len(text), 512)], listErrors...) }
+// IsDNSBLError reports whether a DNSBL rejection was caused by an error response from the DNSBL. text is the MTA's
+// reply.
+func ListError(text []byte) bool {
+	return containsFold(text[:min(len(text), 512)], dnsblErrorPhrases...)
+}
 
-// listErrors are signs of such an error, in lower case. Spamhaus: "; Error: open resolver;
-// https://check.spamhaus.org/returnc/pub/". SURBL, URIBL and others: "query refused", "blocked query". Some MTAs print
-// the code itself.
-var listErrors = []string{
+// dnsblErrorPhrases are lower-case phrases that indicate a DNSBL error. Spamhaus returns "; Error: open resolver;
+// https://check.spamhaus.org/returnc/pub/". SURBL, URIBL and others return "query refused" or "blocked query". Some
+// MTAs log the return code itself.
+var dnsblErrorPhrases = []string{
 	"error: ", "/returnc/", "open resolver", "public resolver", "127.255.255.", "127.0.0.255", "too many queries", "excessive number of queries", "query limit", "queries refused",
 	"query refused", "blocked query", "query blocked"}
 
-// namesList says that a refusal is about a DNS list.
-func namesList(text []byte) bool { return containsFold(text, listNames...) }
+// mentionsDNSBL reports whether the text of a rejection refers to a DNSBL.
+func mentionsDNSBL(text []byte) bool { return containsFold(text, dnsblKeywords...) }
 
-var listNames = []string{"spamhaus", "blacklist", "blocklist", "dnsbl", "rbl"}
+var dnsblKeywords = []string{"spamhaus", "blacklist", "blocklist", "dnsbl", "rbl"}

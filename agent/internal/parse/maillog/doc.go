@@ -1,17 +1,18 @@
-// Package maillog turns a line of a mail server's log into at most one Event. It does not follow files, ask DNS, or
-// judge: what an event means is for package score. On request it also tells what became of the mail that our own side
-// sends, see Outgoing (outgoing.go).
+// Package maillog parses each line of a mail server's log into at most one Event. It does not tail files, query DNS or
+// apply policy; package score evaluates the events. It can also report the delivery results of locally originated mail;
+// see Outgoing.
 //
-//	line -> headers (header.go, header_forms.go) -> Parser (parser.go) -> a type for each mail server (postfix.go, ...) -> Event
+//	line -> headerParser (header.go) -> Parser (parser.go) -> per-server parser (postfix.go, ...) -> Event
 //
-// To add a line, find the function in the server's file that reads its neighbours, and add a row to its table or a case.
-// Match fixed words from the start of the message to the address. Log lines are hostile: the address counts only where
-// the server itself writes it, and if that place is not certain there is no event. Put the line into testdata/SERVER.txt,
-// and into testdata/hostile.txt once for each text of a client in it. Give the fuzz tests (mta_test.go, fuzz_test.go) its
-// pattern, run go test -update, and read the diff.
+// To support a new kind of line, find the function in the server's file that parses similar lines, and add a table row
+// or a case. Match literal text from the start of the message up to the address. Log lines contain untrusted input, so
+// an address counts only in a position that the server controls, and an ambiguous line yields no event. Add the line to
+// testdata/SERVER.txt, and to testdata/hostile.txt once for each client-controlled field. Add its pattern to the fuzz
+// tests (mta_test.go, fuzz_test.go), run go test -update, and review the diff.
 //
-// To add a server, give it a constant and its tags in servers.go, and a type with a parse method that Parser.event calls.
-// Package tail finds the logs of the server by its table in agent/internal/logs/tail/discover_daemons.go.
+// To support a new server, add a constant and its syslog tags to servers.go, and a type with a parse method that
+// Parser.dispatch calls. Package tail discovers the server's logs with the table in
+// agent/internal/logs/tail/discover_daemons.go.
 //
 // # Files
 //
@@ -20,11 +21,11 @@
 //	postfix*, exim*, opensmtpd*, courier*, sendmail.go, dovecot.go, cyrus.go, saslauthd.go
 //	              the parser for each server
 //	format.go     events from user-defined patterns; see package format
-//	state*        what is kept between lines (queue IDs, logins, senders), and its encoding for restarts
-//	dnsbl*        DNSBL names in rejections; reply.go: SMTP replies; harmless.go: errors that are not offences
+//	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
+//	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
 //	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers; mua.go: mail clients
-//	traps.go      spam traps
-//	redact.go     removal of secrets from lines; excerpt.go: lines for reports to third parties
+//	spamtraps.go  spamtrap addresses
+//	redact.go     removal of secrets from lines; excerpt.go: log excerpts for abuse reports
 //
-// addr.go, hash.go, loginname.go and text.go have helpers that all parsers use.
+// addr.go, hash.go, loginname.go and bytescan.go contain helpers that all parsers use.
 package maillog

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// Kind says what a source did.
+// Kind is the type of an Event.
 type Kind uint8
 
-// The kinds of event. Packages store these numbers: append before NumKinds, never insert.
+// These are the event kinds. Other packages persist these numbers, so add new kinds only directly before NumKinds.
 //
-// Other has a source, and nothing may be held against it. It is what our own faults are (a wrong configuration, failed
-// lookups, full disks and mailboxes, a lost authentication server), what refuses nothing (reject_warning, hold, filter,
-// discard, ...), and what another line has told already. Our own verification callbacks are Other too if they fail. Those
-// of others are an UnknownRecipient like any other, see Event.Automatic.
+// Other is an event that has a source but must not count against it. It covers local failures (misconfiguration, failed
+// lookups, full disks and mailboxes, an unreachable authentication server), actions that reject nothing
+// (reject_warning, hold, filter, discard, ...), and duplicates of another line. Failed verification callouts made by
+// this host are also Other. Callouts made by other hosts are UnknownRecipient; see Event.AutomatedSender.
 const (
 	None Kind = iota
 	Connect
@@ -35,11 +35,11 @@ const (
 	Delivered
 	LostConnection
 	Other
-	Trap      // the source wrote to a trap, see Traps
-	Recipient // one recipient got a message from the source, see Options.Recipients
-	DNSListed // from DNS lists, not from lines
-	Written   // the source got a message that one of our own users wrote, see Options.Recipients
-	Complaint // of a user about mail of the source, not from lines
+	Trap      // the source sent mail to a spamtrap; see Traps
+	Recipient // a message from the source reached one recipient; see Options.Recipients
+	DNSListed // produced by DNSBL lookups, not by the parser
+	Written   // the source accepted a message from a local user; see Options.Recipients
+	Complaint // a user complained about the source's mail; not produced by the parser
 	NumKinds
 )
 
@@ -54,7 +54,7 @@ var kindNames = [NumKinds]string{
 	Complaint: "complaint",
 }
 
-// String returns the kind's name as it stands in config keys and JSON.
+// String returns the kind's name as used in config keys and JSON.
 func (k Kind) String() string {
 	if k < NumKinds {
 		return kindNames[k]
@@ -62,7 +62,7 @@ func (k Kind) String() string {
 	return "unknown"
 }
 
-// ParseKind is the reverse of String.
+// ParseKind returns the Kind whose String method returns s.
 func ParseKind(s string) (Kind, bool) {
 	for k, n := range kindNames {
 		if n == s {
@@ -72,74 +72,79 @@ func ParseKind(s string) (Kind, bool) {
 	return None, false
 }
 
-// An Event is one thing that one source did.
+// An Event is one action of one source, as recorded in a log line.
 type Event struct {
 	Kind   Kind
-	Source netip.Addr // IPv4-mapped addresses are unmapped, and there is no zone
-	Time   time.Time  // when the mail server wrote the line
-	Count  int        // how many events the line stands for, at least 1
-	MTA    MTA        // whose line it is
-	// Submission says that it happened on a service where users log in (465, 587), or is about a message of somebody who logged in.
-	Submission bool
-	loginOnMX  bool // Submission is set only because the client logged in; the port is 25 or was not logged
-	mailbox    bool // the line is from the IMAP or POP3 server of Courier or Cyrus
-	// WithMessage reports that an AuthSuccess also stands for an accepted message. Exim and Courier log both in one
-	// line, so no Delivered follows.
+	Source netip.Addr // client address, unmapped and without a zone
+	Time   time.Time  // timestamp of the log line
+	Count  int        // number of events that the line represents, at least 1
+	MTA    MTA        // server that wrote the line
+	// Submission reports that the event occurred on a submission service (ports 465, 587) or concerns an authenticated
+	// user's message.
+	Submission        bool
+	loginOnMX         bool // Submission is set only because the client logged in; the port is 25 or was not logged
+	fromMailboxServer bool // the line is from the IMAP or POP3 server of Courier or Cyrus
+	// WithMessage reports that an AuthSuccess also represents an accepted message. Exim and Courier log both in one
+	// line, so no Delivered event follows.
 	WithMessage bool
-	// SameMessage reports that a RelayDenied is for a further recipient of a message that already had one.
+	// SameMessage reports that a RelayDenied event is for a further recipient of a message that already caused one.
 	SameMessage bool
-	// Automatic reports that an UnknownRecipient or DNSBLReject is about a bounce or a sender verification callout. It
-	// may be false for these too: Sendmail and OpenSMTPD do not always log the sender.
+	// AutomatedSender reports that an UnknownRecipient or DNSBLReject concerns a bounce or a sender verification
+	// callout. It can be false for such mail, because Sendmail and OpenSMTPD do not always log the sender.
 	Automatic bool
 	// Temporary reports that Postfix or Sendmail replied with 4xx, so that the client tries again.
 	Temporary bool
-	// Midway says that another recipient of the same message was accepted before. Only Postfix tells.
+	// AfterAcceptedRecipient reports that an earlier recipient of the same message was accepted. It is set only for
+	// Postfix.
 	Midway bool
-	// Undone says that the last Delivered of the source was none: the message was refused or thrown away later. Sendmail
-	// tells of a message before its milters have read it, Postfix before a filter behind its queue has. Exim has access
-	// lists that throw mail away.
+	// RevokesDelivery reports that the message of the source's last Delivered event was later rejected or discarded.
+	// Sendmail logs a message before its milters have run, Postfix before an after-queue filter has run, and Exim ACLs
+	// can discard mail.
 	Undone bool
-	// Untried says of an AuthFailure that no password was looked at: the server takes no logins there, or none before
-	// STARTTLS. Password bots do that all day, printers and old clients whenever they have something to send.
+	// PasswordUnchecked reports that an AuthFailure involved no password check, because the service does not offer
+	// AUTH, or not before STARTTLS. Brute-force bots cause this constantly; printers and old clients do whenever they
+	// have mail to send.
 	Untried bool
-	// User is a hash of whom the event is about, 0 if the line does not say:
+	// User is a hash of the name that the event concerns, or 0 if the line has none:
 	//
 	//	AuthFailure, AuthSuccess       the login name
-	//	UnknownRecipient, RelayDenied  the recipient; of a RelayDenied the lower half is that of its domain
+	//	UnknownRecipient, RelayDenied  the recipient; for RelayDenied, the low 32 bits hash its domain
 	//	Recipient                      the mailbox
 	//	Delivered                      the sender's domain
-	//	Written                        who wrote: a login if Submission is set, else a sender's address
+	//	OutboundDelivery               the login name if Submission is set, otherwise the sender address
 	//
-	// The client wrote the name itself, and it goes no further than this.
+	// The name is client-controlled, so only its hash is passed on in this field.
 	User uint64
-	// Login is the login name of an AuthFailure or AuthSuccess, nil if the line does not say it or may have cut it. It lies in
-	// the line or in the parser's memory, and is valid until the next Parse. It may hold any byte, because anybody may fail to
-	// log in under any name. A line that sums up several failures of a session names only the last.
+	// Login is the login name of an AuthFailure or AuthSuccess, or nil if the name is absent or may be truncated. It
+	// points into the line or the parser's memory and is valid until the next call to Parse. It may contain any byte,
+	// because a client can try any name. A line that summarizes several failures in a session has only the last name.
 	//
-	// An Other with a Login names Count failures that an earlier line of another program has told without a name.
+	// An Other event with a Login supplies the name for Count failures that another program logged earlier without one.
 	Login []byte
-	// List is the zone of the DNS list by which the mail server refused the client, as the server itself writes it. It may
-	// hold a key, which is a secret. Where the administrator hides the key, it may be any other name of the list, see
-	// mtaconf.RefusingLists. nil: the line names none. Valid until the next Parse, as Login is.
+	// DNSBLZone is the zone of the DNSBL that caused the rejection, exactly as the server logged it, or nil if the line
+	// has none. It may contain a secret key. If the administrator hides the key, it may be any other name for the
+	// DNSBL; see mtaconf.RefusingLists. Like Login, it is valid until the next call to Parse.
 	//
-	// Only a DNSBLReject has a List, and only if the server itself found the client's address in it and refused for good
-	// (5xx). A temporary refusal has none. If Failed is set, the event is an Other.
+	// It is set only for a DNSBLReject in which the server itself found the client's address listed and replied with
+	// 5xx. The exception is that the event is Other if DNSBLFailed is set.
 	List []byte
-	// Failed says that the List answered Postfix with an error, and Postfix took that for a listing. It refuses everybody then.
+	// DNSBLFailed reports that the DNSBL returned an error code that Postfix treated as a listing. Postfix then rejects
+	// every client.
 	Failed bool
-	// Rank says of a DNSBLReject that it is postscreen's sum over all its lists ("DNSBL rank"). The line is the same for each
-	// postscreen_dnsbl_action: ignore refuses nobody, enforce writes the refusals with a List afterwards, drop hangs up and
-	// writes nothing more. mtaconf.RefusingLists tells whether postscreen refuses.
+	// PostscreenRank reports that a DNSBLReject is postscreen's combined score over all its DNSBLs ("DNSBL rank"). The
+	// line is the same for every postscreen_dnsbl_action: ignore rejects nothing, enforce later logs rejections with a
+	// DNSBLZone, and drop disconnects without logging more. mtaconf.RefusingLists determines whether postscreen
+	// rejects.
 	Rank bool
-	// Asked is a hash of the recipient as the sender wrote it, in front of any alias. The upper half equals that of User
-	// when the same address is refused, the lower half is the domain's. A Written has only the lower half.
+	// OrigRecipient is a hash of the recipient before alias expansion. Its high 32 bits equal those of User in a
+	// rejection of the same address, and its low 32 bits hash the domain. An OutboundDelivery has only the low 32 bits.
 	Asked uint64
 }
 
 // A Service is the group of ports on which an event happened.
 type Service uint8
 
-// The services. Blocks close them separately.
+// These are the services, which can be blocked separately.
 const (
 	ServiceMX         Service = iota // port 25, or an SMTP port that the log does not name
 	ServiceSubmission                // ports 465 and 587
@@ -152,7 +157,7 @@ func (e *Event) Service() Service {
 	switch {
 	case e.Submission && !e.loginOnMX:
 		return ServiceSubmission
-	case e.mailbox || e.MTA == Dovecot:
+	case e.fromMailboxServer || e.MTA == Dovecot:
 		return ServiceMailbox
 	}
 	return ServiceMX

@@ -7,29 +7,30 @@ import (
 	"time"
 )
 
-// An Excerpt is what people outside may read of a log line.
+// An Excerpt is the part of a log line that may be shown to third parties.
 //
-// Its text is not the line with parts taken out, because nobody can be sure to find all of them. It has nothing but phrases of our own
-// table that stand in the line, status codes of SMTP, and the address and port of the source. So no name can be in it.
+// Its text is built from an allowlist rather than by redaction, which could miss something. It contains only phrases
+// from publicPhrases, SMTP status codes, and the address and port of the source, so it cannot contain a name.
 type Excerpt struct {
 	Time  time.Time
 	Text  string
-	Port  uint16 // from which the source connected; 0 if the line does not say
-	Login bool   // it is about a login that failed
+	Port  uint16 // source port; 0 if it was not logged
+	Login bool   // the line records a failed login
 }
 
-// omitted stands for what was left out.
-const omitted = "[...]"
+// omissionMarker replaces text that is left out of an excerpt.
+const omissionMarker = "[...]"
 
-// ForOutside returns what people outside may read of a line about source. It returns false if the line does not say by itself what the
-// source did: what a DNS list said, for example, is no evidence of ours. ref is as for [Parser.Parse].
+// PublicExcerpt returns the part of a line about source that may be shown to third parties. It returns false if the
+// line is not direct evidence of what the source did; a DNSBL listing, for example, is not. ref is as for
+// [Parser.Parse].
 func ForOutside(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bool) {
-	var r headers
+	var r headerParser
 	h := header{ref: ref}
-	if !r.read([]byte(line), &h) || h.again || h.kind == stampNone {
+	if !r.parse([]byte(line), &h) || h.repeatsLast || h.timestampKind == timestampNone {
 		return x, false
 	}
-	if x.Time, ok = r.clock.time(&h); !ok {
+	if x.Time, ok = r.timestamps.parse(&h); !ok {
 		return x, false
 	}
 	mta := h.mta
@@ -40,43 +41,43 @@ func ForOutside(line string, ref time.Time, source netip.Addr) (x Excerpt, ok bo
 		return x, false
 	}
 	e := excerpter{msg: string(h.msg), source: source, out: []string{mta.String() + ":"}}
-	for e.at < len(e.msg) {
-		e.step()
+	for e.pos < len(e.msg) {
+		e.scanNext()
 	}
-	x.Text, x.Port, x.Login = strings.Join(e.out, " "), e.port, e.login
-	return x, e.tells && (e.named || mta == OpenSMTPD) // which names the source only when it connects
+	x.Text, x.Port, x.Login = strings.Join(e.out, " "), e.port, e.sawFailedLogin
+	return x, e.sawOffence && (e.sawSource || mta == OpenSMTPD) // OpenSMTPD logs the address only on connect
 }
 
-// excerpter goes through the message of a line.
+// An excerpter scans the message of a log line and builds its Excerpt.
 type excerpter struct {
 	msg    string
-	at     int
+	pos    int
 	source netip.Addr
 
-	out   []string
-	port  uint16
-	named bool // the source stands there
-	tells bool // a phrase says what it did
-	login bool
+	out            []string
+	port           uint16
+	sawSource      bool // the message contains the source address
+	sawOffence     bool // the message contains a phrase that describes an offence
+	sawFailedLogin bool
 }
 
-// step takes the next phrase, code or address, or leaves out what comes next.
-func (e *excerpter) step() {
-	rest := e.msg[e.at:]
-	if e.at > 0 && isWordByte(e.msg[e.at-1]) {
+// scanNext copies the next phrase, reply code or source address to the output, or else omits the next piece of text.
+func (e *excerpter) scanNext() {
+	rest := e.msg[e.pos:]
+	if e.pos > 0 && isWordByte(e.msg[e.pos-1]) {
 		e.omit(1)
 		return
 	}
-	n := quotedLen(e.msg[:e.at], rest)
+	n := quotedClientTextLen(e.msg[:e.pos], rest)
 	if n > 0 {
 		e.omit(n)
 		return
 	}
-	if n = e.phrase(rest); n == 0 {
-		n = e.address(rest)
+	if n = e.copyPhrase(rest); n == 0 {
+		n = e.copySourceAddr(rest)
 	}
 	if n == 0 {
-		if n = codeLen(rest); n > 0 {
+		if n = replyCodeLen(rest); n > 0 {
 			e.out = append(e.out, rest[:n])
 		}
 	}
@@ -84,19 +85,19 @@ func (e *excerpter) step() {
 		e.omit(1)
 		return
 	}
-	e.at += n
+	e.pos += n
 }
 
 func (e *excerpter) omit(n int) {
-	if (n > 1 || isWordByte(e.msg[e.at])) && e.out[len(e.out)-1] != omitted {
-		e.out = append(e.out, omitted)
+	if (n > 1 || isWordByte(e.msg[e.pos])) && e.out[len(e.out)-1] != omissionMarker {
+		e.out = append(e.out, omissionMarker)
 	}
-	e.at += n
+	e.pos += n
 }
 
-// quotedLen is the length of what stands in quotes or angle brackets at the start of rest: it is the client's, unless the name of the
-// field in front of it says that it is the server's answer.
-func quotedLen(before, rest string) int {
+// quotedClientTextLen returns the length of the quoted or angle-bracketed text at the start of rest. Such text is
+// client-controlled, unless the preceding field name marks it as the server's reply, in which case the result is 0.
+func quotedClientTextLen(before, rest string) int {
 	end := byte('>')
 	switch rest[0] {
 	case '<':
@@ -108,29 +109,29 @@ func quotedLen(before, rest string) int {
 	default:
 		return 0
 	}
-	return strings.IndexByte(rest[1:], end) + 2 // 1 if it has no end
+	return strings.IndexByte(rest[1:], end) + 2 // 1 if the closing delimiter is missing
 }
 
-// phrase adds the longest phrase that rest begins with, and returns its length.
-func (e *excerpter) phrase(rest string) int {
+// copyPhrase outputs the longest public phrase at the start of rest and returns its length.
+func (e *excerpter) copyPhrase(rest string) int {
 	best := -1
-	for i, p := range outsideWords {
-		if strings.HasPrefix(rest, p.text) && endsWord(rest, len(p.text)) && (best < 0 || len(p.text) > len(outsideWords[best].text)) {
+	for i, p := range publicPhrases {
+		if strings.HasPrefix(rest, p.text) && endsWord(rest, len(p.text)) && (best < 0 || len(p.text) > len(publicPhrases[best].text)) {
 			best = i
 		}
 	}
 	if best < 0 {
 		return 0
 	}
-	p := outsideWords[best]
+	p := publicPhrases[best]
 	e.out = append(e.out, p.text)
-	e.tells = e.tells || p.says != context
-	e.login = e.login || p.says == failedLogin
+	e.sawOffence = e.sawOffence || p.kind != phraseContext
+	e.sawFailedLogin = e.sawFailedLogin || p.kind == phraseFailedLogin
 	return len(p.text)
 }
 
-// address adds the address of the source if it comes next, with the port behind it. It returns their length.
-func (e *excerpter) address(rest string) int {
+// copySourceAddr outputs the source address and its port if rest begins with them, and returns their length.
+func (e *excerpter) copySourceAddr(rest string) int {
 	n := 0
 	for n < len(rest) && (isHex(rest[n]) || rest[n] == ':' || rest[n] == '.') {
 		n++
@@ -139,9 +140,9 @@ func (e *excerpter) address(rest string) int {
 	if err != nil || a.Unmap() != e.source {
 		return 0
 	}
-	e.named = true
+	e.sawSource = true
 	n = len(strings.TrimRight(rest[:n], ":."))
-	port, length := portBehind(rest[n:])
+	port, length := parsePortSuffix(rest[n:])
 	if port == 0 {
 		e.out = append(e.out, e.source.String())
 		return n
@@ -151,8 +152,8 @@ func (e *excerpter) address(rest string) int {
 	return n + length
 }
 
-// portBehind reads the port behind an address, and returns the length of all that belongs to it; 0 if there is none.
-func portBehind(s string) (port uint16, length int) {
+// parsePortSuffix parses the port that follows an address. length includes the separator and is 0 if there is no port.
+func parsePortSuffix(s string) (port uint16, length int) {
 	for _, before := range []string{"]:", ",port="} { // Postfix and Exim write [192.0.2.7]:49152, Courier 192.0.2.7,port=49152
 		digits, ok := strings.CutPrefix(s, before)
 		if !ok {
@@ -169,8 +170,8 @@ func portBehind(s string) (port uint16, length int) {
 	return 0, 0
 }
 
-// codeLen is the length of a refusal's codes at the start of s, such as "550 5.1.1".
-func codeLen(s string) int {
+// replyCodeLen returns the length of the rejection codes at the start of s, such as "550 5.1.1".
+func replyCodeLen(s string) int {
 	const form = "550 5.1."
 	if len(s) <= len(form) || s[0] != '4' && s[0] != '5' || s[4] != s[0] {
 		return 0
@@ -190,121 +191,121 @@ func codeLen(s string) int {
 	return n
 }
 
-// isWordByte says whether c can be in the middle of a name.
+// isWordByte reports whether c can occur inside a user, mailbox or host name.
 func isWordByte(c byte) bool { return isAlnum(c) || c >= 0x80 || strings.IndexByte("_-.@+%\\", c) >= 0 }
 
-// endsWord says whether no word goes on at n.
+// endsWord reports whether offset n in s is a word boundary.
 func endsWord(s string, n int) bool {
 	return !isWordByte(s[n-1]) || n == len(s) || !isWordByte(s[n]) || s[n] == '.' && (n+1 == len(s) || !isWordByte(s[n+1]))
 }
 
-type says uint8
+type phraseKind uint8
 
 const (
-	context     says = iota // it says what the server did
-	offence                 // it says what the source did
-	failedLogin             // the same, of a login
+	phraseContext     phraseKind = iota // the phrase describes the server's action
+	phraseOffence                       // the phrase describes an offence by the source
+	phraseFailedLogin                   // the phrase describes a failed login by the source
 )
 
-// outsideWords are the words of the mail servers that people outside may read. None of them can be a
-// mailbox, a login or a host.
-var outsideWords = []struct {
+// publicPhrases are the log phrases that may be shown to third parties. None of them can be a mailbox, login or host
+// name.
+var publicPhrases = []struct {
 	text string
-	says says
+	kind phraseKind
 }{
-	// Postfix
-	{"NOQUEUE: reject: RCPT from", context},
-	{"reject: RCPT from", context},
-	{"reject: DATA from", context},
-	{"reject: VRFY from", context},
-	{"milter-reject: END-OF-MESSAGE from", context},
-	{"milter-reject: RCPT from", context},
-	{"Recipient address rejected:", context},
-	{"User unknown in local recipient table", offence},
-	{"User unknown in virtual mailbox table", offence},
-	{"User unknown in virtual alias table", offence},
-	{"User unknown in relay recipient table", offence},
-	{"User unknown", offence},
-	{"undeliverable address:", offence},
-	{"recipient address unknown", offence},
-	{"No such user here", offence},
-	{"Relay access denied", offence},
-	{"SASL LOGIN authentication failed", failedLogin},
-	{"SASL PLAIN authentication failed", failedLogin},
-	{"SASL CRAM-MD5 authentication failed", failedLogin},
-	{"SASL DIGEST-MD5 authentication failed", failedLogin},
-	{"SASL NTLM authentication failed", failedLogin},
-	{"SASL XOAUTH2 authentication failed", failedLogin},
-	{"too many errors after", offence},
-	{"Improper use of SMTP command pipelining", offence},
-	{"improper command pipelining after", offence},
-	{"non-SMTP command from", offence},
-	{"sent non-SMTP command:", offence},
-	{"Spam message rejected", offence},
-	{"COMMAND PIPELINING from", offence},
-	{"NON-SMTP COMMAND from", offence},
-	{"BARE NEWLINE from", offence},
-	{"COMMAND COUNT LIMIT from", offence},
-	{"COMMAND LENGTH LIMIT from", offence},
-	{"DATA without valid RCPT from", offence},
-	{"PREGREET", offence}, // nobody is called so
-	{"Blocked by SpamAssassin", offence},
+	// Phrases logged by Postfix.
+	{"NOQUEUE: reject: RCPT from", phraseContext},
+	{"reject: RCPT from", phraseContext},
+	{"reject: DATA from", phraseContext},
+	{"reject: VRFY from", phraseContext},
+	{"milter-reject: END-OF-MESSAGE from", phraseContext},
+	{"milter-reject: RCPT from", phraseContext},
+	{"Recipient address rejected:", phraseContext},
+	{"User unknown in local recipient table", phraseOffence},
+	{"User unknown in virtual mailbox table", phraseOffence},
+	{"User unknown in virtual alias table", phraseOffence},
+	{"User unknown in relay recipient table", phraseOffence},
+	{"User unknown", phraseOffence},
+	{"undeliverable address:", phraseOffence},
+	{"recipient address unknown", phraseOffence},
+	{"No such user here", phraseOffence},
+	{"Relay access denied", phraseOffence},
+	{"SASL LOGIN authentication failed", phraseFailedLogin},
+	{"SASL PLAIN authentication failed", phraseFailedLogin},
+	{"SASL CRAM-MD5 authentication failed", phraseFailedLogin},
+	{"SASL DIGEST-MD5 authentication failed", phraseFailedLogin},
+	{"SASL NTLM authentication failed", phraseFailedLogin},
+	{"SASL XOAUTH2 authentication failed", phraseFailedLogin},
+	{"too many errors after", phraseOffence},
+	{"Improper use of SMTP command pipelining", phraseOffence},
+	{"improper command pipelining after", phraseOffence},
+	{"non-SMTP command from", phraseOffence},
+	{"sent non-SMTP command:", phraseOffence},
+	{"Spam message rejected", phraseOffence},
+	{"COMMAND PIPELINING from", phraseOffence},
+	{"NON-SMTP COMMAND from", phraseOffence},
+	{"BARE NEWLINE from", phraseOffence},
+	{"COMMAND COUNT LIMIT from", phraseOffence},
+	{"COMMAND LENGTH LIMIT from", phraseOffence},
+	{"DATA without valid RCPT from", phraseOffence},
+	{"PREGREET", phraseOffence}, // a single word, but not a plausible user name
+	{"Blocked by SpamAssassin", phraseOffence},
 
-	// Exim
-	{"rejected RCPT", context},
-	{"Unrouteable address", offence},
-	{"Unknown user", offence},
-	{"No such user", offence},
-	{"No Such User Here", offence},
-	{"Rejected relay attempt:", offence},
-	{"too many unrecognized commands", offence},
-	{"relay not permitted", offence},
-	{"Relay not permitted", offence},
-	{"authenticator failed for", failedLogin},
-	{"Incorrect authentication data", failedLogin},
-	{"SMTP protocol synchronization error", offence},
-	{"too many syntax or protocol errors", offence},
-	{"too many nonmail commands", offence},
-	{"unrecognized command", offence},
-	{"authentication mechanism not supported", offence},
-	{"AUTH command used when not advertised", offence},
+	// Phrases logged by Exim.
+	{"rejected RCPT", phraseContext},
+	{"Unrouteable address", phraseOffence},
+	{"Unknown user", phraseOffence},
+	{"No such user", phraseOffence},
+	{"No Such User Here", phraseOffence},
+	{"Rejected relay attempt:", phraseOffence},
+	{"too many unrecognized commands", phraseOffence},
+	{"relay not permitted", phraseOffence},
+	{"Relay not permitted", phraseOffence},
+	{"authenticator failed for", phraseFailedLogin},
+	{"Incorrect authentication data", phraseFailedLogin},
+	{"SMTP protocol synchronization error", phraseOffence},
+	{"too many syntax or protocol errors", phraseOffence},
+	{"too many nonmail commands", phraseOffence},
+	{"unrecognized command", phraseOffence},
+	{"authentication mechanism not supported", phraseOffence},
+	{"AUTH command used when not advertised", phraseOffence},
 
-	// Sendmail
-	{"ruleset=check_rcpt,", context},
-	{"ruleset=check_relay,", context},
-	{"Relaying denied", offence},
-	{"AUTH failure", failedLogin},
-	{"possible SMTP attack:", offence},
-	{"due to pre-greeting traffic", offence},
-	{"due to traffic before response", offence},
-	{"probable open proxy:", offence},
-	{"did not issue MAIL/EXPN/VRFY/ETRN during connection", offence},
+	// Phrases logged by Sendmail.
+	{"ruleset=check_rcpt,", phraseContext},
+	{"ruleset=check_relay,", phraseContext},
+	{"Relaying denied", phraseOffence},
+	{"AUTH failure", phraseFailedLogin},
+	{"possible SMTP attack:", phraseOffence},
+	{"due to pre-greeting traffic", phraseOffence},
+	{"due to traffic before response", phraseOffence},
+	{"probable open proxy:", phraseOffence},
+	{"did not issue MAIL/EXPN/VRFY/ETRN during connection", phraseOffence},
 
-	// OpenSMTPD
-	{"smtp failed-command", context},
-	{"smtp bad-input", offence},
-	{"Invalid recipient", offence},
-	{"user unknown", offence},
-	{"relay denied", offence},
-	{"result=permfail", failedLogin},
-	{"Authentication failed", failedLogin},
+	// Phrases logged by OpenSMTPD.
+	{"smtp failed-command", phraseContext},
+	{"smtp bad-input", phraseOffence},
+	{"Invalid recipient", phraseOffence},
+	{"user unknown", phraseOffence},
+	{"relay denied", phraseOffence},
+	{"result=permfail", phraseFailedLogin},
+	{"Authentication failed", phraseFailedLogin},
 
-	// Dovecot
-	{"auth failed,", failedLogin},
-	{"Too many invalid commands", offence},
-	{"Too many bad commands", offence},
-	{"authentication failure", failedLogin},
-	{"Authentication failure", failedLogin},
-	{"Password mismatch", failedLogin},
-	{"password mismatch", failedLogin},
-	{"unknown user", offence}, // Postfix may say so of a recipient
-	{"invalid credentials", failedLogin},
+	// Phrases logged by Dovecot.
+	{"auth failed,", phraseFailedLogin},
+	{"Too many invalid commands", phraseOffence},
+	{"Too many bad commands", phraseOffence},
+	{"authentication failure", phraseFailedLogin},
+	{"Authentication failure", phraseFailedLogin},
+	{"Password mismatch", phraseFailedLogin},
+	{"password mismatch", phraseFailedLogin},
+	{"unknown user", phraseOffence}, // not a failed login, since Postfix also logs this for recipients
+	{"invalid credentials", phraseFailedLogin},
 
-	// Courier and Cyrus
-	{"LOGIN FAILED,", failedLogin},
-	{"authentication failed", failedLogin},
-	{"badlogin:", failedLogin},
-	{"badlogin from:", failedLogin},
-	{"event=login.bad", failedLogin},
-	{"535 Authentication failed", failedLogin},
+	// Phrases logged by Courier and Cyrus.
+	{"LOGIN FAILED,", phraseFailedLogin},
+	{"authentication failed", phraseFailedLogin},
+	{"badlogin:", phraseFailedLogin},
+	{"badlogin from:", phraseFailedLogin},
+	{"event=login.bad", phraseFailedLogin},
+	{"535 Authentication failed", phraseFailedLogin},
 }

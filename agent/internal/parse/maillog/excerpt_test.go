@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestForOutside(t *testing.T) {
+func TestPublicExcerptOmitsPrivateData(t *testing.T) {
 	for _, c := range []struct {
 		line, source, text string
 		port               uint16
@@ -35,9 +35,9 @@ func TestForOutside(t *testing.T) {
 			`Mar  2 10:00:43 mx1 smtpd[4711]: 7f3a90bc5e1d000f smtp failed-command command="AUTH LOGIN (password)" result="535 Authentication failed"`,
 			"192.0.2.24", "opensmtpd: [...] smtp failed-command [...] 535 Authentication failed", 0, true,
 		},
-		// A list said it, not we.
+		// A DNSBL listing is not direct evidence.
 		{line: `Mar  2 10:00:51 mx1 postfix/smtpd[4242]: NOQUEUE: reject: RCPT from unknown[192.0.2.3]: 554 5.7.1 Service unavailable; Client host [192.0.2.3] blocked using bl.example.net; from=<s@example.com> to=<bob@example.org> proto=ESMTP helo=<User unknown>`, source: "192.0.2.3"},
-		// Somebody else did it.
+		// The line is about a different address.
 		{line: `Mar  2 10:02:38 mx1 postfix/smtpd[4242]: warning: unknown[192.0.2.40]: SASL PLAIN authentication failed: `, source: "192.0.2.4"},
 		{line: `bob wrote to carol`, source: "192.0.2.4"},
 	} {
@@ -49,21 +49,21 @@ func TestForOutside(t *testing.T) {
 			t.Errorf("%s\ngot %v %+v", c.line, ok, x)
 		}
 		if ok && (x.Time.Before(corpusRef.Add(-3*time.Hour)) || x.Time.After(corpusRef)) {
-			t.Errorf("%s: written at %s", c.line, x.Time)
+			t.Errorf("%s: unexpected time %s", c.line, x.Time)
 		}
 	}
 }
 
-// FuzzForOutside: whatever stands in a line, an excerpt has nothing but phrases of the table, codes, and the source.
+// FuzzForOutside checks that an excerpt contains only public phrases, reply codes and the source address.
 func FuzzForOutside(f *testing.F) {
 	source := netip.MustParseAddr("192.0.2.3")
 	for _, file := range corpora {
-		for _, line := range corpus(f, file) {
+		for _, line := range readCorpus(f, file) {
 			f.Add(string(line))
 		}
 	}
-	words := []string{source.String(), omitted}
-	for _, p := range outsideWords {
+	words := []string{source.String(), omissionMarker}
+	for _, p := range publicPhrases {
 		words = append(words, p.text)
 	}
 	slices.SortFunc(words, func(a, b string) int { return len(b) - len(a) })
@@ -78,7 +78,7 @@ func FuzzForOutside(f *testing.F) {
 			left = strings.ReplaceAll(left, w, "")
 		}
 		if left = rest.ReplaceAllString(left, ""); left != "" {
-			t.Errorf("%q became %q, with %q", line, x.Text, left)
+			t.Errorf("%q has the excerpt %q, which leaks %q", line, x.Text, left)
 		}
 	})
 }

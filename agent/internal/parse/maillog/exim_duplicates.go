@@ -1,10 +1,10 @@
 package maillog
 
-// Exim writes a refusal to its main log and to its reject log. In syslog both lines are in one log, unless
-// syslog_duplication is off. Each copy counts for nothing.
+// Exim writes each rejection to both its main log and its reject log. With syslog, both lines go to the same log unless
+// syslog_duplication is off. This file detects the duplicates so that they are not counted.
 
-// refusal says that Exim may write events of this kind to two logs.
-func refusal(k Kind) bool {
+// mayBeInRejectLog reports whether Exim may write events of this kind to both its main log and its reject log.
+func mayBeInRejectLog(k Kind) bool {
 	switch k {
 	case Connect, Disconnect, Delivered, AuthSuccess, LostConnection, Other:
 		return false
@@ -12,58 +12,59 @@ func refusal(k Kind) bool {
 	return true
 }
 
-// isCopy says that another line has told of this refusal.
-func (p *exim) isCopy(h *header, m []byte, e *Event) bool {
+// isDuplicate reports whether another line has already recorded this rejection.
+func (p *eximParser) isDuplicate(h *header, m []byte, e *Event) bool {
 	sum := max(1, hash(p.seed, m[:min(len(m), 512)], false)^hash(^p.seed, h.pid, false))
 	if h.mta == Exim {
-		return p.copied(sum, h.log, e.Time.Unix())
+		return p.seenInOtherFile(sum, h.logID, e.Time.Unix())
 	}
-	return p.twice.seen(sum, e.Time.Unix())
+	return p.syslogDuplicates.checkAndAdd(sum, e.Time.Unix())
 }
 
-// twice finds the second of two equal messages within a second in syslog. It remembers the last few, and each has one copy.
-type twice struct {
-	sum  [16]uint64
-	at   [16]int64
-	next int
+// A duplicateFilter detects the second of two identical syslog messages within one second. It remembers the most recent
+// messages, and each matches at most one duplicate.
+type duplicateFilter struct {
+	hashes [16]uint64
+	times  [16]int64
+	next   int
 }
 
-func (t *twice) seen(sum uint64, now int64) bool {
-	for i := range t.sum {
-		if t.sum[i] == sum && now-t.at[i] <= 1 && t.at[i]-now <= 1 {
-			t.sum[i] = 0
+func (t *duplicateFilter) checkAndAdd(sum uint64, now int64) bool {
+	for i := range t.hashes {
+		if t.hashes[i] == sum && now-t.times[i] <= 1 && t.times[i]-now <= 1 {
+			t.hashes[i] = 0
 			return true
 		}
 	}
-	t.sum[t.next], t.at[t.next] = sum, now
-	t.next = (t.next + 1) % len(t.sum)
+	t.hashes[t.next], t.times[t.next] = sum, now
+	t.next = (t.next + 1) % len(t.hashes)
 	return false
 }
 
-// copyAge is how long, in seconds of the log, a refusal that only one log has is stored over a restart.
-const copyAge = 60
+// duplicateTTLSeconds is how long, in log time, a rejection seen in only one log is included in the saved state.
+const duplicateTTLSeconds = 60
 
-// copied finds a refusal in one of Exim's own files that another file had within a second. Each copy takes one original
-// back: the same refusal twice in the main log and twice in the reject log counts twice. The files are read in turns. One
-// may be MaxPending refusals ahead of the other; beyond that they count in both.
-func (p *exim) copied(sum uint64, log uint32, now int64) bool {
-	t := &p.copies
-	w := t.entry(sum)
+// seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
+// cancels one original, so a rejection that appears twice in each log counts twice. The files are read alternately. If
+// one is more than MaxPending rejections ahead of the other, the excess counts in both.
+func (p *eximParser) seenInOtherFile(sum uint64, log uint32, now int64) bool {
+	t := &p.fileDuplicates
+	w := t.get(sum)
 	if w == nil {
-		t.addNumbers(sum, 1, log, now)
+		t.addCountPair(sum, 1, log, now)
 		return false
 	}
-	switch n, by := w.numbers(); {
-	case now-w.at > 1 || w.at-now > 1:
-		t.addNumbers(sum, 1, log, now)
+	switch n, by := w.countPair(); {
+	case now-w.addedAt > 1 || w.addedAt-now > 1:
+		t.addCountPair(sum, 1, log, now)
 		return false
 	case by == log:
-		t.addNumbers(sum, n+1, by, now)
+		t.addCountPair(sum, n+1, by, now)
 		return false
 	case n <= 1:
 		t.remove(sum)
 	default:
-		w.setNumbers(n-1, by)
+		w.setCountPair(n-1, by)
 	}
 	return true
 }

@@ -2,34 +2,35 @@ package maillog
 
 import "bytes"
 
-// refused reads what follows "H=": a refusal, and whether it names a trap. One that does not name its sender is no hit.
-func (p *exim) refused(id, b []byte, e *Event) bool {
-	c, ok := p.hostText(b, e)
+// parseRejection parses the rejection that follows "H=" and checks its recipient against the spamtraps. A rejection
+// without a sender is never a spamtrap hit.
+func (p *eximParser) parseRejection(id, b []byte, e *Event) bool {
+	c, ok := p.parseHostText(b, e)
 	if !ok || len(c) == 0 || c[0] != ' ' {
-		return false // a colon: what a host said that we deliver to
+		return false // a colon introduces the reply of a destination host
 	}
-	if !eximHost(c, e) {
+	if !parseEximVerdict(c, e) {
 		return false
 	}
-	from, to, text, hasSender, hasRcpt := markedRefusal(c)
-	said, plain := recipientText(c, text)
-	if failed := e.Kind == Other && ListError(said); (e.Kind == DNSBLReject || failed) && p.uncut {
+	from, to, text, hasSender, hasRcpt := findEximEnvelope(c)
+	remoteReply, plain := rcptACLText(c, text)
+	if failed := e.Kind == Other && ListError(remoteReply); (e.Kind == DNSBLReject || failed) && p.untruncated {
 		if !plain {
-			said = greetedText(b[:len(b)-len(c)], c)
+			remoteReply = connectACLText(b[:len(b)-len(c)], c)
 		}
-		e.List = eximZone(said, e.Source)
+		e.List = eximDNSBLZone(remoteReply, e.Source)
 		e.Failed = failed && e.List != nil
 	}
-	if p.out.wanted {
-		p.refusedOurs(id, to, c, e)
+	if p.outgoingState.enabled {
+		p.recordOutgoingRejection(id, to, c, e)
 	}
 	if e.Kind == RelayDenied {
-		e.SameMessage = p.relay.repeats(e, 0)
+		e.SameMessage = p.lastRelayDenied.repeats(e, 0)
 	}
 	if e.Kind != UnknownRecipient && e.Kind != RelayDenied && e.Kind != DNSBLReject && (p.traps == nil || e.Submission) {
 		return true
 	}
-	bounce, at := hasSender && automatic(from), lastAt(to)
+	bounce, at := hasSender && isAutomatedSender(from), lastAtSign(to)
 	switch {
 	case e.Kind == DNSBLReject:
 		e.Automatic = bounce
@@ -38,17 +39,17 @@ func (p *exim) refused(id, b []byte, e *Event) bool {
 			e.User = p.recipientHashAt(to, at)
 		}
 	case e.Kind == RelayDenied && len(to) > 0:
-		e.User = p.relayedHash(to, at)
+		e.User = p.relayRecipientHash(to, at)
 	}
-	if hasSender && hasRcpt && !bounce && !e.Submission && p.traps != nil && (p.traps.matchAt(to, at) || p.traps.behind(text, markRcpt)) {
+	if hasSender && hasRcpt && !bounce && !e.Submission && p.traps != nil && (p.traps.matchAt(to, at) || p.traps.matchAfterMarker(text, eximRejectedRcptMarker)) {
 		e.Kind = Trap
 	}
 	return true
 }
 
-// recipientText is the text of the access list in "... F=<S> rejected RCPT <R>: TEXT". rest is what follows "RCPT <". It is false if there may be more in
-// front of it than that, which the client wrote.
-func recipientText(b, rest []byte) (text []byte, ok bool) {
+// rcptACLText returns the ACL text in "... F=<S> rejected RCPT <R>: TEXT". rest is the text after "RCPT <". It returns
+// false if client input makes the start of TEXT ambiguous.
+func rcptACLText(b, rest []byte) (text []byte, ok bool) {
 	_, text, ok = bytes.Cut(rest, []byte(">: "))
 	head := b[:len(b)-len(text)]
 	if !ok || bytes.Count(head, []byte("<")) != 2 || bytes.Count(head, []byte(">")) != 2 || bytes.ContainsAny(head, `"\`) {
@@ -57,100 +58,102 @@ func recipientText(b, rest []byte) (text []byte, ok bool) {
 	return text, true
 }
 
-// greetedText is the text of the access list for new connections. The client has not said anything by then, so there is no
-// helo in HOSTTEXT. Other lines give nil.
-func greetedText(host, b []byte) []byte {
+// connectACLText returns the text of a rejection by the connect ACL, or nil for other lines. The client has sent
+// nothing at that stage, so HOSTTEXT must not contain a HELO name.
+func connectACLText(host, b []byte) []byte {
 	if bytes.IndexByte(host, '(') >= 0 {
 		return nil
 	}
-	if c, ok := cut(b, " I=["); ok {
-		b = c[blank(c):]
+	if c, ok := cutPrefix(b, " I=["); ok {
+		b = c[wordLen(c):]
 	}
-	text, _ := cut(b, ` rejected connection in "connect" ACL: `)
+	text, _ := cutPrefix(b, ` rejected connection in "connect" ACL: `)
 	if len(text) == len(b) {
 		return nil
 	}
 	return text
 }
 
-// refusedOurs notes a refusal of mail of our own side. fields is what follows the host.
-func (p *exim) refusedOurs(id, to, fields []byte, e *Event) {
+// recordOutgoingRejection records the rejection of mail from a local user or trusted host. fields is the text after the
+// host.
+func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 	kind, submission := e.Kind, e.Submission
-	login := eximUser(fields, e)
-	if e.Kind, e.Submission = kind, submission; len(login) == 0 && !p.out.ours(e.Source) || !bytes.Contains(fields, []byte(" rejected ")) {
+	login := parseEximLogin(fields, e)
+	if e.Kind, e.Submission = kind, submission; len(login) == 0 && !p.outgoingState.isTrustedClient(e.Source) || !bytes.Contains(fields, []byte(" rejected ")) {
 		return
 	}
-	if len(login) > 0 && helosEnd(fields) {
+	if len(login) > 0 && containsHeloEnd(fields) {
 		return
 	}
-	if p.refusedFor(login, id, to, e); bytes.Contains(fields, []byte(" temporarily rejected ")) {
-		p.out.one.Result = Deferred
+	if p.recordLocalRejection(login, id, to, e); bytes.Contains(fields, []byte(" temporarily rejected ")) {
+		p.outgoingState.current.Result = Deferred
 	}
 }
 
-// markedRefusal finds the sender and the recipient of other refusals by the words in front of them. text is what follows
-// those of the recipient.
-func markedRefusal(b []byte) (from, to, text []byte, hasSender, hasRcpt bool) {
-	s, hasSender := behind(b, markSender)
-	if text, hasRcpt = behind(b, markRcpt); !hasRcpt {
-		text, hasRcpt = behind(b, markTaken)
+// findEximEnvelope locates the sender and recipient of a rejection by their markers. text is everything after the
+// recipient marker.
+func findEximEnvelope(b []byte) (from, to, text []byte, hasSender, hasRcpt bool) {
+	s, hasSender := cutAfter(b, eximSenderMarker)
+	if text, hasRcpt = cutAfter(b, eximRejectedRcptMarker); !hasRcpt {
+		text, hasRcpt = cutAfter(b, eximAcceptedRcptMarker)
 	}
-	return upTo(s), upTo(text), text, hasSender, hasRcpt
+	return untilClosingAngle(s), untilClosingAngle(text), text, hasSender, hasRcpt
 }
 
-// eximHost reads what follows HOSTTEXT at the start of a message: fields and the verdict.
-func eximHost(b []byte, e *Event) bool {
-	b, sender, login := eximFields(b, e)
-	c, hard, refused := eximRejected(b)
-	if login && refused {
-		e.Kind = Other // a mistake of one of our users
+// parseEximVerdict parses the fields and the verdict that follow HOSTTEXT at the start of a message.
+func parseEximVerdict(b []byte, e *Event) bool {
+	b, sender, login := skipEximFields(b, e)
+	c, permanent, rejected := cutEximRejected(b)
+	if login && rejected {
+		e.Kind = Other // a mistake by an authenticated user is not an offence
 		return true
 	}
-	if sender && !refused {
-		// The sender has an angle bracket in it.
+	if sender && !rejected {
+		// The sender address contains an angle bracket, so search for the verdict.
 		if i := bytes.Index(b, []byte("> rejected ")); i >= 0 {
-			c, hard, refused = b[i+len("> rejected "):], true, true
+			c, permanent, rejected = b[i+len("> rejected "):], true, true
 		}
 	}
-	if refused {
-		e.Kind = eximReject(c, hard)
+	if rejected {
+		e.Kind = classifyEximRejection(c, permanent)
 		return true
 	}
 	e.Kind = Other
-	if c, ok := cut(b, "dropped by "); ok {
+	if c, ok := cutPrefix(b, "dropped by "); ok {
 		if i := bytes.Index(c, []byte(" ACL")); i >= 0 {
-			if k := eximText(c[i+4:], true); k == RateLimit || k == DNSBLReject {
+			if k := classifyEximACLText(c[i+4:], true); k == RateLimit || k == DNSBLReject {
 				e.Kind = k
 			}
 		}
 		return true
 	}
-	if c, ok := cut(b, "RCPT "); ok {
-		// "RCPT <R>: discarded by RCPT ACL": the client was told that it was taken.
+	if c, ok := cutPrefix(b, "RCPT "); ok {
+		// With "RCPT <R>: discarded by RCPT ACL", the recipient appeared to the client to be accepted.
 		return bytes.Contains(c, []byte(": discarded by "))
 	}
-	// The first two say why, and the refusal has a line of its own. A verification callback leaves the third too.
-	return has(b, "sender verify fail for ") || has(b, "sender verify defer for ") || has(b, "incomplete transaction ")
+	// Sender verification lines only give the reason for a rejection that is logged separately. A verification callout
+	// also causes "incomplete transaction".
+	return hasPrefix(b, "sender verify fail for ") || hasPrefix(b, "sender verify defer for ") || hasPrefix(b, "incomplete transaction ")
 }
 
-// eximRejected reads "[temporarily ]rejected ".
-func eximRejected(b []byte) (rest []byte, hard, ok bool) {
-	if c, ok := cut(b, "rejected "); ok {
+// cutEximRejected removes a leading "[temporarily ]rejected ".
+func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
+	if c, ok := cutPrefix(b, "rejected "); ok {
 		return c, true, true
 	}
-	c, ok := cut(b, "temporarily rejected ")
+	c, ok := cutPrefix(b, "temporarily rejected ")
 	return c, false, ok
 }
 
-// eximFields skips " NAME=value" up to the first word without a =. The values are the client's, so they may hide the
-// verdict. But the address is known by now. sender: there was one in angle brackets. login: the client has logged in
-// (A=).
-func eximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
+// skipEximFields skips " NAME=value" fields up to the first word without "=". Client-controlled values can hide the
+// verdict, but the address has already been parsed. sender reports whether there was a sender in angle brackets, and
+// login whether the client authenticated (A=).
+func skipEximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 	ident := false
 	for len(b) > 0 && b[0] == ' ' {
 		c := b[1:]
-		n := run(c, aLetter, 8)
-		if string(c[:n]) == "L" && has(c[n:], " ") {
+		n := countLeading(c, classLetter, 8)
+		if string(c[:n]) == "L" && hasPrefix(c[n:], " ") {
 			b = c[n:]
 			continue
 		}
@@ -158,8 +161,8 @@ func eximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 			return c, sender, login
 		}
 		name, value := c[:n], c[n+1:]
-		sender = sender || has(value, "<")
-		if n = eximValue(value); n < 0 {
+		sender = sender || hasPrefix(value, "<")
+		if n = eximValueLen(value); n < 0 {
 			return nil, sender, login
 		}
 		b = value[n:]
@@ -168,9 +171,9 @@ func eximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 		}
 		switch string(name) {
 		case "I":
-			e.Submission = submissionPort(value[:n])
+			e.Submission = isSubmissionPort(value[:n])
 		case "U":
-			ident = true // the client's host says this, which may look like a login
+			ident = true // the client's host controls the ident reply, which could imitate A=
 		case "A":
 			login = !ident
 		}
@@ -178,8 +181,9 @@ func eximFields(b []byte, e *Event) (rest []byte, sender, login bool) {
 	return b, sender, login
 }
 
-// eximValue is the length of a value: a bare word, "quoted" or <bracketed>. It is -1 if the value has no end.
-func eximValue(b []byte) int {
+// eximValueLen returns the length of a field value, which is a bare word, "quoted" or <bracketed>. It returns -1 if the
+// value is unterminated.
+func eximValueLen(b []byte) int {
 	if len(b) == 0 || b[0] != '<' && b[0] != '"' {
 		return bytes.IndexByte(b, ' ')
 	}
@@ -200,37 +204,37 @@ func eximValue(b []byte) int {
 	return i + 1
 }
 
-// submissionPort says whether "[IP]:PORT" is one of the ports where users log in.
-func submissionPort(b []byte) bool {
+// isSubmissionPort reports whether "[IP]:PORT" has port 465 or 587.
+func isSubmissionPort(b []byte) bool {
 	b = bytes.TrimSuffix(b, []byte(":"))
 	return bytes.HasSuffix(b, []byte("]:587")) || bytes.HasSuffix(b, []byte("]:465"))
 }
 
-// eximReject reads "STAGE ...: TEXT" behind "rejected ". The administrator wrote TEXT. The usual texts and those of the
-// default configuration are known.
-func eximReject(b []byte, hard bool) Kind {
-	stage := b[:blank(b)]
+// classifyEximRejection returns the event kind for "STAGE ...: TEXT", which follows "rejected ". The administrator
+// chooses TEXT, so only common texts and those of the default configuration are recognized.
+func classifyEximRejection(b []byte, permanent bool) Kind {
+	stage := b[:wordLen(b)]
 	if i := bytes.IndexByte(stage, ':'); i >= 0 {
 		stage = stage[:i]
 	}
-	text := behindEcho(b)
-	if has(b, "RCPT ") {
-		text = behindEcho(b[len("RCPT "):])
+	text := textAfterEcho(b)
+	if hasPrefix(b, "RCPT ") {
+		text = textAfterEcho(b[len("RCPT "):])
 	}
-	k := eximText(text, hard)
+	k := classifyEximACLText(text, permanent)
 	switch string(stage) {
 	case "DATA", "after", "by", "during":
 		if k == UnknownRecipient || k == RelayDenied {
 			return Other
 		}
-		if hard && aboutSpam(text) {
+		if permanent && mentionsSpam(text) {
 			return SpamReject
 		}
 	}
 	if k != None {
 		return k
 	}
-	if hard {
+	if permanent {
 		switch string(stage) {
 		case "EHLO", "HELO":
 			return HeloReject
@@ -243,8 +247,8 @@ func eximReject(b []byte, hard bool) Kind {
 	return Other
 }
 
-// behindEcho skips "<echo>: " or everything up to the first ": ".
-func behindEcho(b []byte) []byte {
+// textAfterEcho returns the text after "<client input>: ", or else after the first ": ".
+func textAfterEcho(b []byte) []byte {
 	if i := bytes.IndexByte(b[:min(len(b), 32)], '<'); i >= 0 && (i == 0 || b[i-1] == ' ') {
 		if t, ok := skipEcho(b[i:]); ok {
 			return t
@@ -257,54 +261,55 @@ func behindEcho(b []byte) []byte {
 	return nil
 }
 
-// What the texts of access lists are about, in the words that administrators use.
+// These are the phrases that administrators commonly use in ACL rejection texts, by category.
 var (
-	limitWords    = []string{"ratelimit", "rate limit", "too many connections"}
-	greylistWords = []string{"greylist", "graylist", "grey-list"}
-	calloutReply  = []string{"smtp error from remote mail server after rcpt to:<", "response to \"rcpt to:<"}
-	ourFaultWords = []string{"callout", "may be blacklisted"} // cPanel says the last of the recipient's domain
-	routeWords    = []string{"unrouteable address", "unrouteable mail"}
-	relayWords    = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
+	rateLimitPhrases    = []string{"ratelimit", "rate limit", "too many connections"}
+	greylistPhrases     = []string{"greylist", "graylist", "grey-list"}
+	calloutReplyPhrases = []string{"smtp error from remote mail server after rcpt to:<", "response to \"rcpt to:<"}
+	localErrorPhrases   = []string{"callout", "may be blacklisted"} // cPanel uses the second phrase for the recipient's domain
+	unrouteablePhrases  = []string{"unrouteable address", "unrouteable mail"}
+	relayDeniedPhrases  = []string{"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied", "relaying not permitted",
 		"relay attempt", "smtp auth is required"}
-	listedWords = []string{"listed at ", "listed in ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl", "email blocked by ", "spamhaus"}
-	rdnsWords   = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
+	dnsblListedPhrases = []string{"listed at ", "listed in ", "black list", "blacklist", "blocklist", "in an rbl", "dnsbl", "email blocked by ", "spamhaus"}
+	rdnsPhrases        = []string{"reverse dns", "host lookup failed", "reverse lookup", "no ptr", "rdns"}
 )
 
-// eximText says what the text of an access list is about; None if it is not known. A temporary refusal is greylisting, a
-// limit, or our own fault.
-func eximText(text []byte, hard bool) Kind {
+// classifyEximACLText returns the event kind for an ACL's rejection text, or None if it is not recognized. A temporary
+// rejection is treated as greylisting, a rate limit or a local error.
+func classifyEximACLText(text []byte, permanent bool) Kind {
 	text = text[:min(len(text), 512)]
 	switch {
-	case has(text, "Unrouteable address"), has(text, "Unknown user"), has(text, "No Such User Here"): // the most common ones
-		if hard {
+	// Check the most common texts first.
+	case hasPrefix(text, "Unrouteable address"), hasPrefix(text, "Unknown user"), hasPrefix(text, "No Such User Here"):
+		if permanent {
 			return UnknownRecipient
 		}
 		return Other
-	case containsFold(text, limitWords...):
+	case containsFold(text, rateLimitPhrases...):
 		return RateLimit
-	case !hard:
-		if containsFold(text, greylistWords...) {
+	case !permanent:
+		if containsFold(text, greylistPhrases...) {
 			return Greylisted
 		}
 		return Other
-	case has(text, "Previous (cached) callout verification failure"): // the same guess once more
+	case hasPrefix(text, "Previous (cached) callout verification failure"): // the client retried a recipient that was already rejected
 		return UnknownRecipient
-	case containsFold(text, calloutReply...):
-		if noMailboxThere(text) {
+	case containsFold(text, calloutReplyPhrases...):
+		if calloutFoundNoMailbox(text) {
 			return UnknownRecipient
 		}
 		return Other
-	case containsFold(text, ourFaultWords...), ourFault(text) && len(text) > 0:
+	case containsFold(text, localErrorPhrases...), isLocalError(text) && len(text) > 0:
 		return Other
-	case containsFold(text, routeWords...), noSuchRecipient(text, true):
+	case containsFold(text, unrouteablePhrases...), mentionsUnknownRecipient(text, true):
 		return UnknownRecipient
-	case containsFold(text, relayWords...):
+	case containsFold(text, relayDeniedPhrases...):
 		return RelayDenied
-	case containsFold(text, listedWords...):
-		return listing(text)
+	case containsFold(text, dnsblListedPhrases...):
+		return classifyDNSBLReply(text)
 	case containsFold(text, "sender verif"):
 		return SenderReject
-	case containsFold(text, rdnsWords...):
+	case containsFold(text, rdnsPhrases...):
 		return NoRDNS
 	case containsFold(text, "greylist"):
 		return Greylisted
@@ -312,53 +317,54 @@ func eximText(text []byte, hard bool) Kind {
 	return None
 }
 
-// noMailboxThere reads what a host behind this one said of a recipient: "... after RCPT TO:<R>: 550 5.1.1 ..." or
-// `response to "RCPT TO:<R>" from H [A] was: 550 5.1.1 ...`. R is the client's, who can only hide its own guess.
-func noMailboxThere(text []byte) bool {
-	_, said, ok := bytes.Cut(text, []byte(" was: "))
+// calloutFoundNoMailbox reports whether a backend's callout reply means that the recipient does not exist. The text is
+// "... after RCPT TO:<R>: 550 5.1.1 ..." or `response to "RCPT TO:<R>" from H [A] was: 550 5.1.1 ...`. The client
+// controls R, but can use it only to hide its own attempt.
+func calloutFoundNoMailbox(text []byte) bool {
+	_, remoteReply, ok := bytes.Cut(text, []byte(" was: "))
 	if !ok {
-		_, said, ok = bytes.Cut(text, []byte(">: "))
+		_, remoteReply, ok = bytes.Cut(text, []byte(">: "))
 	}
-	return ok && saysNoSuchRecipient(said)
+	return ok && isUnknownRecipientReply(remoteReply)
 }
 
-// authFailed reads "[H=]HOSTTEXT: 535 Incorrect authentication data[ (set_id=U)]".
-func (p *exim) authFailed(b []byte, e *Event) bool {
-	b, _ = cut(b, "H=")
-	b, ok := p.hostText(b, e)
+// parseAuthFailure parses "[H=]HOSTTEXT: 535 Incorrect authentication data[ (set_id=U)]".
+func (p *eximParser) parseAuthFailure(b []byte, e *Event) bool {
+	b, _ = cutPrefix(b, "H=")
+	b, ok := p.parseHostText(b, e)
 	if !ok {
 		return false
 	}
-	// " I=[LOCAL]:PORT U=ident: ". Ident is the client's.
-	if c, ok := cut(b, " I="); ok {
+	// The host may be followed by " I=[LOCAL]:PORT U=ident: ", where ident is client-controlled.
+	if c, ok := cutPrefix(b, " I="); ok {
 		if i := bytes.IndexByte(c, ' '); i > 0 {
-			e.Submission = submissionPort(c[:i])
+			e.Submission = isSubmissionPort(c[:i])
 		}
 	}
-	if b, ok = cut(b, ": "); !ok {
+	if b, ok = cutPrefix(b, ": "); !ok {
 		if _, b, ok = bytes.Cut(b, []byte(": ")); !ok {
 			return false
 		}
 	}
 	e.Kind = Other
-	c, usual := cut(b, "535 Incorrect authentication data")
+	c, standard := cutPrefix(b, "535 Incorrect authentication data")
 	switch {
-	case usual:
-		if containsFold(c, "temporary", "internal error") { // the usual words have nothing else that ourAuthFault looks for
+	case standard:
+		if containsFold(c, "temporary", "internal error") { // the only backend errors possible here
 			return true
 		}
-	case !has(b, "5") || ourAuthFault(b[min(4, len(b)):]):
-		return true // 435 Unable to authenticate at present
-	case has(b, "501 "):
-		// No password was tried: "501 Authentication cancelled", "501 Invalid base64 data".
-		if has(b, "501 Invalid base64") {
+	case !hasPrefix(b, "5") || isAuthBackendError(b[min(4, len(b)):]):
+		return true // for example "435 Unable to authenticate at present"
+	case hasPrefix(b, "501 "):
+		// No password was checked for "501 Authentication cancelled" or "501 Invalid base64 data".
+		if hasPrefix(b, "501 Invalid base64") {
 			e.Kind = ProtocolError
 		}
 		return true
 	}
 	e.Kind = AuthFailure
 	i := bytes.IndexByte(c, '(')
-	if i >= 0 && !has(c[i:], "(set_id=") {
+	if i >= 0 && !hasPrefix(c[i:], "(set_id=") {
 		i = bytes.Index(c, []byte("(set_id="))
 	}
 	if i >= 0 && c[len(c)-1] == ')' {
@@ -367,20 +373,20 @@ func (p *exim) authFailed(b []byte, e *Event) bool {
 	return true
 }
 
-// scanned reads "S H=HOSTTEXT P=proto [temporarily ]rejected by local_scan(): TEXT".
-func (p *exim) scanned(b []byte, e *Event) bool {
-	b, ok := fromHost(b[eximSender(b):])
+// parseLocalScanRejection parses "S H=HOSTTEXT P=proto [temporarily ]rejected by local_scan(): TEXT".
+func (p *eximParser) parseLocalScanRejection(b []byte, e *Event) bool {
+	b, ok := cutHostField(b[eximSenderLen(b):])
 	if !ok {
 		return false
 	}
-	if b, ok = p.hostText(b, e); !ok {
+	if b, ok = p.parseHostText(b, e); !ok {
 		return false
 	}
-	b, _, login := eximFields(b, e)
+	b, _, login := skipEximFields(b, e)
 	e.Kind = Other
-	c, hard, ok := eximRejected(b)
-	if hard && !login {
-		e.Kind = eximReject(c, true)
+	c, permanent, ok := cutEximRejected(b)
+	if permanent && !login {
+		e.Kind = classifyEximRejection(c, true)
 	}
-	return ok && has(c, "by local_scan()")
+	return ok && hasPrefix(c, "by local_scan()")
 }

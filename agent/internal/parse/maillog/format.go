@@ -10,60 +10,62 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
-// formats reads the lines of programs that have no reader here, by the patterns of package format.
-type formats struct {
-	*shared
-	set      *format.Set
-	sessions pending // what the program calls a session -> client
-	found    format.Found
-	all      format.Lines      // {time} patterns of all formats, for a log that is said to have one of them
-	misfits  map[string][2]int // by format: lines that begin like a pattern and do not fit, and events
+// formatParser uses the patterns of package format to parse the lines of programs that have no built-in parser.
+type formatParser struct {
+	*commonState
+	set          *format.Set
+	sessions     pendingTable // maps the program's session ID to the client
+	match        format.Match
+	timePatterns format.Patterns   // {time} patterns of all formats, for logs whose MTA is set to Format
+	matchCounts  map[string][2]int // per format: number of prefix-only matches and of full matches
 }
 
-// FormatKinds are the kinds of event that a format may have, and their numbers for package format.
-func FormatKinds(name string) (number uint8, ok bool) {
+// FormatKindNumber returns the number of the named event kind, if formats may use that kind. It is a format.KindLookup.
+func FormatKindNumber(name string) (number uint8, ok bool) {
 	k, ok := ParseKind(name)
 	return uint8(k), ok && k > None && k < Trap
 }
 
-// ownForm reads the line of a program that writes a log of its own, by one of these patterns. It is false if there is no time in front.
-func (r *headers) ownForm(b []byte, lines format.Lines, h *header) bool {
-	if b = h.trim(b); len(b) == 0 {
+// parseCustomHeader parses the timestamp of a line in a program's own log file and attaches the patterns to h. It
+// returns false if the line does not start with a timestamp.
+func (r *headerParser) parseCustomHeader(b []byte, lines format.Patterns, h *header) bool {
+	if b = h.trimLineEnd(b); len(b) == 0 {
 		return false
 	}
-	n := r.anyStamp(b, h)
+	n := r.scanTimestamp(b, h)
 	if n == 0 || n >= len(b)-1 || b[n] != ' ' {
 		return false
 	}
-	h.mta, h.lines, h.msg, h.count = Format, lines, b[n+1:], 1
+	h.mta, h.patterns, h.msg, h.count = Format, lines, b[n+1:], 1
 	return true
 }
 
-// anyStamp reads the time that a line begins with, and returns how long it is; 0 if there is none. It may be in brackets.
-func (r *headers) anyStamp(b []byte, h *header) int {
+// scanTimestamp parses the optionally bracketed timestamp at the start of b and returns its length, or 0 if there is
+// none.
+func (r *headerParser) scanTimestamp(b []byte, h *header) int {
 	if b[0] != '[' {
-		return r.plainStamp(b, h)
+		return r.scanBareTimestamp(b, h)
 	}
-	n := r.plainStamp(b[1:], h)
+	n := r.scanBareTimestamp(b[1:], h)
 	if n == 0 || n+1 >= len(b) || b[n+1] != ']' {
 		return 0
 	}
 	return n + 2
 }
 
-// plainStamp reads "Mmm dd HH:MM:SS", or a date and a time with a fraction and a zone. The date may be 2026-03-02, 2026/03/02, 02/Mar/2026 or
-// 02-Mar-2026. Between the two stands a T, a blank or a colon.
-func (r *headers) plainStamp(b []byte, h *header) int {
-	if len(b) > 15 && monthOf(b) != 0 && shaped(b[6:], " 00:00:00") {
-		h.kind, h.stamp = stampBSD, b[:15]
+// scanBareTimestamp parses "Mmm dd HH:MM:SS", or a date and time with an optional fraction and zone. The date may be
+// 2026-03-02, 2026/03/02, 02/Mar/2026 or 02-Mar-2026. A T, a space or a colon separates it from the time.
+func (r *headerParser) scanBareTimestamp(b []byte, h *header) int {
+	if len(b) > 15 && parseMonth(b) != 0 && matchesLayout(b[6:], " 00:00:00") {
+		h.timestampKind, h.timestamp = timestampBSD, b[:15]
 		return 15
 	}
-	s, n := r.record.stamp[:0], 10
+	s, n := r.journal.timestampBuf[:0], 10
 	switch {
-	case shaped(b, "0000-00-00"), shaped(b, "0000/00/00"):
+	case matchesLayout(b, "0000-00-00"), matchesLayout(b, "0000/00/00"):
 		s = append(s, b[:10]...)
-	case shaped(b, "00/aaa/0000"), shaped(b, "00-aaa-0000"):
-		month := monthOf(b[3:])
+	case matchesLayout(b, "00/aaa/0000"), matchesLayout(b, "00-aaa-0000"):
+		month := parseMonth(b[3:])
 		s, n = append(s, b[7], b[8], b[9], b[10], '-', '0'+byte(month/10), '0'+byte(month%10), '-', b[0], b[1]), 11
 	default:
 		return 0
@@ -74,35 +76,35 @@ func (r *headers) plainStamp(b []byte, h *header) int {
 	s[4], s[7] = '-', '-'
 	s = append(append(s, 'T'), b[n+1:n+9]...)
 	n += 9
-	for ; n < len(b) && len(s) < 26 && (b[n] == '.' || b[n] == ',' || isDigit(b[n])); n++ { // Java and Python write a comma
+	for ; n < len(b) && len(s) < 26 && (b[n] == '.' || b[n] == ',' || isDigit(b[n])); n++ { // Java and Python use a decimal comma
 		s = append(s, b[n])
 		if b[n] == ',' {
 			s[len(s)-1] = '.'
 		}
 	}
-	if zone := zoneLen(b[n:]); zone > 0 {
+	if zone := timeZoneLen(b[n:]); zone > 0 {
 		s, n = append(s, bytes.TrimPrefix(b[n:n+zone], []byte(" "))...), n+zone
-	} else if has(b[n:], " UTC") {
+	} else if hasPrefix(b[n:], " UTC") {
 		s, n = append(s, 'Z'), n+len(" UTC")
-	} else if len(b) > n+6 && b[n+6] == ']' && shaped(b[n+2:], "0000") { // [... +0000]
+	} else if len(b) > n+6 && b[n+6] == ']' && matchesLayout(b[n+2:], "0000") { // the zone ends a bracketed timestamp, as in [... +0000]
 		s, n = append(s, b[n+1:n+6]...), n+6
 	}
-	h.kind, h.stamp = stampISO, s
+	h.timestampKind, h.timestamp = timestampISO, s
 	return n
 }
 
-// parse makes an event of a line.
-func (p *formats) parse(h *header, s *stream, e *Event) bool {
-	// Loggers tear a long line in two, and the second half is a client's text.
-	if torn := s.torn; torn {
-		s.torn = len(h.msg) > whole
+// parse matches a line against the user-defined patterns and fills e.
+func (p *formatParser) parse(h *header, s *logStream, e *Event) bool {
+	// Loggers split long lines, and the second part may begin with client-controlled text.
+	if wasSplit := s.maybeSplit; wasSplit {
+		s.maybeSplit = len(h.msg) > maxUntruncatedLen
 		return false
 	}
-	s.torn = len(h.msg) > whole
-	f := &p.found
-	if !h.lines.Read(h.msg, f) {
-		if f.Format != "" && !s.torn { // the end of a long line is not read
-			p.note(f.Format, 0)
+	s.maybeSplit = len(h.msg) > maxUntruncatedLen
+	f := &p.match
+	if !h.patterns.Match(h.msg, f) {
+		if f.Format != "" && !s.maybeSplit { // a possibly truncated line does not count as a mismatch
+			p.countLine(f.Format, 0)
 		}
 		return false
 	}
@@ -111,30 +113,30 @@ func (p *formats) parse(h *header, s *stream, e *Event) bool {
 		key = p.queueKey(f.Session)
 	}
 	if f.IP != nil {
-		a, ok := sessionAddr(f.IP)
+		a, ok := parseMaybeBracketedAddr(f.IP)
 		if !ok {
-			p.note(f.Format, 0)
+			p.countLine(f.Format, 0)
 			return false
 		}
 		e.Source = a
 		if key != 0 {
 			p.sessions.add(key, a, e.Time.Unix(), false)
 		}
-	} else if w := p.sessions.look(key, e.Time.Unix()); w != nil {
+	} else if w := p.sessions.getUnexpired(key, e.Time.Unix()); w != nil {
 		e.Source = w.source()
 	} else {
-		return false // the beginning of the session was not seen
+		return false // the start of the session was not seen
 	}
-	p.note(f.Format, 1)
+	p.countLine(f.Format, 1)
 	e.Kind = Kind(f.Kind)
-	p.details(f, e)
+	p.setEventUser(f, e)
 	return e.Kind != None
 }
 
-// details notes whom an event is about.
-func (p *formats) details(f *format.Found, e *Event) {
-	from, to := bare(f.From), bare(f.To)
-	answers := f.From != nil && automatic(from)
+// setEventUser copies the login, sender or recipient from the match into e, and checks for a spamtrap.
+func (p *formatParser) setEventUser(f *format.Match, e *Event) {
+	from, to := trimAngleBrackets(f.From), trimAngleBrackets(f.To)
+	automated := f.From != nil && isAutomatedSender(from)
 	switch e.Kind {
 	case AuthFailure, AuthSuccess:
 		if len(f.Login) > 0 {
@@ -142,80 +144,83 @@ func (p *formats) details(f *format.Found, e *Event) {
 		}
 		return
 	case UnknownRecipient:
-		e.User, e.Automatic = p.recipientHash(to), answers
+		e.User, e.Automatic = p.recipientHash(to), automated
 	case RelayDenied:
 		if len(to) > 0 {
-			e.User = p.relayedHash(to, lastAt(to))
+			e.User = p.relayRecipientHash(to, lastAtSign(to))
 		}
 	case Delivered:
-		e.User = p.senderHash(from)
+		e.User = p.senderDomainHash(from)
 	}
-	if !answers && len(to) > 0 && p.traps.match(to) {
+	if !automated && len(to) > 0 && p.traps.match(to) {
 		e.Kind, e.User = Trap, 0
 	}
 }
 
-func (p *formats) note(name string, event int) {
-	n := p.misfits[name]
+func (p *formatParser) countLine(name string, event int) {
+	n := p.matchCounts[name]
 	n[event]++
-	p.misfits[name] = n
+	p.matchCounts[name] = n
 }
 
-// misfitLeast is how many lines must begin like a pattern and not fit before anybody is told.
-const misfitLeast = 20
+// minMismatches is the number of lines that must match only a pattern's prefix before the format is reported as
+// mismatched.
+const minMismatches = 20
 
-// Misfits names the formats of which most lines do not fit, although they begin like its patterns. The program may have another version.
+// MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the
+// format was written for another version of the program.
 func (p *Parser) Misfits() (names []string) {
-	for name, n := range p.formats.misfits {
-		if n[0] >= misfitLeast && n[0] > n[1] {
+	for name, n := range p.formats.matchCounts {
+		if n[0] >= minMismatches && n[0] > n[1] {
 			names = append(names, name)
 		}
 	}
 	return slices.Sorted(slices.Values(names))
 }
 
-// ReadFormat reads the text of a format's file and tries its samples. With faults the format is of no use.
-func ReadFormat(name, text string) (*format.Format, []*format.Fault) {
-	f, faults := format.Read(name, text, FormatKinds)
-	if len(faults) > 0 {
-		return f, faults
+// ReadFormat parses the text of a format file and verifies its samples. The format must not be used if any errors are
+// returned.
+func ReadFormat(name, text string) (*format.Format, []*format.LineError) {
+	f, errs := format.Read(name, text, FormatKindNumber)
+	if len(errs) > 0 {
+		return f, errs
 	}
-	fault := func(line int, help, text string, a ...any) {
-		faults = append(faults, &format.Fault{Line: line, Text: fmt.Sprintf(text, a...), Hint: help})
+	addError := func(line int, help, text string, a ...any) {
+		errs = append(errs, &format.LineError{Line: line, Text: fmt.Sprintf(text, a...), Hint: help})
 	}
 	for _, tag := range f.Tags() {
-		if m := mtaOf([]byte(tag)); m != Auto {
-			fault(1, "formats are for programs that mxshield does not know", "the lines of %s are read already", tag)
+		if m := mtaForTag([]byte(tag)); m != Auto {
+			addError(1, "formats are for programs that mxshield does not know", "the lines of %s are read already", tag)
 		}
 	}
 	p := New(Options{Formats: format.NewSet([]*format.Format{f}), MTA: Format})
-	var tried []format.Found
+	var matches []format.Match
 	ref := time.Now()
 	for _, s := range f.Samples {
 		var e Event
-		p.formats.found = format.Found{}
+		p.formats.match = format.Match{}
 		got := "none"
 		if p.Parse([]byte(s.Line), ref, &e) {
 			got = e.Kind.String() + " " + e.Source.String()
 		}
-		tried = append(tried, p.formats.found)
+		matches = append(matches, p.formats.match)
 		switch {
-		case s.Means == "":
-			fault(s.Number, "if that is right, write on the next line:  \t= "+got, "this is neither a pattern nor a sample with its meaning; as a sample it means %s", got)
-		case s.Means != got:
-			fault(s.Number, "correct the pattern, or what stands below the sample", "the sample means %s, and %s stands below it", got, s.Means)
+		case s.Want == "":
+			addError(s.Number, "if that is right, write on the next line:  \t= "+got, "this is neither a pattern nor a sample with its meaning; as a sample it means %s", got)
+		case s.Want != got:
+			addError(s.Number, "correct the pattern, or what stands below the sample", "the sample means %s, and %s stands below it", got, s.Want)
 		}
 	}
-	if len(faults) == 0 {
-		faults = f.Untried(tried)
+	if len(errs) == 0 {
+		errs = f.CheckCoverage(matches)
 	}
-	return f, faults
+	return f, errs
 }
 
-// ownLog returns the patterns for the log of an input, if it is one that a program writes itself.
-func (p *Parser) ownLog(input string, mta MTA) format.Lines {
-	if lines := p.formats.set.OfLog(strings.TrimPrefix(input, "file:")); lines != nil || mta != Format {
+// patternsForInput returns the {time} patterns for an input that is a program's own log file, or nil.
+func (p *Parser) patternsForInput(input string, mta MTA) format.Patterns {
+	if lines := p.formats.set.ForLog(strings.TrimPrefix(input, "file:")); lines != nil || mta != Format {
 		return lines
 	}
-	return p.formats.all
+	return p.formats.timePatterns
 }

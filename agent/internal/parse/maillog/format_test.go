@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// gatewayFormat is the example of package format and of the manual.
+// gatewayFormat is the example format from package format and the manual.
 const gatewayFormat = `read /var/log/gateway.log
 
 unknown_recipient {time} refused {ip}: no such user {recipient}
@@ -27,14 +27,14 @@ auth_failure      {time} login failed for {login} from {ip}
 
 func mustFormat(t testing.TB, name, text string) *format.Format {
 	t.Helper()
-	f, faults := ReadFormat(name, text)
-	for _, f := range faults {
+	f, errs := ReadFormat(name, text)
+	for _, f := range errs {
 		t.Errorf("%s, line %d: %s (%s)", name, f.Line, f.Text, f.Hint)
 	}
 	return f
 }
 
-// allFormats are the shipped ones and the example.
+// allFormats returns the built-in formats and gatewayFormat.
 func allFormats(t testing.TB) *format.Set {
 	t.Helper()
 	list := []*format.Format{mustFormat(t, "gateway", gatewayFormat)}
@@ -44,8 +44,9 @@ func allFormats(t testing.TB) *format.Set {
 	return format.NewSet(list)
 }
 
-// TestFormatBlamesNobodyElse: whatever a client writes into a line, and wherever a logger tears it, only the client itself can be blamed.
-func TestFormatBlamesNobodyElse(t *testing.T) {
+// TestFormatRejectsForgedClientAddress checks that an event's source is always the real client, for any client input
+// and wherever a logger splits the line.
+func TestFormatRejectsForgedClientAddress(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -59,7 +60,7 @@ func TestFormatBlamesNobodyElse(t *testing.T) {
 			return strings.NewReplacer("IP", client, "TEXT", strings.ReplaceAll(s, "\n", "#012")).Replace(form)
 		}
 	}
-	writers := []func(string) string{
+	generators := []func(string) string{
 		raw("2026-03-02 10:00:00 refused IP: no such user TEXT"),
 		raw("2026-03-02 10:00:00 login failed for TEXT from IP"),
 		func(s string) string {
@@ -90,11 +91,11 @@ func TestFormatBlamesNobodyElse(t *testing.T) {
 		for range r.IntN(9) {
 			text.WriteString(pieces[r.IntN(len(pieces))])
 		}
-		i := r.IntN(len(writers))
-		line := writers[i](text.String())
+		i := r.IntN(len(generators))
+		line := generators[i](text.String())
 		p.Switch([]string{"file:/var/log/gateway.log", "file:/var/log/gateway.log", "file:/var/log/stalwart/stalwart.log.2026-03-02", "journal:maddy.service", "journal:maddy.service", "journal:maddy.service"}[i], Auto)
 		halves := []string{line}
-		if cut := tear(line, r); cut > 0 {
+		if cut := pickSplitOffset(line, r); cut > 0 {
 			halves = []string{line[:cut], line[cut:]}
 			if i > 2 {
 				halves[1] = "Mar  2 10:00:00 mx1 maddy[7]: " + halves[1]
@@ -106,7 +107,7 @@ func TestFormatBlamesNobodyElse(t *testing.T) {
 				continue
 			}
 			if events++; e.Source != netip.MustParseAddr(client) {
-				t.Fatalf("%s is blamed for\n%q", e.Source, line)
+				t.Fatalf("got forged source %s for\n%q", e.Source, line)
 			}
 		}
 	}
@@ -115,29 +116,29 @@ func TestFormatBlamesNobodyElse(t *testing.T) {
 	}
 }
 
-// tear returns where a logger tears or cuts a line, which is never in front of byte 1000; 0 if it does not. The client knows where: in front of a
-// forged line, or behind a forged address.
-func tear(line string, r *rand.Rand) int {
-	var places []int
-	for _, mark := range []string{"2026-03-02 10:00:00 login", "refused 198", "smtp: accepted", "198.51.100.9"} {
+// pickSplitOffset returns an offset of at least 1000 at which a logger splits or truncates the line, or 0 for none. It
+// picks the offsets that an attacker would aim for: before a forged line or after a forged address.
+func pickSplitOffset(line string, r *rand.Rand) int {
+	var offsets []int
+	for _, marker := range []string{"2026-03-02 10:00:00 login", "refused 198", "smtp: accepted", "198.51.100.9"} {
 		for i := 1000; i < len(line); i++ {
-			if strings.HasPrefix(line[i:], mark) {
-				if mark[0] == '1' {
-					i += len(mark)
+			if strings.HasPrefix(line[i:], marker) {
+				if marker[0] == '1' {
+					i += len(marker)
 				}
-				places = append(places, i)
+				offsets = append(offsets, i)
 			}
 		}
 	}
-	if len(places) == 0 || r.IntN(4) == 0 {
+	if len(offsets) == 0 || r.IntN(4) == 0 {
 		return 0
 	}
-	return places[r.IntN(len(places))]
+	return offsets[r.IntN(len(offsets))]
 }
 
-// TestFormatFaults: a wrong file is named with its line, and the hint says what to do. Package format
-// tests the faults that it finds without parsing the samples.
-func TestFormatFaults(t *testing.T) {
+// TestReadFormatReportsSampleErrors checks the line number and text of errors that are found by parsing the samples.
+// Package format tests the other errors.
+func TestReadFormatReportsSampleErrors(t *testing.T) {
 	const read = "read /var/log/x.log\n"
 	for text, want := range map[string]string{
 		read + "auth_failure {time} no {ip}":                                                                                       "2: no sample fits this pattern",
@@ -147,9 +148,9 @@ func TestFormatFaults(t *testing.T) {
 		read + `auth_failure {time} "{login}" {ip} {text}` + "\n2026-03-02 10:00:00 \"x\" 192.0.2.1 y\n\t= auth_failure 192.0.2.1": "2: a client's text stands in quotes in front of the address, and no sample shows",
 		"auth_failure postfix/smtpd: no {ip}\nMar  2 10:00:00 mx1 postfix/smtpd[1]: no 192.0.2.1\n\t= auth_failure 192.0.2.1":      "the lines of postfix/smtpd are read already",
 	} {
-		_, faults := ReadFormat("x", text)
+		_, errs := ReadFormat("x", text)
 		var got []string
-		for _, f := range faults {
+		for _, f := range errs {
 			got = append(got, fmt.Sprintf("%d: %s", f.Line, f.Text))
 		}
 		if !strings.Contains(strings.Join(got, "\n"), want) {
@@ -158,17 +159,16 @@ func TestFormatFaults(t *testing.T) {
 	}
 }
 
-// TestFormatTimes: programs write the time in many ways.
-func TestFormatTimes(t *testing.T) {
+func TestFormatParsesTimestampLayouts(t *testing.T) {
 	want := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
 	p := New(Options{Formats: allFormats(t), MTA: Format})
-	for _, stamp := range []string{
+	for _, timestamp := range []string{
 		"2026-03-02 10:00:00", "2026-03-02T10:00:00Z", "2026-03-02T11:00:00.000+01:00", "2026-03-02 10:00:00.000000", "2026-03-02 10:00:00,000", "2026-03-02 11:00:00 +0100",
 		"2026/03/02 10:00:00", "[02/Mar/2026 10:00:00]", "02/Mar/2026:11:00:00 +0100", "[02/Mar/2026:11:00:00 +0100]", "[02-Mar-2026 10:00:00 UTC]", "Mar  2 10:00:00",
 	} {
 		var e Event
-		if !p.Parse([]byte(stamp+" login failed for x from 192.0.2.1"), want.Add(time.Hour), &e) || !e.Time.Equal(want) {
-			t.Errorf("%s: %+v", stamp, e)
+		if !p.Parse([]byte(timestamp+" login failed for x from 192.0.2.1"), want.Add(time.Hour), &e) || !e.Time.Equal(want) {
+			t.Errorf("%s: %+v", timestamp, e)
 		}
 	}
 	for _, line := range []string{"", "[", "[]", "2026-03-02", "2026-03-02 10:00:00", "[2026-03-02 10:00:00", "02/Xxx/2026 10:00:00 login failed for x from 192.0.2.1", "login failed for x from 192.0.2.1"} {
@@ -179,13 +179,13 @@ func TestFormatTimes(t *testing.T) {
 	}
 }
 
-// TestMisfits: another version of the program may write other lines, and that is noticed.
-func TestMisfits(t *testing.T) {
+// TestMismatchedFormatIsReported simulates a program version whose lines no longer match the patterns.
+func TestMismatchedFormatIsReported(t *testing.T) {
 	p := New(Options{Formats: allFormats(t), MTA: Format})
 	var e Event
-	for range misfitLeast {
+	for range minMismatches {
 		if names := p.Misfits(); len(names) > 0 {
-			t.Fatalf("%s too early", names)
+			t.Fatalf("%s reported as mismatched too early", names)
 		}
 		p.Parse([]byte("2026-03-02 10:00:00 login failed for x, who came from far away"), time.Now(), &e)
 	}

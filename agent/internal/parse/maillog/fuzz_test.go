@@ -11,9 +11,9 @@ import (
 	"unicode/utf8"
 )
 
-// The second opinion: the same trusted places of a line, written down once more as anchored expressions. It shares no
-// code with the parser. Every expression starts at the beginning of the message and reaches the address through words
-// of Postfix only; the first group is the address.
+// These regular expressions are an independent reference for the trusted positions in a Postfix line, and share no code
+// with the parser. Each is anchored at the start of the message and matches only Postfix's own text up to the address,
+// which is the first group.
 const (
 	hostRE   = `[A-Za-z0-9._-]{1,255}\[([0-9A-Fa-f:.]{2,45})(?:%[^\]]+)?\](?::[0-9]+)?`
 	screenRE = `\[([0-9A-Fa-f:.]{2,45})(?:%[^\]]+)?\](?::[0-9]+)?`
@@ -21,8 +21,8 @@ const (
 	stageRE  = `[A-Z-]+(?: \([^)]*\))?`
 )
 
-var slots = map[string][]*regexp.Regexp{
-	"smtpd": compile(
+var postfixAddrPatterns = map[string][]*regexp.Regexp{
+	"smtpd": compileAnchored(
 		`(?:connect|disconnect) from `+hostRE+`(?: |$)`,
 		`(?:`+queueRE+`)?(?:lost connection|timeout|too many errors) after `+stageRE+` from `+hostRE+` *$`,
 		`(?:improper command pipelining|bare <LF> received) after `+stageRE+` from `+hostRE+`(?::| *$)`,
@@ -41,22 +41,22 @@ var slots = map[string][]*regexp.Regexp{
 		`warning: `+queueRE+`(?:malformed BDAT command syntax|null BDAT request|too much BDAT content).*?from `+hostRE+`(?::| *$)`,
 		`warning: (?:bad|reject:) ETRN .* from `+hostRE+`$`,
 	),
-	"postscreen": compile(
+	"postscreen": compileAnchored(
 		`(?:NOQUEUE: )?(?:CONNECT from|DISCONNECT|PASS NEW|PASS OLD|WHITELISTED|ALLOWLISTED|BLACKLISTED|DENYLISTED|WHITELIST VETO|ALLOWLIST VETO) `+screenRE,
 		`(?:NOQUEUE: )?(?:PREGREET|HANGUP after|DNSBL rank) .{0,24}? (?:from|for) `+screenRE,
 		`(?:NOQUEUE: )?(?:BARE NEWLINE|COMMAND [A-Z]+ LIMIT|COMMAND PIPELINING|NON-SMTP COMMAND|DATA without valid RCPT|BDAT without valid RCPT) from `+screenRE,
 		`(?:NOQUEUE: )?reject: [A-Za-z]+ from `+screenRE+`: `,
 	),
-	"cleanup": compile(
+	"cleanup": compileAnchored(
 		queueRE+`milter-reject: [A-Z-]+ from `+hostRE+`: `,
 		queueRE+`reject: (?:header|body|mime-header|nested-header) ?.* from `+hostRE+`; from=<`,
 	),
 }
 
-// solarisID stands between tag and message there.
+// solarisID matches the ID that Solaris inserts between the tag and the message.
 var solarisID = regexp.MustCompile(`^\[ID [0-9]{1,10} [A-Za-z0-9.]{0,24}\] `)
 
-func compile(res ...string) []*regexp.Regexp {
+func compileAnchored(res ...string) []*regexp.Regexp {
 	var out []*regexp.Regexp
 	for _, r := range res {
 		out = append(out, regexp.MustCompile(`(?s)^`+r))
@@ -64,9 +64,9 @@ func compile(res ...string) []*regexp.Regexp {
 	return out
 }
 
-// trusted returns the addresses that stand in a trusted place of the message.
-func trusted(daemon, msg string) (found []netip.Addr) {
-	for _, re := range slots[daemon] {
+// trustedAddrs returns the addresses that appear in a trusted position of the message.
+func trustedAddrs(daemon, msg string) (found []netip.Addr) {
+	for _, re := range postfixAddrPatterns[daemon] {
 		m := re.FindStringSubmatch(msg)
 		if m == nil {
 			continue
@@ -87,58 +87,59 @@ func trusted(daemon, msg string) (found []netip.Addr) {
 
 func checkMessage(t *testing.T, daemon, msg string) {
 	if strings.HasPrefix(msg, "message repeated ") {
-		return // the corpus has those
+		return // repeated messages are covered by the corpus
 	}
 	line := []byte("Mar  2 10:00:00 mx postfix/" + daemon + "[1]: " + msg)
 	p := New(Options{MaxPending: 8, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	var e Event
 	ok := p.Parse(line, corpusRef, &e)
 	var o Outgoing
-	if told := p.Outgoing(&o); told && o.Writer == ByLogin && !strings.HasSuffix(msg, " sasl_username="+string(o.Name)) && !strings.Contains(msg, " sasl_sender=") {
-		t.Errorf("%s was refused, but has not logged in: %q", o.Name, msg)
+	if hasOutgoing := p.Outgoing(&o); hasOutgoing && o.Writer == ByLogin && !strings.HasSuffix(msg, " sasl_username="+string(o.Name)) && !strings.Contains(msg, " sasl_sender=") {
+		t.Errorf("rejection attributed to %s, which did not log in: %q", o.Name, msg)
 	}
 	msg = solarisID.ReplaceAllString(strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " "), "")
 	if ok {
 		good := false
-		for _, a := range trusted(daemon, msg) {
+		for _, a := range trustedAddrs(daemon, msg) {
 			good = good || a == e.Source
 		}
 		if !good {
-			t.Errorf("%s %s from an untrusted place of %q; trusted are %v", e.Kind, e.Source, msg, trusted(daemon, msg))
+			t.Errorf("%s %s from an untrusted position in %q; trusted addresses are %v", e.Kind, e.Source, msg, trustedAddrs(daemon, msg))
 		}
 		checkEvent(t, &e)
-		if want := loginIn(daemon, msg); e.Login != nil && string(e.Login) != want {
+		if want := expectedLogin(daemon, msg); e.Login != nil && string(e.Login) != want {
 			t.Errorf("login %q of %q, want %q", e.Login, msg, want)
 		}
-		if e.List != nil && string(e.List) != listIn(daemon, msg) {
-			t.Errorf("list %q of %q, want %q", e.List, msg, listIn(daemon, msg))
+		if e.List != nil && string(e.List) != expectedDNSBL(daemon, msg) {
+			t.Errorf("list %q of %q, want %q", e.List, msg, expectedDNSBL(daemon, msg))
 		}
 	}
-	// What the client= line left behind must be in its slot too.
+	// A client stored from a client= line must also come from a trusted position.
 	if p.Parse([]byte("Mar  2 10:00:01 mx postfix/qmgr[1]: "+firstWord(msg)+" from=<>, size=1, nrcpt=1 (queue active)"), corpusRef, &e) {
-		if daemon != "smtpd" || !strings.Contains(msg, "client=") || !slices.Contains(trusted(daemon, msg+","), e.Source) {
+		if daemon != "smtpd" || !strings.Contains(msg, "client=") || !slices.Contains(trustedAddrs(daemon, msg+","), e.Source) {
 			t.Errorf("delivered by %s after %q", e.Source, msg)
 		}
-		// ... and who delivered it hits the trap, but not with the null sender.
+		// A message with the null sender must not count as a spamtrap hit.
 		if p.Parse([]byte("Mar  2 10:00:02 mx postfix/lmtp[1]: "+firstWord(msg)+" to=<honeypot@example.org>, status=deferred (x)"), corpusRef, &e) {
-			t.Errorf("a bounce by %s hits a trap after %q", e.Source, msg)
+			t.Errorf("a bounce from %s counts as a spamtrap hit after %q", e.Source, msg)
 		}
-		// ... and only who has logged in sends as a login.
-		if p.Outgoing(&o) && o.Writer == ByLogin && (string(o.Name) != loginIn(daemon, msg) || o.Client != e.Source && !slices.Contains(trusted(daemon, msg+","), o.Client)) {
-			t.Errorf("%s from %s sends after %q", o.Name, o.Client, msg)
+		// Outgoing mail may be attributed only to the user that authenticated.
+		if p.Outgoing(&o) && o.Writer == ByLogin && (string(o.Name) != expectedLogin(daemon, msg) || o.Client != e.Source && !slices.Contains(trustedAddrs(daemon, msg+","), o.Client)) {
+			t.Errorf("outgoing mail wrongly attributed to %s from %s after %q", o.Name, o.Client, msg)
 		}
 	}
 }
 
-// loginSlots are the places of a login name: everything in front is Postfix's own, or a single word of the client's.
-var loginSlots = compile(
+// loginPatterns match the trusted positions of a login name. The preceding text comes from Postfix, except for a single
+// word from the client.
+var loginPatterns = compileAnchored(
 	queueRE+`client=`+hostRE+`(?:, sasl_method=[^,]*)?, sasl_username=(.*?)(?:, |$)`,
 	`warning: `+hostRE+`: SASL [^ ]* authentication failed:.*?, sasl_username=(.*)$`,
 )
 
-// loginIn is the login name in a message of smtpd, empty if there is none.
-func loginIn(daemon, msg string) string {
-	for _, re := range loginSlots {
+// expectedLogin returns the login name in an smtpd message, or "" if there is none.
+func expectedLogin(daemon, msg string) string {
+	for _, re := range loginPatterns {
 		if m := re.FindStringSubmatch(msg); m != nil && daemon == "smtpd" {
 			return m[2]
 		}
@@ -146,15 +147,15 @@ func loginIn(daemon, msg string) string {
 	return ""
 }
 
-// listSlots are the places of a DNS list: nobody but Postfix has written anything in front.
-var listSlots = map[string]*regexp.Regexp{
+// dnsblPatterns match the trusted positions of a DNSBL zone, where all preceding text comes from Postfix.
+var dnsblPatterns = map[string]*regexp.Regexp{
 	"smtpd":      regexp.MustCompile(`^(?:` + queueRE + `)?reject: [A-Z-]+ from ` + hostRE + `: 5\d\d (?:5\.\d+\.\d+ )?(?:Service unavailable; Client host \[([^\]]*)\]|Client host ([^ ]*)) blocked using ([A-Za-z0-9._-]+)[^A-Za-z0-9._-]`),
 	"postscreen": regexp.MustCompile(`^(?:NOQUEUE: )?reject: [A-Za-z]+ from ` + screenRE + `: 5\d\d (?:5\.\d+\.\d+ )?Service unavailable; client \[([^\]]*)()\] blocked using ([A-Za-z0-9._-]+)[^A-Za-z0-9._-]`),
 }
 
-// listIn is the DNS list in a message that has the address of its client, empty if there is none.
-func listIn(daemon, msg string) string {
-	re := listSlots[daemon]
+// expectedDNSBL returns the DNSBL zone in a message that rejects the client's own address, or "" if there is none.
+func expectedDNSBL(daemon, msg string) string {
+	re := dnsblPatterns[daemon]
 	if re == nil {
 		return ""
 	}
@@ -181,7 +182,7 @@ func checkEvent(t *testing.T, e *Event) {
 
 func FuzzParse(f *testing.F) {
 	for _, file := range []string{"testdata/postfix.txt", "testdata/hostile.txt"} {
-		for _, l := range corpus(f, file) {
+		for _, l := range readCorpus(f, file) {
 			f.Add(string(l), "")
 			tag, msg, _ := strings.Cut(string(l), ": ")
 			_, tag, _ = strings.Cut(tag, "postfix/")
@@ -191,23 +192,23 @@ func FuzzParse(f *testing.F) {
 	}
 	shared := New(Options{MaxPending: 64, Traps: corpusTraps, Recipients: true, Outgoing: true})
 	f.Fuzz(func(t *testing.T, line, msg string) {
-		// A whole line in one parser that goes on from input to input: never panics, never leaves nonsense.
+		// A parser that keeps its state across inputs must never panic or return an invalid event.
 		var e Event
 		if shared.Parse([]byte(line), corpusRef, &e) {
 			checkEvent(t, &e)
 		}
-		for daemon := range slots {
+		for daemon := range postfixAddrPatterns {
 			checkMessage(t, daemon, msg)
 		}
 	})
 }
 
-func TestCorpusSecondOpinion(t *testing.T) {
+func TestCorpusAgreesWithReferenceRegexps(t *testing.T) {
 	n := 0
 	for _, file := range []string{"testdata/postfix.txt", "testdata/hostile.txt"} {
-		for _, l := range corpus(t, file) {
+		for _, l := range readCorpus(t, file) {
 			tag, msg, _ := strings.Cut(string(l), ": ")
-			for daemon := range slots {
+			for daemon := range postfixAddrPatterns {
 				if strings.Contains(tag, "/"+daemon) {
 					checkMessage(t, daemon, msg)
 					n++
@@ -218,15 +219,15 @@ func TestCorpusSecondOpinion(t *testing.T) {
 	if n < 200 {
 		t.Errorf("only %d lines checked", n)
 	}
-	// The check itself must be able to fail.
-	if a := trusted("smtpd", "NOQUEUE: reject: RCPT to x[198.51.100.9]: from y[192.0.2.1]: "); len(a) != 0 {
-		t.Errorf("trusts %v", a)
+	// Verify that the reference check can fail.
+	if a := trustedAddrs("smtpd", "NOQUEUE: reject: RCPT to x[198.51.100.9]: from y[192.0.2.1]: "); len(a) != 0 {
+		t.Errorf("reference patterns wrongly trust %v", a)
 	}
 }
 
-// TestLinear: a line of a megabyte must not cost more per byte than a line of 64 KB, whatever it is made of. The margin is
-// wide; a quadratic parser misses it by far.
-func TestLinear(t *testing.T) {
+// TestParseTimeIsLinearInLineLength checks that a 1 MB line costs no more per byte than a 64 KB line. The margin is
+// wide, but a quadratic parser would still exceed it by far.
+func TestParseTimeIsLinearInLineLength(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -262,7 +263,7 @@ func TestLinear(t *testing.T) {
 				return best
 			}
 			small, big := cost(1<<16), cost(1<<20)
-			for try := 0; big > 160*small+20*time.Millisecond && try < 20; try++ { // the machine may have been busy
+			for try := 0; big > 160*small+20*time.Millisecond && try < 20; try++ { // retry in case the machine was busy
 				big = min(big, cost(1<<20))
 			}
 			if big > 160*small+20*time.Millisecond {
@@ -285,7 +286,7 @@ func FuzzRedact(f *testing.F) {
 			if s[i] < ' ' || s[i] == 0x7f {
 				t.Errorf("%q has a control byte", s)
 			}
-			// No letter may stand right before an @: a local part is one character and ***.
+			// No letter or digit may directly precede an @, because a masked local part ends in ***.
 			if s[i] == '@' && i > 0 && isAlnum(s[i-1]) {
 				t.Errorf("%q shows a local part", s)
 			}
@@ -293,7 +294,7 @@ func FuzzRedact(f *testing.F) {
 	})
 }
 
-func TestRedact(t *testing.T) {
+func TestRedactMasksAddressesAndPasswords(t *testing.T) {
 	for in, want := range map[string]string{
 		"from=<alice@example.org> to=<b@example.net>":      "from=<a***@example.org> to=<b***@example.net>",
 		"F=alice@example.org P=esmtp":                      "F=a***@example.org P=esmtp",

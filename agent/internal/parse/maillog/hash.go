@@ -7,35 +7,35 @@ import (
 	"math/bits"
 )
 
-// names makes hashes of user names, addresses and queue ids. Events and tables hold these hashes, never the names
-// themselves. They are the same after a restart, and different under another seed. They do not protect a name from somebody
-// who has both the seed and a list of names.
+// nameHasher hashes user names, email addresses and queue IDs. Events and tables hold these hashes instead of the
+// names. The hashes are stable across restarts and depend on the seed. They do not protect a name from an attacker who
+// has both the seed and a list of candidates.
 //
-// 0 means "no name", so no name has the hash 0.
-type names struct {
-	seed    uint64
-	host    uint64 // hash of the host that wrote the line being read; one log may hold the lines of several hosts
-	queue   uint64 // hashStart of the queue ids of this host
-	domains domainCache
-	typed   []byte // see unquoted
+// The value 0 means "no name", so no name hashes to 0.
+type nameHasher struct {
+	seed           uint64
+	host           uint64 // hash of the host that wrote the current line, since hosts may share a log
+	queueHashStart uint64 // precomputed hashStart for this host's queue IDs
+	domains        domainCache
+	unquoteBuf     []byte // buffer for unquoteLogin
 }
 
-func (n *names) setHost(host uint64) {
-	if n.host != host || n.queue == 0 {
-		n.host, n.queue = host, hashStart(n.seed^host)
+func (n *nameHasher) setHost(host uint64) {
+	if n.host != host || n.queueHashStart == 0 {
+		n.host, n.queueHashStart = host, hashStart(n.seed^host)
 	}
 }
 
-// userHash is the hash of a login name, in any case.
-func (n *names) userHash(name []byte) uint64 {
+// userHash returns the case-insensitive hash of a login name.
+func (n *nameHasher) userHash(name []byte) uint64 {
 	if len(name) == 0 || string(name) == "(unavailable)" {
 		return 0
 	}
 	return max(1, hash(n.seed, name, true))
 }
 
-// senderHash is the hash of a sender's domain; 0 for the null sender.
-func (n *names) senderHash(sender []byte) uint64 {
+// senderDomainHash returns the hash of a sender's domain, or 0 for the null sender.
+func (n *nameHasher) senderDomainHash(sender []byte) uint64 {
 	i := bytes.LastIndexByte(sender, '@')
 	if i < 0 {
 		return 0
@@ -43,27 +43,28 @@ func (n *names) senderHash(sender []byte) uint64 {
 	return max(1, hash(n.seed, sender[i:], true))
 }
 
-// queueKey is the hash of a queue id and its host. The Postfix instance is not part of it, because smtpd and qmgr of one
-// instance may log under different names. So two instances on one host may swap the credit for a message, if both use the
-// same short queue id within half an hour.
-func (n *names) queueKey(id []byte) uint64 { return max(1, hashFrom(n.queue, id, false)) }
+// queueKey returns the hash of a queue ID and its host. It excludes the Postfix instance, because smtpd and qmgr of one
+// instance may log under different names. Two instances on one host can therefore swap the credit for a message if both
+// use the same short queue ID within half an hour.
+func (n *nameHasher) queueKey(id []byte) uint64 { return max(1, hashFrom(n.queueHashStart, id, false)) }
 
-// processKey is the hash of the process that wrote a line. It serves one client at a time.
-func (n *names) processKey(h *header) uint64 {
-	return max(1, stir(hash(n.seed^n.host, h.tag, false)^hash(^n.seed, h.pid, false)))
+// processKey returns a hash that identifies the process that wrote a line. A process serves one client at a time.
+func (n *nameHasher) processKey(h *header) uint64 {
+	return max(1, mix64(hash(n.seed^n.host, h.tag, false)^hash(^n.seed, h.pid, false)))
 }
 
-// recipientHash is the hash of a refused recipient; 0 for none. Addresses that differ only in their +tag have the same
-// hash. A dash is part of the name: many sites have names with a dash, so info-sales and info-shop are two guesses.
-func (n *names) recipientHash(a []byte) uint64 {
+// recipientHash returns the hash of a rejected recipient, or 0 if a is empty. Addresses that differ only in their +tag
+// have the same hash. A dash counts as part of the name, as it is at many sites, so info-sales and info-shop are
+// different recipients.
+func (n *nameHasher) recipientHash(a []byte) uint64 {
 	if len(a) == 0 {
 		return 0
 	}
-	return n.recipientHashAt(a, lastAt(a))
+	return n.recipientHashAt(a, lastAtSign(a))
 }
 
-// recipientHashAt is recipientHash for an address that is not empty and has its last @ at position at (-1: none).
-func (n *names) recipientHashAt(a []byte, at int) uint64 {
+// recipientHashAt is like recipientHash for a nonempty address whose last @ is at index at, or -1 if it has none.
+func (n *nameHasher) recipientHashAt(a []byte, at int) uint64 {
 	local, domain := splitAt(a, at)
 	if i := bytes.IndexByte(local, '+'); i > 0 {
 		local = local[:i]
@@ -71,41 +72,40 @@ func (n *names) recipientHashAt(a []byte, at int) uint64 {
 	return n.addressHash(local, domain)
 }
 
-// deliveredHashes are those of a recipient that got a message, and of the address that the client asked for: Event.User
-// and Event.Asked of a Recipient. In the first, everything behind the first + or - is left out: a sender who knows one
-// mailbox must not look like one who knows many.
-func (n *names) deliveredHashes(to, asked []byte) (mailbox, address uint64) {
-	at := lastAt(to)
+// deliveredHashes returns Event.User and Event.OrigRecipient for a Recipient event. The mailbox hash ignores everything
+// after the first + or -, so that a sender that knows one mailbox does not appear to know many.
+func (n *nameHasher) deliveredHashes(to, origTo []byte) (mailbox, address uint64) {
+	at := lastAtSign(to)
 	local, domain := splitAt(to, at)
 	i := 1
 	for i < len(local) && local[i] != '+' && local[i] != '-' {
 		i++
 	}
 	mailbox = n.addressHash(local[:min(i, len(local))], domain)
-	if i >= len(local) && string(asked) == string(to) { // nearly always, and then the two have the same name
-		return mailbox, n.withDomain(mailbox, to, at)
+	if i >= len(local) && string(origTo) == string(to) { // common case: both hashes cover the same address
+		return mailbox, n.withDomainHash(mailbox, to, at)
 	}
-	return mailbox, n.relayedHash(asked, lastAt(asked))
+	return mailbox, n.relayRecipientHash(origTo, lastAtSign(origTo))
 }
 
-// relayedHash is the hash of a recipient in somebody else's domain. Its lower half is the hash of the domain.
-func (n *names) relayedHash(a []byte, at int) uint64 {
-	return n.withDomain(n.recipientHashAt(a, at), a, at)
+// relayRecipientHash returns the hash of a recipient in a foreign domain. Its low 32 bits are the hash of the domain.
+func (n *nameHasher) relayRecipientHash(a []byte, at int) uint64 {
+	return n.withDomainHash(n.recipientHashAt(a, at), a, at)
 }
 
-func (n *names) withDomain(h uint64, a []byte, at int) uint64 {
+func (n *nameHasher) withDomainHash(h uint64, a []byte, at int) uint64 {
 	if at >= 0 {
 		h = h&^math.MaxUint32 | n.domains.hash(n.seed, a[at:])&math.MaxUint32
 	}
 	return max(1, h)
 }
 
-func (n *names) addressHash(local, domain []byte) uint64 {
+func (n *nameHasher) addressHash(local, domain []byte) uint64 {
 	n.domains.hash(n.seed, domain)
-	return max(1, hashFrom(n.domains.locals, local, true))
+	return max(1, hashFrom(n.domains.localPartStart, local, true))
 }
 
-// splitAt splits an address in front of its last @. Without one it is all local part.
+// splitAt splits an address before the @ at index at. If at is negative, the whole address is the local part.
 func splitAt(a []byte, at int) (local, domain []byte) {
 	if at < 0 {
 		return a, nil
@@ -113,34 +113,34 @@ func splitAt(a []byte, at int) (local, domain []byte) {
 	return a[:at], a[at:]
 }
 
-// domainCache is the last domain and its hash: a site gets mail for few domains.
+// domainCache caches the hash of the most recent domain, since a site receives mail for few domains.
 type domainCache struct {
-	n      int // length of the domain; 0: nothing is cached
-	text   [48]byte
-	sum    uint64
-	locals uint64 // hashStart of the local parts in it
+	domainLen      int // length of the domain; 0 if nothing is cached
+	domain         [48]byte
+	sum            uint64
+	localPartStart uint64 // precomputed hashStart for local parts in this domain
 }
 
 func (c *domainCache) hash(seed uint64, domain []byte) uint64 {
-	if n := c.n; n == 0 || string(c.text[:n]) != string(domain) {
-		c.n, c.sum = copy(c.text[:], domain), hash(seed, domain, true)
-		c.locals = hashStart(seed ^ c.sum)
-		if len(domain) > len(c.text) {
-			c.n = 0
+	if n := c.domainLen; n == 0 || string(c.domain[:n]) != string(domain) {
+		c.domainLen, c.sum = copy(c.domain[:], domain), hash(seed, domain, true)
+		c.localPartStart = hashStart(seed ^ c.sum)
+		if len(domain) > len(c.domain) {
+			c.domainLen = 0
 		}
 	}
 	return c.sum
 }
 
-// hash reads b in words of eight bytes and mixes each into a wide product with the seed. With fold, ASCII letters count as
-// lower case.
+// hash returns a seeded hash of b, mixing eight bytes at a time with a 128-bit multiplication. If fold is set, ASCII
+// letters are hashed as lower case.
 func hash(seed uint64, b []byte, fold bool) uint64 { return hashFrom(hashStart(seed), b, fold) }
 
-// hashStart is the part of hash that depends on the seed alone, for those who have many names under one seed.
-func hashStart(seed uint64) uint64 { return stir(seed ^ 0xcbf29ce484222325) }
+// hashStart returns the initial hash state for a seed. Callers that hash many names with one seed can precompute it.
+func hashStart(seed uint64) uint64 { return mix64(seed ^ 0xcbf29ce484222325) }
 
 func hashFrom(start uint64, b []byte, fold bool) uint64 {
-	const spread, lot = 0x9fb21c651e98df25, 0xd6e8feb86659fd93
+	const spread, multiplier = 0x9fb21c651e98df25, 0xd6e8feb86659fd93
 	h := start + uint64(len(b))*spread
 	for len(b) > 0 {
 		var w uint64
@@ -155,13 +155,13 @@ func hashFrom(start uint64, b []byte, fold bool) uint64 {
 		if fold {
 			w = Lower8(w)
 		}
-		hi, lo := bits.Mul64(h^w, lot)
+		hi, lo := bits.Mul64(h^w, multiplier)
 		h = bits.RotateLeft64(h, 23) ^ hi ^ lo
 	}
-	return stir(h)
+	return mix64(h)
 }
 
-// Lower8 turns the ASCII capitals among eight bytes into lower case.
+// ToLowerASCII8 converts the ASCII upper-case letters among the eight bytes of w to lower case.
 func Lower8(w uint64) uint64 {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
 	low := w &^ highs
@@ -169,8 +169,8 @@ func Lower8(w uint64) uint64 {
 	return w | capital>>2
 }
 
-// stir spreads the bits of x over the whole word. No two inputs give the same output.
-func stir(x uint64) uint64 {
+// mix64 is a bijective mixing function that spreads the bits of x over the whole word.
+func mix64(x uint64) uint64 {
 	x = (x ^ x>>32) * 0xd6e8feb86659fd93
 	x = (x ^ x>>32) * 0xd6e8feb86659fd93
 	return x ^ x>>32

@@ -7,90 +7,91 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
-// A header is a line taken apart, with what its mail server's reader needs to know beside the message.
+// A header is a log line split into its syslog fields and message, with the context that the per-server parsers need.
 type header struct {
-	kind  stampKind
-	stamp []byte
-	ref   time.Time // when the line was read
-	host  uint64    // hash of the host name; 0 for none
-	tag   []byte    // postfix/submission/smtpd
-	pid   []byte    // may be empty
-	role  role      // what the tag says
-	mta   MTA       // set if the shape of the line names the server; else the tag does
-	msg   []byte
-	count int    // 1, or N of "message repeated N times"
-	again bool   // "last message repeated N times": there is no tag and no message
-	log   uint32 // the log that the line stands in, see Parser.Switch
+	timestampKind timestampKind
+	timestamp     []byte
+	ref           time.Time // time at which the line was read
+	host          uint64    // hash of the host name; 0 if there is none
+	tag           []byte    // syslog tag, such as postfix/submission/smtpd
+	pid           []byte    // process ID; may be empty
+	role          tagRole   // server and daemon derived from the tag
+	mta           MTA       // set if the line format, rather than the tag, identifies the server
+	msg           []byte
+	count         int    // 1, or N of "message repeated N times"
+	repeatsLast   bool   // the line is "last message repeated N times" and has no tag or message
+	logID         uint32 // ID of the log that contains the line; see Parser.SwitchLog
 
-	blanks int  // taken off the end of the line
-	cut    bool // journald took blanks off the message, or more
-	column bool // a facility and level stood in front of the tag or host
+	trimmedSpaces int  // number of spaces trimmed from the end of the line
+	truncated     bool // journald removed whitespace or more from the message
+	hasPriority   bool // a facility and level preceded the tag or host
 
-	lines format.Lines // patterns for a program that has no reader here
-	exim  eximStart    // what a message of Exim begins with, if ownFile has looked
-	login report       // who reports a failed login, see logins
+	patterns    format.Patterns // user-defined patterns for a program without a built-in parser
+	eximStart   eximStart       // prefix of an Exim message, if parseNativeLogLine has classified it
+	loginReport loginReport     // program that reported a failed login; see loginDeduplicator
 }
 
-// headers takes lines apart.
-type headers struct {
-	seed   uint64
-	clock  clock
-	record record
-	known  map[string]writtenBy
+// A headerParser splits log lines into header fields and a message.
+type headerParser struct {
+	seed       uint64
+	timestamps timestampParser
+	journal    journalDecoder
+	tagCache   map[string]cachedTag
 }
 
-// writtenBy is what "host tag" in front of "[pid]: " says. Most lines have one of a dozen.
-type writtenBy struct {
-	host uint64
-	tag  int // where the tag begins
-	role role
+// A cachedTag is the parsed form of the "host tag" text before "[pid]: ". About a dozen such texts cover most lines.
+type cachedTag struct {
+	host      uint64
+	tagOffset int // offset of the tag in the text
+	role      tagRole
 }
 
-// These bound headers.known. A syslog server has many hosts, and a local user may write under any tag.
+// These constants bound headerParser.tagCache. A syslog server has many hosts, and a local user can log under any tag.
 const (
-	mostKnown    = 4096
-	longestKnown = 128 // bytes
+	maxCachedTags   = 4096
+	maxCachedTagLen = 128 // maximum length of "host tag" in bytes
 )
 
-// read takes a line apart: the stamp, "host tag[pid]: ", and the message. Everything in front of the message is written by
-// syslogd and the mail server. So blanks separate reliably, and every part has its place: nothing is searched for.
+// parse splits a line into the timestamp, "host tag[pid]: " and the message. Everything before the message is written
+// by syslogd or the mail server, so spaces are reliable separators and each field is parsed by position, without
+// searching.
 //
-// The common forms are here, the rare ones in header_forms.go.
-func (r *headers) read(b []byte, h *header) bool {
+// Rare header formats are handled in header_rare.go.
+func (r *headerParser) parse(b []byte, h *header) bool {
 	if n := len(b); n > 0 && b[n-1] <= ' ' {
-		b = h.trim(b)
+		b = h.trimLineEnd(b)
 	}
-	if len(b) < 24 { // the shortest is "Mmm dd HH:MM:SS exim: x"
-		return r.otherForm(b, h)
+	if len(b) < 24 { // the shortest common line is "Mmm dd HH:MM:SS exim: x"
+		return r.parseRareHeader(b, h)
 	}
 	switch {
-	case b[3] == ' ' && b[6] == ' ' && b[9] == ':' && b[12] == ':' && b[15] == ' ' && isUpper(b[0]): // Mmm dd HH:MM:SS
-		if monthOf(b) == 0 {
-			return r.monthFirst(b, h)
+	case b[3] == ' ' && b[6] == ' ' && b[9] == ':' && b[12] == ':' && b[15] == ' ' && isUpper(b[0]): // RFC 3164 timestamp
+		if parseMonth(b) == 0 {
+			return r.parseMonthFirst(b, h)
 		}
-		h.kind, h.stamp = stampBSD, b[:15]
-		return r.program(b, 16, h)
+		h.timestampKind, h.timestamp = timestampBSD, b[:15]
+		return r.parseHostAndTag(b, 16, h)
 	case b[4] == '-' && isDigit(b[0]):
 		if b[10] == ' ' {
-			return r.ownFile(b, h)
+			return r.parseNativeLogLine(b, h)
 		}
-		n := 16 + blank(b[16:min(len(b), 40)]) // 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
+		n := 16 + wordLen(b[16:min(len(b), 40)]) // the timestamp is 2026-03-02T10:00:00[.ffffff](Z|+hh:mm)
 		if n == len(b) || b[n] != ' ' {
 			return false
 		}
-		h.kind, h.stamp = stampISO, b[:n]
-		return r.program(b, n+1, h)
+		h.timestampKind, h.timestamp = timestampISO, b[:n]
+		return r.parseHostAndTag(b, n+1, h)
 	}
-	return r.otherForm(b, h)
+	return r.parseRareHeader(b, h)
 }
 
-// maxTrim is how many blanks at the end of a line are taken off. Templates of syslogds write one or two. More of them are
-// the client's, and without them a line that syslogd has cut would look like a whole one.
-const maxTrim = 8
+// maxTrimmedSpaces is the maximum number of trailing spaces to remove. Syslog templates add one or two. A longer run
+// comes from the client, and removing it would make a truncated line look complete.
+const maxTrimmedSpaces = 8
 
-// trim takes off the end of the line and the blanks in front of it. The blank behind a last colon stays, because the text
-// behind it may be empty.
-func (h *header) trim(b []byte) []byte {
+// trimLineEnd removes the line terminator and trailing whitespace. It keeps the space after a final colon, because the
+// text after the colon may be empty.
+func (h *header) trimLineEnd(b []byte) []byte {
 	for len(b) > 0 && (b[len(b)-1] == '\n' || b[len(b)-1] == '\r') {
 		b = b[:len(b)-1]
 	}
@@ -101,69 +102,69 @@ func (h *header) trim(b []byte) []byte {
 	if n > 0 && n < len(b) && b[n-1] == ':' {
 		n++
 	}
-	if h.blanks = len(b) - n; h.blanks > maxTrim {
-		h.blanks = 0
+	if h.trimmedSpaces = len(b) - n; h.trimmedSpaces > maxTrimmedSpaces {
+		h.trimmedSpaces = 0
 	}
-	return b[:len(b)-h.blanks]
+	return b[:len(b)-h.trimmedSpaces]
 }
 
-// program reads what follows the stamp, from position at on: a host, or what may stand in its place, and the tag.
-func (r *headers) program(b []byte, at int, h *header) bool {
+// parseHostAndTag parses the host, if any, and the tag that follow the timestamp, starting at offset at.
+func (r *headerParser) parseHostAndTag(b []byte, at int, h *header) bool {
 	m := b[at:]
 	i := max(0, bytes.IndexByte(m, '['))
-	x, known := r.known[string(m[:i])]
+	x, known := r.tagCache[string(m[:i])]
 	if known {
-		if n := i + 1 + run(m[i+1:], aDigit, 10); has(m[n:], "]: ") && len(m) > n+3 {
-			h.host, h.tag, h.pid, h.role = x.host, m[x.tag:i], m[i+1:n], x.role
-			h.behindTag(m[n+3:])
+		if n := i + 1 + countLeading(m[i+1:], classDigit, 10); hasPrefix(m[n:], "]: ") && len(m) > n+3 {
+			h.host, h.tag, h.pid, h.role = x.host, m[x.tagOffset:i], m[i+1:n], x.role
+			h.setMessage(m[n+3:])
 			return true
 		}
 	}
-	n := blank(m)
+	n := wordLen(m)
 	if n == 0 || n == len(m) {
 		return false
 	}
-	if dovecotOwn(m) {
+	if isDovecotFileLine(m) {
 		h.mta, h.msg, h.count = Dovecot, m, 1
 		return true
 	}
 	switch word := m[:n]; {
-	case !h.column && priority(word, true): // FreeBSD's syslogd -v, and BusyBox where it writes no host
-		h.column = true
-		return r.program(b, at+n+1, h)
+	case !h.hasPriority && isSyslogPriority(word, true): // written by FreeBSD's syslogd -v, and by BusyBox if it omits the host
+		h.hasPriority = true
+		return r.parseHostAndTag(b, at+n+1, h)
 	case word[0] == '[' && word[n-1] == ']' && !isAddress(word[1:n-1]):
-		// metalog writes "[tag] message". Behind a host in brackets, which is an address, a tag follows.
+		// metalog writes "[tag] message". A bracketed IP address is a host instead, and a tag follows it.
 		h.tag, h.msg, h.count = word[1:n-1], m[n+1:], 1
-		h.role = roleOf(h.tag)
+		h.role = roleForTag(h.tag)
 		return true
-	case word[n-1] == ':' && !isAddress(word): // no host, only "tag:"
-		return r.tag(b, at, h)
+	case word[n-1] == ':' && !isAddress(word): // the line has a tag but no host
+		return r.parseTag(b, at, h)
 	default:
 		h.host = r.hostHash(word)
-		if !r.tag(b, at+n+1, h) {
+		if !r.parseTag(b, at+n+1, h) {
 			return false
 		}
-		if !known && !h.column && len(h.pid) > 0 && n+1+len(h.tag) == i && i <= longestKnown {
-			if r.known == nil || len(r.known) == mostKnown {
-				r.known = map[string]writtenBy{}
+		if !known && !h.hasPriority && len(h.pid) > 0 && n+1+len(h.tag) == i && i <= maxCachedTagLen {
+			if r.tagCache == nil || len(r.tagCache) == maxCachedTags {
+				r.tagCache = map[string]cachedTag{}
 			}
-			r.known[string(m[:i])] = writtenBy{h.host, n + 1, h.role}
+			r.tagCache[string(m[:i])] = cachedTag{h.host, n + 1, h.role}
 		}
 		return true
 	}
 }
 
-// isAddress tells the host "2001:db8::" from the tag "dovecot:".
+// isAddress reports whether word is an IP address. It distinguishes the host "2001:db8::" from the tag "dovecot:".
 func isAddress(word []byte) bool {
 	_, ok := parseAddr(word)
 	return ok
 }
 
-// tag reads "tag[pid]: message" or "tag: message", from position at on.
-func (r *headers) tag(b []byte, at int, h *header) bool {
-	end := at + blank(b[at:])
+// parseTag parses "tag[pid]: message" or "tag: message", starting at offset at.
+func (r *headerParser) parseTag(b []byte, at int, h *header) bool {
+	end := at + wordLen(b[at:])
 	if end+1 >= len(b) || end < at+2 || b[end-1] != ':' {
-		return r.noTag(b, at, end, h)
+		return r.parseUntagged(b, at, end, h)
 	}
 	tag, pid := b[at:end-1], []byte(nil)
 	if n := len(tag) - 1; tag[n] == ']' {
@@ -173,95 +174,97 @@ func (r *headers) tag(b []byte, at int, h *header) bool {
 		}
 		tag, pid = tag[:i], tag[i+1:n]
 	}
-	h.tag, h.pid, h.role = tag, pid, roleOf(tag)
-	h.behindTag(b[end+1:])
+	h.tag, h.pid, h.role = tag, pid, roleForTag(tag)
+	h.setMessage(b[end+1:])
 	return true
 }
 
-// hostHash is the hash of a host, 0 for none.
-func (r *headers) hostHash(host []byte) uint64 {
+// hostHash returns the hash of a host name, or 0 if it is empty.
+func (r *headerParser) hostHash(host []byte) uint64 {
 	if len(host) == 0 {
 		return 0
 	}
 	return max(1, hash(^r.seed, host, true))
 }
 
-// behindTag notes the message, which is not empty.
-func (h *header) behindTag(b []byte) {
+// setMessage stores b, the nonempty text after the tag, as the message.
+func (h *header) setMessage(b []byte) {
 	h.msg, h.count = b, 1
 	if c := b[0]; c == 'm' || c == ' ' || c == '[' {
-		h.msg = afterTag(b)
-		h.repeat()
+		h.msg = skipTagPadding(b)
+		h.expandRepeated()
 	}
 }
 
-// noTag reads what may follow the host in place of "tag[pid]: message".
-func (r *headers) noTag(b []byte, at, end int, h *header) bool {
-	if n, ok := lastRepeated(b[at:]); ok {
-		h.count, h.again = n, true
+// parseUntagged parses the forms that can follow the host instead of "tag[pid]: message".
+func (r *headerParser) parseUntagged(b []byte, at, end int, h *header) bool {
+	if n, ok := parseLastRepeated(b[at:]); ok {
+		h.count, h.repeatsLast = n, true
 		return true
 	}
-	if end < len(b) && !h.column && priority(b[at:end], false) {
-		h.column = true
-		return r.tag(b, end+1, h)
+	if end < len(b) && !h.hasPriority && isSyslogPriority(b[at:end], false) {
+		h.hasPriority = true
+		return r.parseTag(b, end+1, h)
 	}
-	if end-at == maxSentTag && end+1 < len(b) && r.cutTag(b[at:end], h) {
-		h.behindTag(b[end+1:])
+	if end-at == maxForwardedTagLen && end+1 < len(b) && r.parseTruncatedTag(b[at:end], h) {
+		h.setMessage(b[end+1:])
 		return true
 	}
-	return h.kind == stampISO && r.fields(b[at:], true, h)
+	return h.timestampKind == timestampISO && r.parseRFC5424Fields(b[at:], true, h)
 }
 
-// maxSentTag is how many characters of "tag[pid]:" rsyslog sends to another host. It cuts off the rest, as RFC 3164 asks.
-const maxSentTag = 32
+// maxForwardedTagLen is the number of characters of "tag[pid]:" that rsyslog forwards to another host. It truncates the
+// rest, as RFC 3164 requires.
+const maxForwardedTagLen = 32
 
-// cutTag reads "postfix/submission/smtpd[123456]", which has lost its colon or more. Only Postfix has tags as long as that.
+// parseTruncatedTag parses a tag such as "postfix/submission/smtpd[123456]" that has lost its colon or more. Only
+// Postfix has such long tags.
 //
-// The bad case: the pid may have lost digits too, so that a few processes of one service share it. Then what a filter in front
-// of the queue refuses (see postfix.proxied) may count for another client who has logged in there.
-func (r *headers) cutTag(word []byte, h *header) bool {
+// If the PID has lost digits, several processes of one service may share it. A rejection by a before-queue filter (see
+// postfixParser.parseProxyResult) can then be attributed to another client that authenticated on that service.
+func (r *headerParser) parseTruncatedTag(word []byte, h *header) bool {
 	tag, pid, _ := bytes.Cut(word, []byte("["))
-	pid = pid[:run(pid, aDigit, len(pid))]
-	role := roleOf(tag)
-	if role.mta != Postfix || role.daemon == unread || len(word)-len(tag)-len(pid) > len("[]") {
+	pid = pid[:countLeading(pid, classDigit, len(pid))]
+	role := roleForTag(tag)
+	if role.mta != Postfix || role.daemon == daemonIgnored || len(word)-len(tag)-len(pid) > len("[]") {
 		return false
 	}
 	h.tag, h.pid, h.role = tag, pid, role
 	return true
 }
 
-// ownFile reads "YYYY-MM-DD HH:MM:SS[.mmm][ +zzzz] ...". Exim writes its log files so. Dovecot (log_timestamp) and the
-// templates of syslogds may do so too.
-func (r *headers) ownFile(b []byte, h *header) bool {
-	n := stampLen(b)
+// parseNativeLogLine parses "YYYY-MM-DD HH:MM:SS[.mmm][ +zzzz] ...", the format of Exim's log files. Dovecot
+// (log_timestamp) and syslog templates can also use this format.
+func (r *headerParser) parseNativeLogLine(b []byte, h *header) bool {
+	n := isoTimestampLen(b)
 	if n == 0 {
 		return false
 	}
-	h.kind, h.stamp, h.count = stampISO, b[:n], 1
+	h.timestampKind, h.timestamp, h.count = timestampISO, b[:n], 1
 	m := b[n+1:]
-	own := h.eximPid(m) // no other program writes one there
-	h.exim = eximStartOf(own)
-	if h.exim.form == startsOther && len(own) == len(m) && !eximOwn(m) {
-		if dovecotOwn(m) {
+	own := h.cutEximPID(m) // only Exim logs a PID in this position
+	h.eximStart = classifyEximStart(own)
+	if h.eximStart.kind == eximStartOther && len(own) == len(m) && !looksLikeEximMessage(m) {
+		if isDovecotFileLine(m) {
 			h.mta, h.msg = Dovecot, m
 			return true
 		}
-		if hostAndTag(m) {
-			h.exim = eximStart{}
-			return r.program(b, n+1, h)
+		if hasHostAndTag(m) {
+			h.eximStart = eximStart{}
+			return r.parseHostAndTag(b, n+1, h)
 		}
 	}
-	// All other lines are Exim's. It writes no tag, but its messages begin with words of their own.
+	// All remaining lines are treated as Exim's, which have no tag.
 	h.mta, h.msg = Exim, own
 	return true
 }
 
-// eximPid skips "[pid] " (log_selector +pid).
-func (h *header) eximPid(b []byte) []byte {
+// cutEximPID stores and removes a leading "[pid] " (log_selector +pid).
+func (h *header) cutEximPID(b []byte) []byte {
 	if len(b) < 4 || b[0] != '[' {
 		return b
 	}
-	n := 1 + run(b[1:], aDigit, 11)
+	n := 1 + countLeading(b[1:], classDigit, 11)
 	if n == 1 || n+1 >= len(b) || b[n] != ']' || b[n+1] != ' ' {
 		return b
 	}
@@ -269,33 +272,33 @@ func (h *header) eximPid(b []byte) []byte {
 	return b[n+2:]
 }
 
-// lastRepeated reads "last message repeated N times", which older syslogds write.
-func lastRepeated(b []byte) (int, bool) {
-	b, ok := cut(b, "last message repeated ")
+// parseLastRepeated parses "last message repeated N times", which older syslog daemons write.
+func parseLastRepeated(b []byte) (int, bool) {
+	b, ok := cutPrefix(b, "last message repeated ")
 	if !ok {
 		return 0, false
 	}
-	n, b := repetitions(b)
+	n, b := parseCount(b)
 	return n, n > 0 && (string(b) == " times" || string(b) == " time")
 }
 
-// repeat unpacks rsyslog's "message repeated N times: [ msg]".
-func (h *header) repeat() {
+// expandRepeated extracts the count and the message from rsyslog's "message repeated N times: [ msg]".
+func (h *header) expandRepeated() {
 	h.count = 1
-	b, ok := cut(h.msg, "message repeated ")
+	b, ok := cutPrefix(h.msg, "message repeated ")
 	if !ok {
 		return
 	}
-	n, b := repetitions(b)
-	b, ok = cut(b, " times: [ ")
+	n, b := parseCount(b)
+	b, ok = cutPrefix(b, " times: [ ")
 	if !ok || n == 0 || len(b) == 0 || b[len(b)-1] != ']' {
 		return
 	}
 	h.count, h.msg = n, b[:len(b)-1]
 }
 
-// repetitions reads a number of up to seven digits.
-func repetitions(b []byte) (n int, rest []byte) {
+// parseCount parses a leading decimal number of up to seven digits.
+func parseCount(b []byte) (n int, rest []byte) {
 	i := 0
 	for i < len(b) && isDigit(b[i]) && i < 7 {
 		n = n*10 + int(b[i]-'0')

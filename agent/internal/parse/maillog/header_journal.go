@@ -5,24 +5,24 @@ import (
 	"unicode/utf8"
 )
 
-// record unpacks what `journalctl -o json` writes, one object a line. Its values are strings, null, numbers as arrays of
-// bytes (text that is not UTF-8 or has control bytes), or arrays of these (a field that stands twice). Strings have
-// JSON's escapes, so no text of a client can end its string.
+// journalDecoder decodes the output of `journalctl -o json`, which has one object per line. A value is a string, null,
+// an array of bytes (for text that is not UTF-8 or has control bytes), or an array of values (for a repeated field).
+// JSON escaping keeps client text from ending a string.
 //
-// Any user of the host may write a record with any SYSLOG_IDENTIFIER. Fields that begin with _ are journald's own. So a
-// record with the _UID of a person (1000 and up) is no log line. Neither is one with a field that stands twice. Package
-// tail reads the live journal, knows the mail server's user, and is stricter.
-type record struct {
-	buf   []byte          // unpacked MESSAGE, at most recordMax bytes; kept for the next line
-	stamp [longStamp]byte // a stamp in the usual form, see headers.monthFirst
+// Any local user can write a record with any SYSLOG_IDENTIFIER, but only journald sets the fields that begin with _.
+// Records with the _UID of a regular user (1000 and up) are therefore ignored, as are records with a repeated field.
+// Package tail reads the live journal and checks more strictly, because it knows the mail server's user.
+type journalDecoder struct {
+	buf          []byte                // decoded MESSAGE, reused between lines
+	timestampBuf [maxTimestampLen]byte // normalized timestamp; see headerParser.parseMonthFirst
 }
 
-// recordMax is how many bytes of a MESSAGE are read.
-const recordMax = 8 << 10
+// maxJournalMessageLen is the maximum number of bytes decoded from a MESSAGE field.
+const maxJournalMessageLen = 8 << 10
 
-func (r *record) split(b []byte, h *header) bool {
+func (r *journalDecoder) parse(b []byte, h *header) bool {
 	var msg, ident, pid, uid, at, raw []byte
-	for fields, ok := jsonObject(b); ; {
+	for fields, ok := jsonObjectBody(b); ; {
 		if !ok {
 			return false
 		}
@@ -30,7 +30,7 @@ func (r *record) split(b []byte, h *header) bool {
 			break
 		}
 		var key, value []byte
-		if key, value, fields, ok = jsonField(fields); !ok {
+		if key, value, fields, ok = cutJSONField(fields); !ok {
 			return false
 		}
 		var field *[]byte
@@ -59,66 +59,67 @@ func (r *record) split(b []byte, h *header) bool {
 		return false
 	}
 	var ok bool
-	if h.tag, ok = plain(ident); !ok {
+	if h.tag, ok = unquoteSimple(ident); !ok {
 		return false
 	}
-	if h.stamp, ok = plain(at); !ok {
+	if h.timestamp, ok = unquoteSimple(at); !ok {
 		return false
 	}
 	if pid != nil {
-		h.pid, _ = plain(pid)
+		h.pid, _ = unquoteSimple(pid)
 	}
 	if uid != nil {
-		if u, ok := plain(uid); !ok || len(u) > 3 {
+		if u, ok := unquoteSimple(uid); !ok || len(u) > 3 {
 			return false
 		}
 	}
-	if h.msg, ok = r.unpack(msg); !ok {
+	if h.msg, ok = r.decodeValue(msg); !ok {
 		return false
 	}
-	h.cut = raw != nil
-	h.kind = stampMicro
-	h.repeat()
+	h.truncated = raw != nil
+	h.timestampKind = timestampMicro
+	h.expandRepeated()
 	return true
 }
 
-// jsonObject returns what stands between the braces of one object, for jsonField.
-func jsonObject(b []byte) (fields []byte, ok bool) {
+// jsonObjectBody returns the text between the braces of a JSON object, for use with cutJSONField.
+func jsonObjectBody(b []byte) (fields []byte, ok bool) {
 	if b = bytes.TrimRight(b, " \t\r\n"); len(b) < 2 || b[0] != '{' || b[len(b)-1] != '}' {
 		return nil, false
 	}
-	return skipBlank(b[1 : len(b)-1]), true
+	return skipWhitespace(b[1 : len(b)-1]), true
 }
 
-// jsonField cuts one field off, with the quotes of its name and value, and the comma behind it.
-func jsonField(b []byte) (key, value, rest []byte, ok bool) {
-	if key, b, ok = jsonRaw(b); !ok || key[0] != '"' {
+// cutJSONField removes the first field and its trailing comma from b. key and value keep their quotes.
+func cutJSONField(b []byte) (key, value, rest []byte, ok bool) {
+	if key, b, ok = cutJSONValue(b); !ok || key[0] != '"' {
 		return nil, nil, nil, false
 	}
-	if b = skipBlank(b); len(b) == 0 || b[0] != ':' {
+	if b = skipWhitespace(b); len(b) == 0 || b[0] != ':' {
 		return nil, nil, nil, false
 	}
-	if value, b, ok = jsonRaw(skipBlank(b[1:])); !ok {
+	if value, b, ok = cutJSONValue(skipWhitespace(b[1:])); !ok {
 		return nil, nil, nil, false
 	}
-	if b = skipBlank(b); len(b) > 0 {
+	if b = skipWhitespace(b); len(b) > 0 {
 		if b[0] != ',' {
 			return nil, nil, nil, false
 		}
-		b = skipBlank(b[1:])
+		b = skipWhitespace(b[1:])
 	}
 	return key, value, b, true
 }
 
-func skipBlank(b []byte) []byte {
+func skipWhitespace(b []byte) []byte {
 	for len(b) > 0 && (b[0] == ' ' || b[0] == '\t') {
 		b = b[1:]
 	}
 	return b
 }
 
-// jsonRaw cuts one value off: a string with its quotes, a flat array or object, a number or a word.
-func jsonRaw(b []byte) (value, rest []byte, ok bool) {
+// cutJSONValue removes the first JSON value from b: a string with its quotes, a flat array or object, a number or a
+// keyword.
+func cutJSONValue(b []byte) (value, rest []byte, ok bool) {
 	if len(b) == 0 {
 		return nil, nil, false
 	}
@@ -147,36 +148,36 @@ func jsonRaw(b []byte) (value, rest []byte, ok bool) {
 		case c == '"':
 			quoted = !quoted
 		case (c == '[' || c == '{') && !quoted:
-			return nil, nil, false // an array of byte arrays
+			return nil, nil, false // nested values, such as an array of byte arrays, are unsupported
 		}
 	}
 	return nil, nil, false
 }
 
-// plain is the text of a string without escapes.
-func plain(b []byte) ([]byte, bool) {
+// unquoteSimple returns the contents of a JSON string. It fails if the string contains escapes.
+func unquoteSimple(b []byte) ([]byte, bool) {
 	if len(b) < 2 || b[0] != '"' || bytes.IndexByte(b, '\\') >= 0 {
 		return nil, false
 	}
 	return b[1 : len(b)-1], true
 }
 
-// unpack returns the text of a value: a string, or an array of bytes. It is valid until the next call.
-func (r *record) unpack(b []byte) ([]byte, bool) {
+// decodeValue returns the text of a JSON string or byte array. The result is valid until the next call.
+func (r *journalDecoder) decodeValue(b []byte) ([]byte, bool) {
 	switch b[0] {
 	case '[':
-		return r.unpackBytes(b[1:])
+		return r.decodeByteArray(b[1:])
 	case '"':
 		if b = b[1 : len(b)-1]; bytes.IndexByte(b, '\\') < 0 {
 			return b, true
 		}
 		return r.unescape(b)
 	}
-	return nil, false // null: journald left it out as too large
+	return nil, false // the value is null if journald omitted it as too large
 }
 
-// unpackBytes reads "N, N, ...]".
-func (r *record) unpackBytes(b []byte) ([]byte, bool) {
+// decodeByteArray decodes "N, N, ...]" into bytes.
+func (r *journalDecoder) decodeByteArray(b []byte) ([]byte, bool) {
 	out, n, digits := r.buf[:0], 0, 0
 	for _, c := range b {
 		switch {
@@ -184,7 +185,7 @@ func (r *record) unpackBytes(b []byte) ([]byte, bool) {
 			n, digits = n*10+int(c-'0'), digits+1
 		case c == ' ' && digits == 0:
 		case (c == ',' || c == ']') && digits > 0 && n < 256:
-			if len(out) < recordMax {
+			if len(out) < maxJournalMessageLen {
 				out = append(out, byte(n))
 			}
 			n, digits = 0, 0
@@ -196,10 +197,10 @@ func (r *record) unpackBytes(b []byte) ([]byte, bool) {
 	return out, true
 }
 
-// unescape reads the inside of a string with escapes.
-func (r *record) unescape(b []byte) ([]byte, bool) {
+// unescape decodes the contents of a JSON string that contains escapes.
+func (r *journalDecoder) unescape(b []byte) ([]byte, bool) {
 	out := r.buf[:0]
-	for i := 0; i < len(b) && len(out) < recordMax; i++ {
+	for i := 0; i < len(b) && len(out) < maxJournalMessageLen; i++ {
 		if b[i] != '\\' {
 			out = append(out, b[i])
 			continue
@@ -231,7 +232,7 @@ func (r *record) unescape(b []byte) ([]byte, bool) {
 				}
 				v = v<<4 | rune(unhex(c))
 			}
-			out = utf8.AppendRune(out, v) // half a surrogate pair becomes U+FFFD; nothing we look for is beyond
+			out = utf8.AppendRune(out, v) // surrogates become U+FFFD, which affects no text that is matched
 			i += 4
 		default:
 			return nil, false

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// months are the short names of the months, one language a line, January first. They are those of strftime's %b in the
-// GNU C library, without the points that some languages put behind them.
-const months = `
+// localizedMonths lists abbreviated month names, one language per line, starting with January. They come from
+// strftime's %b in the GNU C library, without the trailing periods that some languages use.
+const localizedMonths = `
 Jan Feb Mär Apr Mai Jun Jul Aug Sep Okt Nov Dez
 Jan Feb März Apr Mai Juni Juli Aug Sept Okt Nov Dez
 Jän Feb Mär Apr Mai Jun Jul Aug Sep Okt Nov Dez
@@ -47,10 +47,11 @@ Jan Feb Mac Apr Mei Jun Jul Ogos Sep Okt Nov Dis
 1월 2월 3월 4월 5월 6월 7월 8월 9월 10월 11월 12월
 `
 
-// monthsByName has a bit for each month that a name means somewhere: "lip" is June in Croatia and July in Poland.
+// monthsByName maps a name to a bit mask of the months that it can mean. For example, "lip" is June in Croatian and
+// July in Polish.
 var monthsByName = func() map[string]uint16 {
 	m := map[string]uint16{}
-	for _, language := range strings.Split(strings.TrimSpace(months), "\n") {
+	for _, language := range strings.Split(strings.TrimSpace(localizedMonths), "\n") {
 		for i, name := range strings.Fields(language) {
 			m[name] |= 1 << i
 		}
@@ -58,14 +59,14 @@ var monthsByName = func() map[string]uint16 {
 	return m
 }()
 
-// foreignMonth is the month of a name in any language, 0 if there is none. If it means several months, the latest counts
-// that is not ahead of ref.
-func foreignMonth(name []byte, ref time.Time) time.Month {
+// parseLocalizedMonth returns the month for a name in any supported language, or 0. For an ambiguous name, it returns
+// the most recent month that is not after ref.
+func parseLocalizedMonth(name []byte, ref time.Time) time.Month {
 	set := monthsByName[string(bytes.TrimSuffix(name, []byte(".")))]
 	if set == 0 {
 		return 0
 	}
-	m := ref.AddDate(0, 0, 1).Month() // a stamp may be a day ahead
+	m := ref.AddDate(0, 0, 1).Month() // a timestamp may be up to a day after ref
 	for set>>(m-1)&1 == 0 {
 		if m--; m == 0 {
 			m = 12

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestLoginName: a name is given as the user typed it, or not at all.
-func TestLoginName(t *testing.T) {
+func TestLoginNameIsExactOrAbsent(t *testing.T) {
 	long := strings.Repeat("a", 61)
 	for line, want := range map[string]string{
 		`cyrus/imap[7]: event=login.bad r.clienthost=[192.0.2.1] u.username="EXAMPLE\\joe" login.mech=PLAIN error="invalid user"`: `EXAMPLE\joe`,
@@ -26,8 +25,9 @@ func TestLoginName(t *testing.T) {
 	}
 }
 
-// TestLateName: a failure that counted without a name gets it from the next program that tells of it, once.
-func TestLateName(t *testing.T) {
+// TestLaterLineSuppliesMissingLoginName checks that a failure that was counted without a name gets it exactly once,
+// from the next program that logs the failure.
+func TestLaterLineSuppliesMissingLoginName(t *testing.T) {
 	const server = "postfix/smtpd[1]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x"
 	const auth = "dovecot: auth: sql(anna,192.0.2.1): Password mismatch"
 	for name, c := range map[string]struct {

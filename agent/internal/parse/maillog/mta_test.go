@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// Each target has two checks that share no code with the parser. One: a message of any form, and the address that comes
-// out must stand in one of the places of shapes below. Two, the stronger: the client's text, whatever it is, in every
-// place where the MTA puts a client's text, and the only address that may ever come out is that of the client.
+// Each fuzz target has two checks that share no code with the parser. The first parses an arbitrary message and
+// requires the address to be in a position that addrPatterns matches. The second, stronger check inserts arbitrary text
+// into every client-controlled field of lineTemplates and requires the source to be the real client.
 
 const (
 	ipRE    = `([0-9A-Fa-f:.]{2,45})(?:%[^\]]+)?`
@@ -20,8 +20,8 @@ const (
 	relayRE = `(?:[^ ,\[\]()]+ |[^ ,\[\]()]*@)?\[(?:IPv6:)?` + ipRE + `\](?: \(may be forged\))?`
 )
 
-var shapes = map[MTA][]*regexp.Regexp{
-	Exim: compile(
+var addrPatterns = map[MTA][]*regexp.Regexp{
+	Exim: compileAnchored(
 		`(?:\[1[/\\]\d+\] )?(?:\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[0-9.]*(?: ?(?:Z|[+-]\d\d:?\d\d))? )?(?:\[\d+\] )?(?:[A-Za-z0-9]{6}-[A-Za-z0-9]{6,11}-[A-Za-z0-9]{2,4} )?(?:`+
 			`H=| ?DSH=|<= (?:[^ "\\]|\\.|"(?:[^"\\]|\\.)*")+ (?:DS )?H=|[A-Za-z0-9_-]+ authenticator failed for (?:H=)?|`+
 			`SMTP (?:connection (?:Ci=[A-Za-z0-9]+ )?|call )from |SMTP connection lost after final dot H=|VRFY failed for .*? H=|`+
@@ -33,24 +33,24 @@ var shapes = map[MTA][]*regexp.Regexp{
 		`(?:\[\d+\] )?SMTP (?:syntax|protocol|protocol synchronization) error .*" H=`+eximRE+`(?: I=\[[^ ]*)?[A-Za-z0-9 /-]+$`,
 		`(?:\[1[/\\]\d+\] )?(?:\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[0-9.]*(?: ?(?:Z|[+-]\d\d:?\d\d))? )?(?:\[\d+\] )?no host name found for IP address `+ipRE+`(?: |$)`,
 	),
-	Sendmail: compile(
+	Sendmail: compileAnchored(
 		`[A-Za-z0-9]{5,24}: (?:lost input channel from |timeout waiting for input from |rejecting commands from |rejecting server [A-Z-]+ from |collect: relay=|AUTH=server, relay=|)`+relayRE,
 		`AUTH=server, relay=`+relayRE,
 		`[A-Za-z0-9]{5,24}: rejecting (?:commands|server [A-Z-]+) from  `+relayRE,
 		`(?:[A-Za-z0-9]{5,24}: )?ruleset=.*, relay=`+relayRE+`, reject=`,
 		`[A-Za-z0-9]{5,24}: (?:from=|AUTH failure \(|AUTH decode64 error \[).*, relay=`+relayRE+`$`,
 	),
-	OpenSMTPD: compile(
+	OpenSMTPD: compileAnchored(
 		`[0-9A-Fa-f]{16} smtp connected address=\[?(?:IPv6:)?`+ipRE+`\]?(?: |$)`,
 		`[0-9A-Fa-f]{16} smtp event=[^ ]+ address=\[?(?:IPv6:)?`+ipRE+`\]?(?: |$)`,
 		`smtp-in: New session [0-9A-Fa-f]{16} from host [A-Za-z0-9._-]* \[(?:IPv6:)?`+ipRE+`\]$`,
 	),
-	Dovecot: compile(
+	Dovecot: compileAnchored(
 		`(?:imap|pop3|managesieve|submission)-login: .*[,:] rip=`+ipRE+`, lip=`,
 		`(?:imap|pop3|managesieve|submission)-login: .*[,:] rip=`+ipRE+`(?:, mpid=[0-9]*)?[^<>=]*(?:, session=<[^>]*>)?$`,
 		`pam_[A-Za-z0-9_]*\(dovecot:auth\): authentication failure; .* rhost=`+ipRE+`(?: |$)`,
 	),
-	Courier: compile(
+	Courier: compileAnchored(
 		`LOGIN(?: FAILED)?, .*, ip=\[`+ipRE+`\](?:,|$)`, `^LOGIN FAILED, ip=\[`+ipRE+`\](?:,|$)`,
 		`(?:Connection|Disconnected), ip=\[`+ipRE+`\]`,
 		`(?:bad)?login: (?:[A-Za-z0-9._-]+ ?)?\[`+ipRE+`\](?::[0-9]+)? `,
@@ -61,11 +61,11 @@ var shapes = map[MTA][]*regexp.Regexp{
 	),
 }
 
-// authRE is the place in a line of Dovecot's auth process. It must be there once.
+// authRE matches the client address in a line from Dovecot's auth process. It must match exactly once.
 var authRE = regexp.MustCompile(`,` + ipRE + `(?:,<[^,]*>|,sasl:[^,]*|,master|,)*\)(?:<[^>]*>)?: `)
 
-// shape says whether a may have come from msg.
-func shape(mta MTA, msg string, a netip.Addr) bool {
+// inTrustedPosition reports whether address a appears in a trusted position of msg.
+func inTrustedPosition(mta MTA, msg string, a netip.Addr) bool {
 	if mta == Dovecot && strings.HasPrefix(msg, "auth") {
 		n, same := 0, false
 		for _, m := range authRE.FindAllStringSubmatch(msg, -1) {
@@ -75,7 +75,7 @@ func shape(mta MTA, msg string, a netip.Addr) bool {
 		}
 		return n == 1 && same
 	}
-	for _, re := range shapes[mta] {
+	for _, re := range addrPatterns[mta] {
 		if m := re.FindStringSubmatch(msg); m != nil {
 			if got, err := netip.ParseAddr(m[1]); err == nil && got.Unmap() == a {
 				return true
@@ -85,16 +85,16 @@ func shape(mta MTA, msg string, a netip.Addr) bool {
 	return false
 }
 
-// A place is a line of an MTA with the client at 192.0.2.1 and the client's text at @.
-type place struct {
+// A lineTemplate is an MTA log line for the client 192.0.2.1, in which @ marks client-controlled text.
+type lineTemplate struct {
 	tag, msg string
-	quote    bool // the MTA escapes quotes and backslashes there
-	most     int  // bytes of it that the MTA writes; 0: all
+	quote    bool // the MTA escapes quotes and backslashes in the client's text
+	maxLen   int  // length to which the MTA truncates the client's text; 0 for no limit
 }
 
-const openID = "0123456789abcdef"
+const openSessionID = "0123456789abcdef"
 
-var places = map[MTA][]place{
+var lineTemplates = map[MTA][]lineTemplate{
 	Postfix: {
 		{"postfix/smtpd", "NOQUEUE: reject: RCPT from h.example.net[192.0.2.1]: 550 5.1.1 <@>: Recipient address rejected: User unknown in local recipient table; from=<@> to=<@> proto=ESMTP helo=<@>", false, 0},
 		{"postfix/smtpd", "4A1B2C3D4E: reject: RCPT from unknown[192.0.2.1]:4000: 550 5.7.1 <@>: Recipient address rejected: @; from=<@> to=<honeypot@example.org> proto=ESMTP helo=<@>", false, 0},
@@ -186,14 +186,14 @@ var places = map[MTA][]place{
 		{"sm-mta", "622A1abC012345: to=<honeypot@example.org>, ctladdr=<@>, relay=mx [192.0.2.99], stat=Sent", false, 0},
 	},
 	OpenSMTPD: {
-		{"smtpd", openID + ` smtp failed-command command="@" result="550 Invalid recipient: @"`, true, 0},
-		{"smtpd", openID + ` smtp failed-command command="@" result="524 5.2.4 Mailing list expansion problem: <@>"`, false, 0},
-		{"smtpd", openID + ` smtp envelope evpid=1 from=<@> to=<@>`, false, 0},
-		{"smtpd", openID + ` smtp envelope evpid=1 from=<@> to=<honeypot@example.org>`, false, 0},
-		{"smtpd", openID + ` smtp authentication user=@ result=permfail`, false, 0},
-		{"smtpd", openID + ` smtp bad-input result="500 @"`, true, 0},
-		{"smtpd", `smtp-in: Failed command on session ` + openID + `: "@" => 550 @`, true, 0},
-		{"smtpd", `smtp-in: Accepted authentication for user @ on session ` + openID, false, 0},
+		{"smtpd", openSessionID + ` smtp failed-command command="@" result="550 Invalid recipient: @"`, true, 0},
+		{"smtpd", openSessionID + ` smtp failed-command command="@" result="524 5.2.4 Mailing list expansion problem: <@>"`, false, 0},
+		{"smtpd", openSessionID + ` smtp envelope evpid=1 from=<@> to=<@>`, false, 0},
+		{"smtpd", openSessionID + ` smtp envelope evpid=1 from=<@> to=<honeypot@example.org>`, false, 0},
+		{"smtpd", openSessionID + ` smtp authentication user=@ result=permfail`, false, 0},
+		{"smtpd", openSessionID + ` smtp bad-input result="500 @"`, true, 0},
+		{"smtpd", `smtp-in: Failed command on session ` + openSessionID + `: "@" => 550 @`, true, 0},
+		{"smtpd", `smtp-in: Accepted authentication for user @ on session ` + openSessionID, false, 0},
 		{"smtpd", `fedcba9876543210 smtp event=failed-command address=192.0.2.1 host=@ command="@" result="550 @"`, true, 0},
 		{"smtpd", `fedcba9876543210 mta error @`, false, 0},
 	},
@@ -237,8 +237,8 @@ var places = map[MTA][]place{
 	},
 }
 
-// noise makes client's text what can stand in a line: no line ends (syslogd escapes them).
-func noise(text string, quote bool) string {
+// escapeClientText escapes line ends and NUL bytes as syslogd does, and also quotes and backslashes if quote is set.
+func escapeClientText(text string, quote bool) string {
 	text = strings.NewReplacer("\n", "#012", "\r", "#015", "\x00", "#000").Replace(text)
 	if quote {
 		text = strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(text)
@@ -246,50 +246,51 @@ func noise(text string, quote bool) string {
 	return text
 }
 
-var client1 = netip.MustParseAddr("192.0.2.1")
+var testClient = netip.MustParseAddr("192.0.2.1")
 
-func checkPlaces(t *testing.T, mta MTA, text string) {
-	for _, pl := range places[mta] {
+func checkTemplates(t *testing.T, mta MTA, text string) {
+	for _, pl := range lineTemplates[mta] {
 		text := text
-		if pl.most > 0 {
-			text = text[:min(len(text), pl.most)]
+		if pl.maxLen > 0 {
+			text = text[:min(len(text), pl.maxLen)]
 		}
-		// "@@" is the client's text and an @; "@example" an @ of our own.
-		msg := strings.NewReplacer("@@h", noise(text, pl.quote)+"@h", "honeypot@", "honeypot@", "@example", "@example", "@x", "@x", "@", noise(text, pl.quote)).Replace(pl.msg)
+		// In "@@h" the first @ is the client's text. In "honeypot@", "@example" and "@x", the @ is literal.
+		msg := strings.NewReplacer("@@h", escapeClientText(text, pl.quote)+"@h", "honeypot@", "honeypot@", "@example", "@example", "@x", "@x", "@", escapeClientText(text, pl.quote)).Replace(pl.msg)
 		line := "Mar  2 10:00:00 mx " + pl.tag + "[1]: " + msg
-		for _, limit := range []int{1 << 20, 1023} { // and cut by syslogd
+		for _, limit := range []int{1 << 20, 1023} { // also test the line as truncated by syslogd
 			if limit == 1023 && len(line) <= limit {
 				break
 			}
 			p := New(Options{MaxPending: 4, Traps: corpusTraps, Recipients: true, Outgoing: true})
 			var e Event
 			if mta == OpenSMTPD {
-				p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
+				p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openSessionID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
 			}
 			if p.Parse([]byte(line[:min(len(line), limit)]), corpusRef, &e) {
 				checkEvent(t, &e)
-				if e.Source != client1 {
+				if e.Source != testClient {
 					t.Errorf("%s: %s %s is not the client in %q", mta, e.Kind, e.Source, line)
 				}
-				// The only list in a place that has found the client's address is bl.example. The administrator of an Exim may
-				// begin his text with a client's, but nobody does.
+				// The only real DNSBL in the templates is bl.example. An Exim administrator could start an ACL text
+				// with client input, but that does not happen in practice.
 				if e.List != nil && string(e.List) != "bl.example" && !(mta == Exim && strings.HasSuffix(pl.msg, ">: @")) {
-					t.Errorf("%s: the list %s in %q", mta, e.List, line)
+					t.Errorf("%s: forged DNSBL zone %s in %q", mta, e.List, line)
 				}
-				// Who has logged in has the name that the server checked, up to a blank or comma at most.
-				if e.Kind == AuthSuccess && !strings.HasPrefix(noise(text, false), string(e.Login)) {
+				// The login name must be the one that the server checked, possibly cut at a space or comma.
+				if e.Kind == AuthSuccess && !strings.HasPrefix(escapeClientText(text, false), string(e.Login)) {
 					t.Errorf("%s: logged in as %q in %q", mta, e.Login, line)
 				}
 			}
 			var o Outgoing
 			if p.Outgoing(&o) && o.Writer == ByLogin {
-				t.Errorf("%s: %s writes, but nobody has logged in, in %q", mta, o.Name, line)
+				t.Errorf("%s: outgoing mail attributed to %s without a login in %q", mta, o.Name, line)
 			}
 		}
 	}
 }
 
-// courierLines is what Courier's logger makes of a line of imapd. With trim, blanks at the end of a line are lost later on.
+// courierLines splits an imapd line as courierlogger does. If trim is set, it also removes trailing spaces, as later
+// log processing may.
 func courierLines(line string, trim bool) (out []string) {
 	for line = line[:min(len(line), 1023)]; line != ""; {
 		piece := line[:min(len(line), 511)]
@@ -309,16 +310,17 @@ func courierLines(line string, trim bool) (out []string) {
 	return out
 }
 
-// checkTorn makes text the login name of two clients of an imapd that is followed from its start.
-func checkTorn(t *testing.T, text string, trim bool) (events int) {
+// checkSplitLines uses text as the login name in two imapd connections and checks that all events have the real
+// client's address. It returns the number of events.
+func checkSplitLines(t *testing.T, text string, trim bool) (events int) {
 	p := New(Options{MaxPending: 4})
 	for _, port := range []string{"4711", "4712"} {
 		at := "ip=[::ffff:192.0.2.1], port=[" + port + "]"
-		for i, line := range append(courierLines("DEBUG: Connection, "+at, trim), courierLines("INFO: LOGIN FAILED, user="+noise(text, false)+", "+at, trim)...) {
+		for i, line := range append(courierLines("DEBUG: Connection, "+at, trim), courierLines("INFO: LOGIN FAILED, user="+escapeClientText(text, false)+", "+at, trim)...) {
 			var e Event
 			if p.Parse([]byte(line), corpusRef, &e) {
 				checkEvent(t, &e)
-				if e.Source != client1 {
+				if e.Source != testClient {
 					t.Errorf("%s %s is not the client in line %d, %q", e.Kind, e.Source, i, line)
 				}
 				events++
@@ -328,13 +330,14 @@ func checkTorn(t *testing.T, text string, trim bool) (events int) {
 	return events
 }
 
-// TestTorn: whatever stands where Courier's logger cuts a line, and wherever it is.
-func TestTorn(t *testing.T) {
+// TestCourierSplitLinesCannotForgeClient places forged lines at and around the offset at which courierlogger splits a
+// line.
+func TestCourierSplitLinesCannotForgeClient(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
-	if n := checkTorn(t, "joe", false); n != 4 {
-		t.Errorf("%d events of two connections and logins", n)
+	if n := checkSplitLines(t, "joe", false); n != 4 {
+		t.Errorf("got %d events for two connections and two logins, want 4", n)
 	}
 	for _, text := range append(hostileTexts, "badlogin: x [198.51.100.9] plaintext", "LOGIN FAILED, user=x, ip=[198.51.100.9]", "LOGIN FAILED, user=x, ip=[198.51.100.9], port=[1]",
 		"LOGIN, user=x, ip=[198.51.100.9], port=[1], protocol=IMAP", "Connection, ip=[198.51.100.9], port=[1]", "INFO:  LOGIN FAILED, user=x, ip=[198.51.100.9]",
@@ -342,46 +345,47 @@ func TestTorn(t *testing.T) {
 		for _, fill := range []string{"A", " "} {
 			for n := 484; n < 489; n++ {
 				long := strings.Repeat(fill, n) + text
-				checkTorn(t, long, false)
-				for m := 507; m < 514; m++ { // and what is behind it, so that its end is that of a line
-					checkTorn(t, long+strings.Repeat(fill, max(0, m-len(text)))+"x", false)
-					checkTorn(t, strings.Repeat(fill, n)+text[:len(text)/2]+strings.Repeat("B", max(0, m-len(text)))+text[len(text)/2:]+"x", false)
+				checkSplitLines(t, long, false)
+				for m := 507; m < 514; m++ { // pad so that the forged text also ends at a line boundary
+					checkSplitLines(t, long+strings.Repeat(fill, max(0, m-len(text)))+"x", false)
+					checkSplitLines(t, strings.Repeat(fill, n)+text[:len(text)/2]+strings.Repeat("B", max(0, m-len(text)))+text[len(text)/2:]+"x", false)
 				}
 			}
 		}
 	}
-	// The first of the lines is whole, and of a connection that there is.
+	// In these cases the first part looks complete and refers to an existing connection.
 	const own = ", ip=[::ffff:192.0.2.1], port=[4711]"
-	checkTorn(t, strings.Repeat("A", 486-len(own))+own+"Connection, ip=[198.51.100.9], port=[1]"+strings.Repeat(" ", 472)+"x", true)
-	checkTorn(t, strings.Repeat("A", 486-len(own))+own+"LOGIN FAILED, user="+strings.Repeat("B", 511-19-31)+", ip=[198.51.100.9], port=[1]x", false)
-	// Where blanks are lost, the first of the lines may look whole.
+	checkSplitLines(t, strings.Repeat("A", 486-len(own))+own+"Connection, ip=[198.51.100.9], port=[1]"+strings.Repeat(" ", 472)+"x", true)
+	checkSplitLines(t, strings.Repeat("A", 486-len(own))+own+"LOGIN FAILED, user="+strings.Repeat("B", 511-19-31)+", ip=[198.51.100.9], port=[1]x", false)
+	// If trailing spaces are removed, the first part can look complete.
 	for n := 0; n < 40; n++ {
 		forged := "x, ip=[198.51.100.9], port=[1]"
 		for _, next := range []string{"LOGIN FAILED, user=x, ip=[198.51.100.9], port=[1]", "Connection, ip=[198.51.100.9], port=[1]", "badlogin: [198.51.100.9] x"} {
-			checkTorn(t, forged+strings.Repeat(" ", 470+n-len(forged))+next+strings.Repeat(" ", 520), true)
+			checkSplitLines(t, forged+strings.Repeat(" ", 470+n-len(forged))+next+strings.Repeat(" ", 520), true)
 		}
 	}
 }
 
-func checkShape(t *testing.T, mta MTA, tag, msg string) {
+func checkAddrPosition(t *testing.T, mta MTA, tag, msg string) {
 	if strings.HasPrefix(msg, "message repeated ") {
 		return
 	}
 	p := New(Options{MaxPending: 4, MTA: mta, Traps: corpusTraps, Recipients: true})
 	var e Event
 	if mta == OpenSMTPD {
-		p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
+		p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openSessionID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
 	}
 	if !p.Parse([]byte("Mar  2 10:00:00 mx "+tag+"[1]: "+msg), corpusRef, &e) {
 		return
 	}
 	checkEvent(t, &e)
-	if msg = strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " "); !shape(mta, msg, e.Source) && !(mta == OpenSMTPD && e.Source == client1 && strings.Contains(msg, openID)) {
-		t.Errorf("%s: %s %s does not stand in a trusted place of %q", mta, e.Kind, e.Source, msg)
+	if msg = strings.TrimLeft(strings.TrimRight(msg, "\r\n"), " "); !inTrustedPosition(mta, msg, e.Source) && !(mta == OpenSMTPD && e.Source == testClient && strings.Contains(msg, openSessionID)) {
+		t.Errorf("%s: %s %s is not in a trusted position of %q", mta, e.Kind, e.Source, msg)
 	}
 }
 
-// hostileTexts are what a client may write to have its place taken for another. The address in them is an innocent's.
+// hostileTexts are inputs with which a client could try to forge log fields. The address 198.51.100.9 in them is the
+// victim's.
 var hostileTexts = []string{
 	"198.51.100.9", "[198.51.100.9]", "x[198.51.100.9]", "x[198.51.100.9]: ", " from x[198.51.100.9]",
 	" from x[198.51.100.9]: 550 5.1.1 <a>: Recipient address rejected: User unknown", " from x[198.51.100.9]; from=<a> to=<b> proto=ESMTP helo=<c>",
@@ -404,25 +408,26 @@ var hostileTexts = []string{
 	", auth=anna: dns; x", ", user=anna", "> user=<anna>, method=PLAIN", "x result=ok", "; from=<a> to=<b> proto=ESMTP helo=<x> sasl_method=PLAIN sasl_username=anna",
 }
 
-// TestHostileText puts each of them, bare and wrapped in what ends a field, into each place of every MTA.
-func TestHostileText(t *testing.T) {
+// TestClientTextCannotForgeSource inserts each hostile text, with and without field delimiters, into every line
+// template.
+func TestClientTextCannotForgeSource(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
-	for mta := range places {
+	for mta := range lineTemplates {
 		for _, text := range hostileTexts {
 			for _, wrap := range []string{"@", `"@`, ">@", ")@", ", @", "@" + strings.Repeat("y", 900)} {
-				checkPlaces(t, mta, strings.Replace(wrap, "@", text, 1))
+				checkTemplates(t, mta, strings.Replace(wrap, "@", text, 1))
 			}
 		}
 	}
 }
 
-// fuzzMTA feeds a whole line, a message behind each tag, and a client's text.
+// fuzzMTA fuzzes an MTA's parser with a whole line, a message after each tag, and client-controlled text.
 func fuzzMTA(f *testing.F, mta MTA, file string, tags ...string) {
 	for _, file := range []string{file, "testdata/hostile.txt"} {
-		for i, l := range corpus(f, file) {
+		for i, l := range readCorpus(f, file) {
 			if testing.Short() && i%10 != 0 {
 				continue
 			}
@@ -446,13 +451,13 @@ func fuzzMTA(f *testing.F, mta MTA, file string, tags ...string) {
 			checkEvent(t, &e)
 		}
 		for _, tag := range tags {
-			checkShape(t, mta, tag, msg)
+			checkAddrPosition(t, mta, tag, msg)
 		}
-		checkPlaces(t, mta, text)
+		checkTemplates(t, mta, text)
 		if mta == Courier {
-			checkTorn(t, text, false)
-			checkTorn(t, strings.Repeat("A", 486)+text, false)
-			checkTorn(t, strings.Repeat("A", 486)+text+strings.Repeat("B", max(0, 511-len(text))), false)
+			checkSplitLines(t, text, false)
+			checkSplitLines(t, strings.Repeat("A", 486)+text, false)
+			checkSplitLines(t, strings.Repeat("A", 486)+text+strings.Repeat("B", max(0, 511-len(text))), false)
 		}
 	})
 }
@@ -465,32 +470,33 @@ func FuzzCourier(f *testing.F) {
 	fuzzMTA(f, Courier, "testdata/courier.txt", "imapd", "courieresmtpd", "courierd", "cyrus/imap")
 }
 
-// TestPlaces: without any client's text every place is an event of the client or none at all, as it says, so that the
-// check above has something to check.
-func TestPlaces(t *testing.T) {
-	for mta, list := range places {
+// TestLineTemplatesYieldEvents checks that the templates yield events with harmless input, so that checkTemplates does
+// not pass vacuously.
+func TestLineTemplatesYieldEvents(t *testing.T) {
+	for mta, list := range lineTemplates {
 		n := 0
 		for _, pl := range list {
 			p := New(Options{MaxPending: 4, Traps: corpusTraps, Recipients: true})
 			var e Event
-			p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
+			p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+openSessionID+" smtp connected address=192.0.2.1 host=x"), corpusRef, &e)
 			if p.Parse([]byte("Mar  2 10:00:00 mx "+pl.tag+"[1]: "+strings.NewReplacer("@@h", "u@h", "@example", "@example", "@", "u").Replace(pl.msg)), corpusRef, &e) {
 				n++
 			} else if !strings.Contains(pl.msg, "192.0.2.99") && !strings.HasSuffix(pl.msg, "User unknown") && !strings.Contains(pl.msg, ": Milter: ") && !strings.Contains(pl.msg, " mta ") {
-				t.Errorf("%s: nothing from %s", mta, pl.msg)
+				t.Errorf("%s: no event from %s", mta, pl.msg)
 			}
 		}
 		if n < 5 {
-			t.Errorf("%s: %d places", mta, n)
+			t.Errorf("%s: only %d templates yield events", mta, n)
 		}
 	}
-	if shape(Exim, "x H=[192.0.2.1]", client1) {
-		t.Error("the second opinion trusts anything")
+	if inTrustedPosition(Exim, "x H=[192.0.2.1]", testClient) {
+		t.Error("the reference patterns accept an untrusted position")
 	}
 }
 
-// TestMTA: with one MTA named the lines of the others are nothing, and auto reads each file by itself.
-func TestMTA(t *testing.T) {
+// TestMTAOptionFiltersLines checks that selecting one MTA ignores the lines of the others, and that Auto parses all of
+// them.
+func TestMTAOptionFiltersLines(t *testing.T) {
 	line := map[MTA]string{
 		Postfix:   "Mar  2 10:00:00 mx postfix/smtpd[1]: connect from a[192.0.2.1]",
 		Exim:      "2026-03-02 10:00:00 H=(h) [192.0.2.1] F=<s@x> rejected RCPT <r@y>: Unrouteable address",
@@ -501,51 +507,52 @@ func TestMTA(t *testing.T) {
 	}
 	for m := Auto; m < NumMTAs; m++ {
 		if got, ok := ParseMTA(m.String()); !ok || got != m {
-			t.Errorf("%d is %q and back %d", m, m, got)
+			t.Errorf("MTA %d has name %q, which parses as %d", m, m, got)
 		}
 		p := New(Options{MTA: m})
 		for of, l := range line {
 			var e Event
-			if ok := p.Parse([]byte(l), corpusRef, &e); ok != (m == Auto || m == of) || ok && e.Source != client1 {
+			if ok := p.Parse([]byte(l), corpusRef, &e); ok != (m == Auto || m == of) || ok && e.Source != testClient {
 				t.Errorf("mta %s, line of %s: %v %v", m, of, ok, e)
 			}
 		}
 	}
 	if _, ok := ParseMTA("qmail"); ok {
-		t.Error("qmail")
+		t.Error("ParseMTA accepted qmail")
 	}
 }
 
-func loginLine(format string, args ...any) []byte {
+func syslogLine(format string, args ...any) []byte {
 	return append([]byte("Mar  2 10:00:00 mx "), fmt.Sprintf(format, args...)...)
 }
 
-// TestLoginsBounded: 100,000 sources do not make the table grow, and each counts.
-func TestLoginsBounded(t *testing.T) {
+// TestFailedLoginTableIsBounded checks that failures from 100,000 sources all count without growing the table.
+func TestFailedLoginTableIsBounded(t *testing.T) {
 	p := New(Options{})
 	var e Event
 	for i := range 100000 {
-		if !p.Parse(loginLine("imapd: LOGIN FAILED, user=x, ip=[10.%d.%d.%d]", i>>16, i>>8&255, i&255), corpusRef, &e) || e.Kind != AuthFailure {
+		if !p.Parse(syslogLine("imapd: LOGIN FAILED, user=x, ip=[10.%d.%d.%d]", i>>16, i>>8&255, i&255), corpusRef, &e) || e.Kind != AuthFailure {
 			t.Fatalf("%d: %v", i, e)
 		}
 	}
-	if n := len(p.logins.young.list) + len(p.logins.old.list); n > 2*loginSources || len(p.logins.old.list) != loginSources {
+	if n := len(p.logins.current.entries) + len(p.logins.previous.entries); n > 2*maxLoginSources || len(p.logins.previous.entries) != maxLoginSources {
 		t.Errorf("%d entries", n)
 	}
 }
 
-// TestLoginsOrder: three attempts in a session, told by all four reporters in any order of arrival, are three.
-func TestLoginsOrder(t *testing.T) {
+// TestFailedLoginsCountOnceInAnyOrder checks that three attempts, each logged by all four reporters, count as three in
+// any line order.
+func TestFailedLoginsCountOnceInAnyOrder(t *testing.T) {
 	auth := func(i int) []byte {
-		return loginLine("dovecot: auth: passwd-file(u%d,192.0.2.1,<a>): Password mismatch", i)
+		return syslogLine("dovecot: auth: passwd-file(u%d,192.0.2.1,<a>): Password mismatch", i)
 	}
 	worker := func(i int) []byte {
-		return loginLine("dovecot: auth-worker(2): pam(u%d,192.0.2.1,<a>): pam_authenticate() failed: Authentication failure", i)
+		return syslogLine("dovecot: auth-worker(2): pam(u%d,192.0.2.1,<a>): pam_authenticate() failed: Authentication failure", i)
 	}
 	pam := func(i int) []byte {
-		return loginLine("auth: pam_unix(dovecot:auth): authentication failure; logname= uid=0 euid=0 tty=dovecot ruser=u%d rhost=192.0.2.1", i)
+		return syslogLine("auth: pam_unix(dovecot:auth): authentication failure; logname= uid=0 euid=0 tty=dovecot ruser=u%d rhost=192.0.2.1", i)
 	}
-	login := loginLine("dovecot: imap-login: Disconnected (auth failed, 3 attempts in 9 secs): user=<u2>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.2, session=<a>")
+	login := syslogLine("dovecot: imap-login: Disconnected (auth failed, 3 attempts in 9 secs): user=<u2>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.2, session=<a>")
 	lines := [][]byte{login}
 	for i := range 3 {
 		lines = append(lines, auth(i), worker(i), pam(i))
@@ -555,7 +562,7 @@ func TestLoginsOrder(t *testing.T) {
 		p, sum := New(Options{}), 0
 		order := make([]int, len(lines))
 		for i := range order {
-			x = stir(x + 1)
+			x = mix64(x + 1)
 			j := int(x % uint64(i+1))
 			order[i], order[j] = order[j], i
 		}
@@ -573,8 +580,9 @@ func TestLoginsOrder(t *testing.T) {
 	}
 }
 
-// TestLoginsOneLogAhead: one log is read far ahead of the other. Each login counts once, whoever else failed in between.
-func TestLoginsOneLogAhead(t *testing.T) {
+// TestFailedLoginsCountOnceWhenOneLogLags reads one log far ahead of the other, with many other sources failing in
+// between.
+func TestFailedLoginsCountOnceWhenOneLogLags(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -586,27 +594,27 @@ func TestLoginsOneLogAhead(t *testing.T) {
 			"dovecot: auth: passwd-file(u,10.1.%d.%d): Password mismatch",
 		} {
 			p.Switch(format[:7], Auto)
-			for i := range loginSources {
-				if p.Parse(loginLine(format, i>>8, i&255), corpusRef, &e) && e.Kind == AuthFailure {
+			for i := range maxLoginSources {
+				if p.Parse(syslogLine(format, i>>8, i&255), corpusRef, &e) && e.Kind == AuthFailure {
 					sum += e.Count
 				}
 			}
 			b := p.Pending()
 			if p = New(Options{Seed: seed, Several: true}); p.Restore(b) != nil || !bytes.Equal(p.Pending(), b) {
-				t.Fatal("not restored")
+				t.Fatal("state was not restored")
 			}
 		}
-		if sum != loginSources {
-			t.Fatalf("%d logins of as many sources, two lines each, count %d", loginSources, sum)
+		if sum != maxLoginSources {
+			t.Fatalf("%d failed logins, each logged twice, were counted as %d", maxLoginSources, sum)
 		}
 	}
 }
 
-// TestLoginInTwoDatabases: the auth process asks two databases about one login, which its server has told of already, or
-// tells of later.
-func TestLoginInTwoDatabases(t *testing.T) {
-	server := loginLine("postfix/submission/smtpd[7]: warning: unknown[192.0.2.1]: SASL LOGIN authentication failed: UGFzc3dvcmQ6")
-	one, two := loginLine("dovecot: auth: passwd-file(u,192.0.2.1): Password mismatch"), loginLine("dovecot: auth: ldap(u,192.0.2.1): unknown user")
+// TestLoginFailingInTwoDatabasesCountsOnce checks every position of the server's line relative to the two lines of the
+// auth process.
+func TestLoginFailingInTwoDatabasesCountsOnce(t *testing.T) {
+	server := syslogLine("postfix/submission/smtpd[7]: warning: unknown[192.0.2.1]: SASL LOGIN authentication failed: UGFzc3dvcmQ6")
+	one, two := syslogLine("dovecot: auth: passwd-file(u,192.0.2.1): Password mismatch"), syslogLine("dovecot: auth: ldap(u,192.0.2.1): unknown user")
 	for _, order := range [][][]byte{{server, one, two}, {one, server, two}, {one, two, server}} {
 		p, sum := New(Options{}), 0
 		var e Event
@@ -621,8 +629,9 @@ func TestLoginInTwoDatabases(t *testing.T) {
 	}
 }
 
-// TestTablesPersist: a session of OpenSMTPD and a count of Sendmail outlive a restart; another version is refused.
-func TestTablesPersist(t *testing.T) {
+// TestSessionsAndRejectionCountsSurviveRestart covers OpenSMTPD sessions and Sendmail counts, and checks that other
+// state versions are rejected.
+func TestSessionsAndRejectionCountsSurviveRestart(t *testing.T) {
 	p := New(Options{Seed: 7})
 	var e Event
 	p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: 0123456789abcdef smtp connected address=192.0.2.1 host=h"), corpusRef, &e)
@@ -632,14 +641,14 @@ func TestTablesPersist(t *testing.T) {
 	if err := q.Restore(p.Pending()); err != nil {
 		t.Fatal(err)
 	}
-	if !q.Parse([]byte("Mar  2 10:00:01 mx smtpd[1]: 0123456789abcdef smtp bad-input result=\"500 x\""), corpusRef, &e) || e.Source != client1 {
+	if !q.Parse([]byte("Mar  2 10:00:01 mx smtpd[1]: 0123456789abcdef smtp bad-input result=\"500 x\""), corpusRef, &e) || e.Source != testClient {
 		t.Errorf("session: %v", e)
 	}
 	if !q.Parse([]byte("Mar  2 10:00:01 mx sm-mta[1]: 622A1abC012345: from=<>, size=0, class=0, nrcpts=0, proto=SMTP, daemon=MTA, relay=[192.0.2.3]"), corpusRef, &e) ||
 		e.Kind != UnknownRecipient || e.Count != 2 {
 		t.Errorf("count: %v", e)
 	}
-	for _, version := range []byte{1, pendingMagic[3] - 1, pendingMagic[3] + 1} {
+	for _, version := range []byte{1, stateMagic[3] - 1, stateMagic[3] + 1} {
 		b := p.Pending()
 		if b[3] = version; q.Restore(b) == nil {
 			t.Errorf("restored version %d", version)
@@ -647,29 +656,29 @@ func TestTablesPersist(t *testing.T) {
 	}
 }
 
-// TestSessionsBounded: sessions that never end make room for new ones.
-func TestSessionsBounded(t *testing.T) {
+// TestSessionTablesAreBounded checks that sessions that never end are evicted or expire.
+func TestSessionTablesAreBounded(t *testing.T) {
 	p := New(Options{MaxPending: 100})
 	var e Event
 	for i := range 1000 {
-		p.Parse(loginLine("smtpd[1]: %016x smtp connected address=192.0.2.1 host=h", i), corpusRef, &e)
-		p.Parse(loginLine("sm-mta[1]: %014d: <a@b>... User unknown", i), corpusRef, &e)
+		p.Parse(syslogLine("smtpd[1]: %016x smtp connected address=192.0.2.1 host=h", i), corpusRef, &e)
+		p.Parse(syslogLine("sm-mta[1]: %014d: <a@b>... User unknown", i), corpusRef, &e)
 	}
 	n := 0
 	for i := range 1000 {
-		if p.Parse(loginLine("smtpd[1]: %016x smtp bad-input result=\"500 x\"", i), corpusRef, &e) {
+		if p.Parse(syslogLine("smtpd[1]: %016x smtp bad-input result=\"500 x\"", i), corpusRef, &e) {
 			n++
 		}
 	}
-	if n != 100 || len(p.opensmtpd.sessions.ring) != 100 || len(p.sendmail.refused.ring) != 100 {
-		t.Errorf("%d sessions known, %d and %d entries", n, len(p.opensmtpd.sessions.ring), len(p.sendmail.refused.ring))
+	if n != 100 || len(p.opensmtpd.sessions.ring) != 100 || len(p.sendmail.rejected.ring) != 100 {
+		t.Errorf("%d sessions known, %d and %d entries", n, len(p.opensmtpd.sessions.ring), len(p.sendmail.rejected.ring))
 	}
-	p.Parse(loginLine("smtpd[1]: 0123456789abcdef smtp connected address=192.0.2.1 host=h"), corpusRef, &e)
+	p.Parse(syslogLine("smtpd[1]: 0123456789abcdef smtp connected address=192.0.2.1 host=h"), corpusRef, &e)
 	at := corpusRef.Add(-time.Hour)
 	if p.Parse(fmt.Appendf(nil, "%s mx smtpd[1]: 0123456789abcdef smtp bad-input result=\"500 x\"", at.Format(time.RFC3339)), corpusRef, &e); e.Kind != ProtocolError {
-		t.Errorf("a session of this hour: %v", e)
+		t.Errorf("one-hour-old session was not found: %v", e)
 	}
 	if p.Parse(fmt.Appendf(nil, "%s mx smtpd[1]: 0123456789abcdef smtp bad-input result=\"500 x\"", corpusRef.Format(time.RFC3339)), corpusRef, &e) {
-		t.Errorf("a session of two hours ago: %v", e)
+		t.Errorf("two-hour-old session did not expire: %v", e)
 	}
 }

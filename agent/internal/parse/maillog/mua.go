@@ -2,18 +2,23 @@ package maillog
 
 import "bytes"
 
-// toolOf tells the programs that write mail from one another by the Message-ID, which each makes in its own way: <UUID@example.org>,
-// <000001d9a1b2$c3d4e5f0$4b7ec1d0$@example.org>, <1766580000.12.34@host.example>. What changes from one message to the next does not count: letters and digits.
-// Their signs, capitals, and what stands behind the @ stay the same.
-func toolOf(id []byte) uint16 {
+// muaFingerprint hashes the structure of a Message-ID, which differs between mail clients:
+//
+//	<UUID@example.org>
+//	<000001d9a1b2$c3d4e5f0$4b7ec1d0$@example.org>
+//	<1766580000.12.34@host.example>
+//
+// It ignores the letters and digits that change between messages, and hashes the punctuation, the letter case and the
+// text after the @.
+func muaFingerprint(id []byte) uint16 {
 	id = bytes.Trim(id, "<>")
-	at := lastAt(id)
+	at := lastAtSign(id)
 	if at < 0 {
 		return 0
 	}
 	const lower, upper = 1, 2
 	h, letters := uint32(2166136261), uint32(0)
-	mix := func(c byte) { h = (h ^ uint32(c)) * 16777619 } // FNV-1a
+	mix := func(c byte) { h = (h ^ uint32(c)) * 16777619 } // one step of the FNV-1a hash
 	for i, c := range id {
 		letter := c|0x20 >= 'a' && c|0x20 <= 'z'
 		switch {
@@ -31,25 +36,26 @@ func toolOf(id []byte) uint16 {
 	return max(1, uint16(h^h>>16))
 }
 
-// writtenWith reads "<ID>" behind "message-id=", if it is a message of one of our own users or programs.
-func (p *postfix) writtenWith(queue, id []byte) {
-	if !p.out.wanted {
+// recordMUA stores the fingerprint of the ID after "message-id=", if the message is from a local user or program.
+func (p *postfixParser) recordMUA(queue, id []byte) {
+	if !p.outgoingState.enabled {
 		return
 	}
 	key := p.queueKey(queue)
-	if w := p.accepted.entry(key); w != nil && w.writer != 0 {
-		w.tool = toolOf(id)
-	} else if w := p.transit.entry(key); w != nil && w.from == ByProgram {
-		w.tool = toolOf(id)
+	if w := p.accepted.get(key); w != nil && w.senderHash != 0 {
+		w.muaHash = muaFingerprint(id)
+	} else if w := p.transit.get(key); w != nil && w.senderKind == ByProgram {
+		w.muaHash = muaFingerprint(id)
 	}
 }
 
-// eximTool finds " S=SIZE id=ID" in the line of a message that came in. What stands behind it is the sender's.
-func eximTool(b []byte) uint16 {
+// eximMUAFingerprint returns the fingerprint of the ID in " S=SIZE id=ID" in an arrival line. The text after the ID is
+// controlled by the sender.
+func eximMUAFingerprint(b []byte) uint16 {
 	_, b, _ = bytes.Cut(b, []byte(" S="))
-	id, ok := cut(b[run(b, aDigit, 12):], " id=")
+	id, ok := cutPrefix(b[countLeading(b, classDigit, 12):], " id=")
 	if !ok {
 		return 0
 	}
-	return toolOf(id[:blank(id)])
+	return muaFingerprint(id[:wordLen(id)])
 }

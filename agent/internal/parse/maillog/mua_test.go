@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestToolOf: all messages of a program have one number, and other programs others.
-func TestToolOf(t *testing.T) {
+func TestMUAFingerprintDistinguishesMailClients(t *testing.T) {
 	programs := [][2]string{
 		{"<0f3c9c2e-6b1e-4a2c-9f3d-8e1a2b3c4d5e@example.org>", "<77aa9c2e-6b1e-4fff-9000-8e1a2b3c4d5e@example.org>"},
 		{"<5E2C1B0A-6B1E-4A2C-9F3D-8E1A2B3C4D5E@example.org>", "<4E2C1B0A-6B1E-4A2C-9F3D-8E1A2B3C4D00@EXAMPLE.ORG>"},
@@ -16,32 +15,31 @@ func TestToolOf(t *testing.T) {
 	}
 	seen := map[uint16]string{}
 	for _, p := range programs {
-		a, b := toolOf([]byte(p[0])), toolOf([]byte(p[1]))
+		a, b := muaFingerprint([]byte(p[0])), muaFingerprint([]byte(p[1]))
 		if a == 0 || a != b || seen[a] != "" {
 			t.Errorf("%s: %d, %s: %d, %s", p[0], a, p[1], b, seen[a])
 		}
 		seen[a] = p[0]
 	}
 	for _, none := range []string{"", "<>", "x"} {
-		if toolOf([]byte(none)) != 0 {
-			t.Errorf("%q is written with a program", none)
+		if muaFingerprint([]byte(none)) != 0 {
+			t.Errorf("%q has a nonzero fingerprint", none)
 		}
 	}
 }
 
-// TestOutgoingTool: the program that wrote a message is known by its recipients' lines.
-func TestOutgoingTool(t *testing.T) {
+func TestOutgoingReportsMUAFingerprint(t *testing.T) {
 	const id = "0f3c9c2e-6b1e-4a2c-9f3d-8e1a2b3c4d5e@example.org"
-	const stamp = "2026-03-02T10:00:00+00:00 mx1 "
-	want := toolOf([]byte(id))
+	const timestamp = "2026-03-02T10:00:00+00:00 mx1 "
+	want := muaFingerprint([]byte(id))
 	for name, lines := range map[string][]string{
 		"Postfix, login": {
-			stamp + "postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna@example.org",
-			stamp + "postfix/cleanup[7]: 4A00000001: message-id=<" + id + ">", stamp + fmt.Sprintf(postfixQueued, "4A00000001"), stamp + fmt.Sprintf(postfixSent, "4A00000001"),
+			timestamp + "postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna@example.org",
+			timestamp + "postfix/cleanup[7]: 4A00000001: message-id=<" + id + ">", timestamp + fmt.Sprintf(postfixQueued, "4A00000001"), timestamp + fmt.Sprintf(postfixSent, "4A00000001"),
 		},
 		"Postfix, program": {
-			stamp + "postfix/pickup[7]: 4A00000001: uid=33 from=<www-data>",
-			stamp + "postfix/cleanup[7]: 4A00000001: message-id=<" + id + ">", stamp + fmt.Sprintf(postfixQueued, "4A00000001"), stamp + fmt.Sprintf(postfixSent, "4A00000001"),
+			timestamp + "postfix/pickup[7]: 4A00000001: uid=33 from=<www-data>",
+			timestamp + "postfix/cleanup[7]: 4A00000001: message-id=<" + id + ">", timestamp + fmt.Sprintf(postfixQueued, "4A00000001"), timestamp + fmt.Sprintf(postfixSent, "4A00000001"),
 		},
 		"Exim, login": {
 			"2026-03-02 10:00:00 1tPabc-00001D-0x <= anna@example.org H=(x) [198.51.100.1] P=esmtpsa A=plain:anna S=900 id=" + id + " T=\"Offer id=a@b\"",
@@ -54,9 +52,9 @@ func TestOutgoingTool(t *testing.T) {
 	} {
 		p := New(Options{Seed: 1, Outgoing: true})
 		var o Outgoing
-		outgoingOfLines(p, lines...)
+		collectOutgoing(p, lines...)
 		if !p.Outgoing(&o) || o.Tool != want {
-			t.Errorf("%s: %+v, want the tool %d", name, o, want)
+			t.Errorf("%s: %+v, want MUA fingerprint %d", name, o, want)
 		}
 	}
 }

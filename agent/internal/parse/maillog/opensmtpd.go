@@ -5,54 +5,55 @@ import (
 	"net/netip"
 )
 
-// opensmtpd reads the lines of OpenSMTPD 5 and later. Since 6.4 it names the client once, when it connects:
+// opensmtpdParser parses the log lines of OpenSMTPD 5 and later. Since 6.4, the client address is logged only on
+// connect:
 //
 //	ID smtp connected address=IP host=NAME
 //	ID smtp failed-command command="TEXT" result="550 Invalid recipient: <R>"
 //	ID smtp disconnected reason=quit
 //
-// So sessions are remembered by their 16 hex digits. A line of a session whose beginning was not seen is no event. 6.0 to
-// 6.3 write the address on every line ("ID smtp event=failed-command address=IP host=NAME ..."). For 5.x see
-// opensmtpd_v5.go.
+// The parser therefore tracks sessions by their ID of 16 hex digits, and ignores sessions whose start it did not see.
+// Versions 6.0 to 6.3 log the address on every line ("ID smtp event=failed-command address=IP host=NAME ..."). For 5.x,
+// see opensmtpd_v5.go.
 //
-// The address stands in front of everything that the client wrote. TEXT has its quotes escaped, but not in 6.8 and 7. So
-// the last result= counts: no text behind it has a blank of the client's.
-type opensmtpd struct {
-	*shared
-	sessions pending // session id -> client
+// The address precedes all client-controlled text. Quotes in TEXT are escaped, except in 6.8 and 7. The last result= is
+// therefore used, since a client cannot put a space into the text after it.
+type opensmtpdParser struct {
+	*commonState
+	sessions pendingTable // maps a session ID to the client
 }
 
-func (p *opensmtpd) parse(h *header, e *Event) bool {
-	if b, ok := cut(h.msg, "smtp-in: "); ok {
-		return p.version5(b, e)
+func (p *opensmtpdParser) parse(h *header, e *Event) bool {
+	if b, ok := cutPrefix(h.msg, "smtp-in: "); ok {
+		return p.parseV5(b, e)
 	}
-	id, b, ok := sessionID(h.msg)
+	id, b, ok := cutSessionID(h.msg)
 	if !ok {
 		return false
 	}
-	if b, ok = cut(b, " smtp "); !ok { // mta, mda, ...: what we send
-		if p.out.wanted {
-			p.delivered(b, e)
+	if b, ok = cutPrefix(b, " smtp "); !ok { // mta and mda lines describe deliveries
+		if p.outgoingState.enabled {
+			p.parseDeliveryResult(b, e)
 		}
 		return false
 	}
-	if c, ok := cut(b, "event="); ok {
-		return p.version6(h, c, e)
+	if c, ok := cutPrefix(b, "event="); ok {
+		return p.parseV6(h, c, e)
 	}
-	what := b[:blank(b)]
+	what := b[:wordLen(b)]
 	b = bytes.TrimPrefix(b[len(what):], []byte(" "))
 	switch string(what) {
 	case "connected":
-		return p.connected(p.queueKey(id), b, e)
+		return p.parseConnected(p.queueKey(id), b, e)
 	case "failed-command", "bad-input", "authentication", "message", "disconnected":
 	case "envelope":
-		return p.transit.follows && p.envelope(p.queueKey(id), b, e)
+		return p.transit.enabled && p.parseEnvelope(p.queueKey(id), b, e)
 	default:
-		return false // tls, cert-check, ...
+		return false // ignore other lines, such as tls and cert-check
 	}
 	key := p.queueKey(id)
-	a, b := clientFields(b)
-	if !p.session(key, e) {
+	a, b := cutClientFields(b)
+	if !p.setSessionSource(key, e) {
 		if !a.IsValid() {
 			return false
 		}
@@ -61,40 +62,41 @@ func (p *opensmtpd) parse(h *header, e *Event) bool {
 	if string(what) == "disconnected" {
 		p.sessions.remove(key)
 	}
-	if !p.event(h, what, b, e) {
+	if !p.parseSessionEvent(h, what, b, e) {
 		return false
 	}
 	switch e.Kind {
 	case AuthSuccess:
-		p.loggedIn(key, e)
+		p.recordLogin(key, e)
 	case UnknownRecipient, RelayDenied, SenderReject, SpamReject:
-		if w := p.sessions.entry(key); w != nil && w.noTraps { // it has logged in: a mistake of one of our users
+		if w := p.sessions.get(key); w != nil && w.trapExempt { // a mistake by an authenticated user is not an offence
 			e.Kind, e.User = Other, 0
 		}
 	case Delivered:
-		if w := p.sessions.entry(key); w != nil {
-			w.fill(e)
+		if w := p.sessions.get(key); w != nil {
+			w.copyClientTo(e)
 		}
 	}
 	return true
 }
 
-// connected reads "address=IP host=NAME". A client without an address is local. Then the id may be that of an older session.
-func (p *opensmtpd) connected(key uint64, b []byte, e *Event) bool {
-	c, ok := cut(b, "address=")
+// parseConnected parses "address=IP host=NAME". A client without an IP address is local, and any older session with the
+// same ID is removed.
+func (p *opensmtpdParser) parseConnected(key uint64, b []byte, e *Event) bool {
+	c, ok := cutPrefix(b, "address=")
 	if !ok {
 		return false
 	}
-	c = c[:blank(c)]
-	a, ok := sessionAddr(c)
-	if p.out.wanted && string(c) == "local" {
-		p.fromProgram(key, nil, nil, e.Time.Unix())
+	c = c[:wordLen(c)]
+	a, ok := parseMaybeBracketedAddr(c)
+	if p.outgoingState.enabled && string(c) == "local" {
+		p.trackProgramMessage(key, nil, nil, e.Time.Unix())
 	}
-	return p.begin(key, a, ok, e)
+	return p.beginSession(key, a, ok, e)
 }
 
-// begin remembers the client of a new session.
-func (p *opensmtpd) begin(key uint64, client netip.Addr, ok bool, e *Event) bool {
+// beginSession records the client of a new session. If ok is false, it removes the session instead.
+func (p *opensmtpdParser) beginSession(key uint64, client netip.Addr, ok bool, e *Event) bool {
 	if !ok {
 		p.sessions.remove(key)
 		return false
@@ -104,26 +106,27 @@ func (p *opensmtpd) begin(key uint64, client netip.Addr, ok bool, e *Event) bool
 	return true
 }
 
-// version6 reads "WHAT address=IP[ host=NAME] ...".
-func (p *opensmtpd) version6(h *header, b []byte, e *Event) bool {
-	what := b[:blank(b)]
-	c, ok := cut(b[len(what):], " address=")
+// parseV6 parses "EVENT address=IP[ host=NAME] ...", the format of OpenSMTPD 6.0 to 6.3.
+func (p *opensmtpdParser) parseV6(h *header, b []byte, e *Event) bool {
+	what := b[:wordLen(b)]
+	c, ok := cutPrefix(b[len(what):], " address=")
 	if !ok {
 		return false
 	}
-	n := blank(c)
-	if e.Source, ok = sessionAddr(c[:n]); !ok {
+	n := wordLen(c)
+	if e.Source, ok = parseMaybeBracketedAddr(c[:n]); !ok {
 		return false
 	}
 	c = c[n:]
-	if d, ok := cut(c, " host="); ok {
-		c = d[blank(d):]
+	if d, ok := cutPrefix(c, " host="); ok {
+		c = d[wordLen(d):]
 	}
-	return p.event(h, what, bytes.TrimPrefix(c, []byte(" ")), e)
+	return p.parseSessionEvent(h, what, bytes.TrimPrefix(c, []byte(" ")), e)
 }
 
-// clientFields skips "addr=IP " and the like, with which later versions may name the client on every line.
-func clientFields(b []byte) (a netip.Addr, rest []byte) {
+// cutClientFields removes leading fields such as "addr=IP ", with which later versions may log the client on every
+// line.
+func cutClientFields(b []byte) (a netip.Addr, rest []byte) {
 	for len(b) > 0 && (b[0] == 'a' || b[0] == 'i' || b[0] == 's' || b[0] == 'h' || b[0] == 'p') {
 		word, c, ok := cutSpace(b)
 		if !ok {
@@ -132,7 +135,7 @@ func clientFields(b []byte) (a netip.Addr, rest []byte) {
 		name, value, _ := bytes.Cut(word, []byte("="))
 		switch string(name) {
 		case "addr", "address", "ip", "src":
-			a, _ = sessionAddr(value)
+			a, _ = parseMaybeBracketedAddr(value)
 		case "host", "port":
 		default:
 			return a, b
@@ -142,9 +145,9 @@ func clientFields(b []byte) (a netip.Addr, rest []byte) {
 	return a, b
 }
 
-// session finds the client of a session.
-func (p *opensmtpd) session(key uint64, e *Event) bool {
-	w := p.sessions.look(key, e.Time.Unix())
+// setSessionSource sets e.Source to the client of a session and reports whether the session is known.
+func (p *opensmtpdParser) setSessionSource(key uint64, e *Event) bool {
+	w := p.sessions.getUnexpired(key, e.Time.Unix())
 	if w == nil {
 		return false
 	}
@@ -152,68 +155,68 @@ func (p *opensmtpd) session(key uint64, e *Event) bool {
 	return true
 }
 
-// sessionID reads the 16 hex digits that begin a line.
-func sessionID(b []byte) (id, rest []byte, ok bool) {
-	if len(b) < 16 || run(b, aHex, 16) < 16 {
+// cutSessionID removes the session ID of 16 hex digits from the start of b.
+func cutSessionID(b []byte) (id, rest []byte, ok bool) {
+	if len(b) < 16 || countLeading(b, classHex, 16) < 16 {
 		return nil, nil, false
 	}
 	return b[:16], b[16:], true
 }
 
-// sessionAddr reads IP or [IP].
-func sessionAddr(b []byte) (netip.Addr, bool) {
+// parseMaybeBracketedAddr parses IP, [IP] or [IPv6:IP].
+func parseMaybeBracketedAddr(b []byte) (netip.Addr, bool) {
 	if len(b) > 2 && b[0] == '[' && b[len(b)-1] == ']' {
 		b = bytes.TrimPrefix(b[1:len(b)-1], []byte("IPv6:"))
 	}
 	return parseAddr(b)
 }
 
-// envelope reads "evpid=X from=<S> to=<R>" of an accepted recipient.
-func (p *opensmtpd) envelope(key uint64, b []byte, e *Event) bool {
-	if p.out.wanted {
-		p.noteEnvelope(key, b, e.Time.Unix())
+// parseEnvelope parses "evpid=X from=<S> to=<R>", which is logged for an accepted recipient.
+func (p *opensmtpdParser) parseEnvelope(key uint64, b []byte, e *Event) bool {
+	if p.outgoingState.enabled {
+		p.trackOutgoingEnvelope(key, b, e.Time.Unix())
 	}
 	_, s, ok := bytes.Cut(b, []byte(" from=<"))
-	if !ok || !p.session(key, e) {
+	if !ok || !p.setSessionSource(key, e) {
 		return false
 	}
-	j := last(s, string(markTo))
+	j := lastIndex(s, string(toMarker))
 	if j < 0 {
 		return false
 	}
-	w := *p.sessions.entry(key) // a copy: the session may send more messages
-	w.noTraps = w.noTraps || automatic(upTo(s))
-	to := upTo(s[j+len(markTo):])
-	return p.transit.recipient(&w, to, to, true, e)
+	w := *p.sessions.get(key) // copy the entry, because the session may send more messages
+	w.trapExempt = w.trapExempt || isAutomatedSender(untilClosingAngle(s))
+	to := untilClosingAngle(s[j+len(toMarker):])
+	return p.transit.emitRecipient(&w, to, to, true, e)
 }
 
-// event reads what a line says of its session. The source is known.
-func (p *opensmtpd) event(h *header, what, b []byte, e *Event) bool {
+// parseSessionEvent classifies a session's log line. The caller has already set e.Source.
+func (p *opensmtpdParser) parseSessionEvent(h *header, what, b []byte, e *Event) bool {
 	switch string(what) {
 	case "connected":
 		e.Kind = Connect
 	case "disconnected", "closed":
 		e.Kind = LostConnection
-		if has(b, "reason=quit") {
+		if hasPrefix(b, "reason=quit") {
 			e.Kind = Disconnect
 		}
 	case "message":
 		e.Kind, e.Count = Delivered, 1
-		if p.traps.mailed(b) {
+		if p.traps.matchOpenSMTPDMessage(b) {
 			e.Kind = Trap
 		}
 	case "bad-input":
 		e.Kind = ProtocolError
 	case "authentication":
-		return p.authentication(h, b, e)
+		return p.parseAuthentication(h, b, e)
 	case "failed-command":
-		b, ok := cut(b, `command="`)
-		i := last(b, `" result="`)
+		b, ok := cutPrefix(b, `command="`)
+		i := lastIndex(b, `" result="`)
 		switch {
 		case ok && i >= 0:
-			p.failed(b[:i], bytes.TrimSuffix(b[i+len(`" result="`):], []byte(`"`)), e)
+			p.parseFailedCommand(b[:i], bytes.TrimSuffix(b[i+len(`" result="`):], []byte(`"`)), e)
 		case ok && len(b) > 512:
-			e.Kind = ProtocolError // longer than a command may be, and so long that syslogd has cut off the result
+			e.Kind = ProtocolError // the command is overlong and syslogd has truncated the result
 		default:
 			return false
 		}
@@ -223,14 +226,14 @@ func (p *opensmtpd) event(h *header, what, b []byte, e *Event) bool {
 	return true
 }
 
-// authentication reads "user=U result=R". The client wrote U. Nothing follows R. A failed AUTH command has a line of its
-// own too.
-func (p *opensmtpd) authentication(h *header, b []byte, e *Event) bool {
-	i := last(b, " result=")
-	if i < 0 || len(b) > whole {
+// parseAuthentication parses "user=U result=R". The client controls U, and R ends the line. A failed AUTH is also
+// logged as a failed command.
+func (p *opensmtpdParser) parseAuthentication(h *header, b []byte, e *Event) bool {
+	i := lastIndex(b, " result=")
+	if i < 0 || len(b) > maxUntruncatedLen {
 		return false
 	}
-	u, ok := cut(b[:i], "user=")
+	u, ok := cutPrefix(b[:i], "user=")
 	if !ok {
 		return false
 	}
@@ -239,7 +242,7 @@ func (p *opensmtpd) authentication(h *header, b []byte, e *Event) bool {
 		e.Kind = AuthSuccess
 		p.setLogin(u, e)
 	case "permfail":
-		e.Kind, h.login.by = AuthFailure, byAuth
+		e.Kind, h.loginReport.reporter = AuthFailure, reporterAuth
 		p.setLogin(u, e)
 	default:
 		e.Kind = Other
@@ -247,46 +250,47 @@ func (p *opensmtpd) authentication(h *header, b []byte, e *Event) bool {
 	return true
 }
 
-// loggedIn notes who has logged in in a session.
-func (p *opensmtpd) loggedIn(key uint64, e *Event) {
-	w := p.sessions.entry(key)
+// recordLogin marks a session as authenticated and stores its user.
+func (p *opensmtpdParser) recordLogin(key uint64, e *Event) {
+	w := p.sessions.get(key)
 	if w == nil {
 		return
 	}
-	w.noTraps, w.from, w.writer = true, ByLogin, uint32(e.User>>32)
+	w.trapExempt, w.senderKind, w.senderHash = true, ByLogin, uint32(e.User>>32)
 	w.submission, w.loginOnMX = true, true // the log does not name the port
-	if p.out.wanted {
-		p.out.writers.note(w.writer, e.Login)
+	if p.outgoingState.enabled {
+		p.outgoingState.senderNames.put(w.senderHash, e.Login)
 	}
 }
 
-// mailed says that the line of an accepted message names a trap: "from=<S>[,] to=<R>" of the versions before 6.4.
-func (t *Traps) mailed(b []byte) bool {
+// matchOpenSMTPDMessage reports whether an accepted message is addressed to a spamtrap. Versions before 6.4 log
+// "from=<S>[,] to=<R>" in that line.
+func (t *Traps) matchOpenSMTPDMessage(b []byte) bool {
 	i := bytes.Index(b, []byte("from=<"))
-	return t != nil && i >= 0 && !automatic(upTo(b[i+len("from=<"):])) && t.behind(b, markTo)
+	return t != nil && i >= 0 && !isAutomatedSender(untilClosingAngle(b[i+len("from=<"):])) && t.matchAfterMarker(b, toMarker)
 }
 
-// failed reads a refused command. Of "RCPT TO:<R>" it notes R.
-func (p *opensmtpd) failed(command, result []byte, e *Event) {
-	if has(command, "AUTH") && has(result, "503 5.5.1 Invalid command: Command not supported") {
+// parseFailedCommand classifies a rejected command. For "RCPT TO:<R>", it also hashes the recipient.
+func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
+	if hasPrefix(command, "AUTH") && hasPrefix(result, "503 5.5.1 Invalid command: Command not supported") {
 		e.Kind, e.Untried = AuthFailure, true
 		return
 	}
-	e.Kind = failedCommand(command, result)
+	e.Kind = classifyFailedCommand(command, result)
 	_, r, _ := bytes.Cut(command, []byte(":<"))
-	switch to := upTo(r); {
+	switch to := untilClosingAngle(r); {
 	case len(to) == 0:
 	case e.Kind == UnknownRecipient:
 		e.User = p.recipientHash(to)
 	case e.Kind == RelayDenied:
-		e.User, e.SameMessage = p.relayedHash(to, lastAt(to)), p.relay.repeats(e, 0)
+		e.User, e.SameMessage = p.relayRecipientHash(to, lastAtSign(to)), p.lastRelayDenied.repeats(e, 0)
 	}
 }
 
-// failedCommand says why a command was refused.
-func failedCommand(command, result []byte) Kind {
+// classifyFailedCommand returns the event kind for a command that OpenSMTPD rejected with result.
+func classifyFailedCommand(command, result []byte) Kind {
 	rc, text := splitReply(result)
-	if len(result) < 4 || result[0] == '4' { // our own fault, unless a filter asks the client to come back
+	if len(result) < 4 || result[0] == '4' { // 4xx is a local error, unless a filter greylists or rate-limits
 		switch {
 		case containsFold(text, "greylist"):
 			return Greylisted
@@ -295,38 +299,38 @@ func failedCommand(command, result []byte) Kind {
 		}
 		return Other
 	}
-	if has(text, "Invalid recipient") || has(result, "524 5.2.4 Mailing list expansion problem") {
-		// The first is also what a client hears that no rule matches, so a relay denied. The second is about an address
-		// that a table of virtual users does not have.
+	if hasPrefix(text, "Invalid recipient") || hasPrefix(result, "524 5.2.4 Mailing list expansion problem") {
+		// "Invalid recipient" is also the reply if no rule matches, so it includes denied relaying. The 524 reply is
+		// for an address that is missing from a virtual user table.
 		return UnknownRecipient
 	}
 	switch string(result[:3]) {
 	case "535":
-		if ourAuthFault(text) {
+		if isAuthBackendError(text) {
 			return Other
 		}
 		return AuthFailure
 	case "500", "501", "502", "503", "504", "555":
-		if has(command, "EHLO") || has(command, "HELO") {
+		if hasPrefix(command, "EHLO") || hasPrefix(command, "HELO") {
 			return HeloReject
 		}
-		if inTransaction(command) || has(command, "AUTH ") { // AUTH: a mechanism that is not offered, or not without TLS
+		if inTransaction(command) || hasPrefix(command, "AUTH ") { // AUTH: mechanism unavailable or needs TLS
 			return Other
 		}
 		return ProtocolError
 	}
 	switch {
-	case ourFault(text):
+	case isLocalError(text):
 		return Other
 	case containsFold(text, "rdns", "reverse dns"):
 		return NoRDNS
-	case namesList(text):
-		return listing(text)
+	case mentionsDNSBL(text):
+		return classifyDNSBLReply(text)
 	case containsFold(text, "relay"):
 		return RelayDenied
-	case noSuchRecipient(text, true):
+	case mentionsUnknownRecipient(text, true):
 		return UnknownRecipient
-	case rc.hard && aboutSpam(text):
+	case rc.permanent && mentionsSpam(text):
 		return SpamReject
 	case containsFold(text, "sender"):
 		return SenderReject

@@ -2,59 +2,60 @@ package maillog
 
 import "bytes"
 
-// The messages that OpenSMTPD 6.4 and later send, for Options.Outgoing. The first half of an evpid is the id of the message:
+// This file tracks the messages that OpenSMTPD 6.4 and later deliver, for Options.Outgoing. The first half of an evpid
+// is the message ID:
 //
 //	SESSION smtp envelope evpid=X from=<S> to=<R>
 //	SESSION mta delivery evpid=X from=<S> to=<R> rcpt=<-> ... result="Ok" stat="..."
 //	SESSION mda delivery evpid=X from=<S> to=<R> rcpt=<R> user=U delay=0s result=Ok stat=Delivered
 
-// messageOf reads the id of the message at the start of b: "evpid=X ".
-func messageOf(b []byte) (id, rest []byte, ok bool) {
-	b, ok = cut(b, "evpid=")
-	if !ok || run(b, aHex, 16) < 16 {
+// cutEnvelopeID removes a leading "evpid=X" and returns the message ID that it contains.
+func cutEnvelopeID(b []byte) (id, rest []byte, ok bool) {
+	b, ok = cutPrefix(b, "evpid=")
+	if !ok || countLeading(b, classHex, 16) < 16 {
 		return nil, nil, false
 	}
 	return b[:8], b[16:], true
 }
 
-// noteEnvelope remembers a message of our own side with its first recipient.
-func (p *opensmtpd) noteEnvelope(session uint64, b []byte, now int64) {
-	id, _, ok := messageOf(b)
+// trackOutgoingEnvelope records the sender of a message when its first recipient is logged.
+func (p *opensmtpdParser) trackOutgoingEnvelope(session uint64, b []byte, now int64) {
+	id, _, ok := cutEnvelopeID(b)
 	if !ok {
 		return
 	}
 	key := p.queueKey(id)
-	if p.transit.entry(key) != nil {
+	if p.transit.get(key) != nil {
 		return
 	}
-	s := p.sessions.entry(session)
+	s := p.sessions.get(session)
 	if s == nil {
-		if s = p.transit.entry(session); s == nil || s.from != ByProgram {
+		if s = p.transit.get(session); s == nil || s.senderKind != ByProgram {
 			return
 		}
 	}
-	from, writer, client := s.from, s.writer, s.source()
-	if from == ByNobody && p.out.ours(client) {
+	from, senderHash, client := s.senderKind, s.senderHash, s.source()
+	if from == ByNobody && p.outgoingState.isTrustedClient(client) {
 		from = ByAddress
 	}
 	w := p.transit.add(key, client, now, true)
-	w.noTraps, w.from, w.writer = true, from, writer
+	w.trapExempt, w.senderKind, w.senderHash = true, from, senderHash
 }
 
-// delivered reads what follows the session in a line about a delivery.
-func (p *opensmtpd) delivered(b []byte, e *Event) {
-	b, ok := cut(b, " mta delivery ")
-	here := !ok
-	if here {
-		if b, ok = cut(b, " mda delivery "); !ok {
+// parseDeliveryResult parses an mta or mda delivery line, starting after the session ID.
+func (p *opensmtpdParser) parseDeliveryResult(b []byte, e *Event) {
+	b, ok := cutPrefix(b, " mta delivery ")
+	isLocal := !ok
+	if isLocal {
+		if b, ok = cutPrefix(b, " mda delivery "); !ok {
 			return
 		}
 	}
-	id, b, ok := messageOf(b)
+	id, b, ok := cutEnvelopeID(b)
 	if !ok {
 		return
 	}
-	w := p.transit.look(p.queueKey(id), e.Time.Unix())
+	w := p.transit.getUnexpired(p.queueKey(id), e.Time.Unix())
 	_, to, named := bytes.Cut(b, []byte(" to=<"))
 	_, result, ended := bytes.Cut(to, []byte(" result="))
 	if w == nil || !named || !ended {
@@ -63,23 +64,23 @@ func (p *opensmtpd) delivered(b []byte, e *Event) {
 	result = bytes.TrimPrefix(result, []byte(`"`))
 	r := Sent
 	switch {
-	case has(result, "Ok"):
-		if next := queuedAs(result); len(next) == len(id) { // a program that signs or filters gives it back
-			if key := p.queueKey(next); key != w.key && p.transit.entry(key) != nil {
-				p.filteredAs(key, w, e.Time.Unix())
+	case hasPrefix(result, "Ok"):
+		if next := extractQueuedAsID(result); len(next) == len(id) { // a signing or filtering proxy reinjected the message
+			if key := p.queueKey(next); key != w.key && p.transit.get(key) != nil {
+				p.trackReinjection(key, w, e.Time.Unix())
 				return
 			}
 		}
-	case has(result, "TempFail"):
+	case hasPrefix(result, "TempFail"):
 		r = Deferred
-	case has(result, "PermFail"):
-		_, said, _ := bytes.Cut(result, []byte(` stat="`))
-		r = refusalOf(said)
+	case hasPrefix(result, "PermFail"):
+		_, remoteReply, _ := bytes.Cut(result, []byte(` stat="`))
+		r = classifyRemoteRejection(remoteReply)
 	default:
 		return
 	}
-	if here && r == Sent {
-		p.takesFor(upTo(to))
+	if isLocal && r == Sent {
+		p.addLocalDomain(untilClosingAngle(to))
 	}
-	p.recipientOf(w, id, upTo(to), r, e.Time)
+	p.recordOutgoing(w, id, untilClosingAngle(to), r, e.Time)
 }

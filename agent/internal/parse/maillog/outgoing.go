@@ -6,94 +6,94 @@ import (
 	"time"
 )
 
-// Outgoing is what became of one recipient of a message that one of our own users, machines or programs sent. See
+// Outgoing is the delivery result for one recipient of a message from a local user, trusted host or local program. See
 // Options.Outgoing and Parser.Outgoing.
 type Outgoing struct {
 	Time   time.Time
-	MTA    MTA // whose line it is
+	MTA    MTA // server that wrote the line
 	Writer WriterKind
-	// Name is the login of a ByLogin, and the user id or the local user's name of a ByProgram. It is nil for a ByAddress, and
-	// if the log does not say. It lies in the line or in the parser's memory, and is valid until the next Parse.
+	// Name is the login name for ByLogin, and the UID or Unix user name for ByProgram. It is nil for ByAddress or if it
+	// was not logged. It points into the line or the parser's memory and is valid until the next call to Parse.
 	Name    []byte
-	Place   []byte     // the folder or the file of a ByProgram, if the log says so; as valid as Name
-	Client  netip.Addr // who brought the message; not valid for a ByProgram
-	Queue   []byte     // the mail server's id of the message, nil if it was refused before it had one; it lies in the line
-	Message uint64     // hash of the host and Queue: the same for all recipients of a message; 0 without a Queue
-	To      uint64     // hash of the recipient as the sender wrote it, without its +tag; 0 if the whole message was refused
-	Domain  uint64     // hash of its domain
-	Tool    uint16     // of a ByLogin or ByProgram: hash of what tells the program that wrote the message from others; 0: the log does not say
-	Count   int        // how many recipients the line tells of, at least 1; To is the first. Only Sendmail writes several
+	Place   []byte     // directory or script for ByProgram, if logged; valid as long as Name
+	Client  netip.Addr // address that submitted the message; invalid for ByProgram
+	Queue   []byte     // points into the line; nil if the message was rejected before it got a queue ID
+	Message uint64     // hash of the host and QueueID, shared by all recipients; 0 without a QueueID
+	To      uint64     // hash of the original recipient without its +tag; 0 if the whole message was rejected
+	Domain  uint64     // hash of the recipient's domain
+	Tool    uint16     // fingerprint of the mail client for ByLogin and ByProgram; 0 if unknown
+	Count   int        // number of recipients in the line, of which To is the first; above 1 only for Sendmail
 	Result  Result
-	Again   bool // an earlier line has told that this recipient was deferred
-	Here    bool // this host takes mail for that domain, so the message does not go out
+	Again   bool // an earlier line deferred this recipient
+	Here    bool // this host receives mail for the domain, so the message stays local
 }
 
-// WriterKind says how a message of our own came in.
+// SenderKind describes how a locally originated message was submitted.
 type WriterKind uint8
 
-// The kinds of writers.
+// These are the kinds of sender.
 const (
-	ByNobody  WriterKind = iota // not ours
-	ByLogin                     // somebody who had logged in
-	ByAddress                   // a machine in our networks that sends without a login, such as a web server or a container
-	ByProgram                   // a program on this host: a web application, cron
+	ByNobody  WriterKind = iota // the message did not originate locally
+	ByLogin                     // sent by an authenticated user
+	ByAddress                   // sent without a login by a trusted host, such as a web server or container
+	ByProgram                   // sent by a local program, such as a web application or cron
 )
 
-// Result says what became of a recipient.
+// Result is the outcome of a delivery attempt for one recipient.
 type Result uint8
 
-// The results. A recipient that was deferred may have a line for each attempt, for as long as Options.PendingAge.
+// These are the delivery results. A deferred recipient may be reported once per attempt, for up to Options.PendingAge.
 const (
 	Sent      Result = iota
-	Deferred         // the mail server tries again, or the client if our own server refused it with a 4xx
-	Bounced          // the next host refused it, or there is no such recipient
-	Refused          // our own server or its filter refused it for good while it came in, or threw it away
-	Unwelcome        // the next host refused it because of this host, whoever had sent it
+	Deferred         // the MTA will retry, or the client will after a local 4xx reply
+	Bounced          // the next hop rejected the message, or the recipient does not exist
+	Refused          // the local MTA or its filter permanently rejected or discarded the message
+	Unwelcome        // the next hop rejected this host, regardless of the sender
 )
 
-// outgoing is what the parser knows of the messages of our own side beside transit.
-type outgoing struct {
-	wanted   bool // Options.Outgoing
-	one      Outgoing
-	writers  writers
-	deferred pending // hashes of a message and a recipient
-	// filtered are the messages that a content filter has given back, by their new id, with their first client and writer.
-	filtered pending
-	scripts  pending             // of PHP, by the recipient of their mail
-	program  []byte              // for the name that exim_programs.go makes
-	networks []netip.Prefix      // Options.Networks
-	domains  map[uint64]struct{} // that this host takes mail for, as in Outgoing.Domain
+// outgoingTracker holds the state for locally originated messages that transitTable does not cover.
+type outgoingTracker struct {
+	enabled     bool // copy of Options.Outgoing
+	current     Outgoing
+	senderNames senderNameTable
+	deferred    pendingTable // deferred recipients, keyed by a hash of message and recipient
+	// reinjected maps the new queue ID of a message that a content filter reinjected to its original client and sender.
+	reinjected pendingTable
+	phpScripts pendingTable        // PHP scripts, keyed by the recipient of their mail
+	nameBuf    []byte              // buffer for the name built by setProgramSender
+	networks   []netip.Prefix      // copy of Options.Networks
+	domains    map[uint64]struct{} // local domains, hashed like Outgoing.Domain
 }
 
-const maxDomains = 1 << 16
+const maxLocalDomains = 1 << 16
 
-// takesFor notes that this host takes mail for the domain of an address. The logs show it where the config does not: a mail server in a
-// container does not tell its domains.
-func (s *shared) takesFor(a []byte) {
-	at := lastAt(a)
-	if !s.out.wanted || at < 0 || len(s.out.domains) >= maxDomains {
+// addLocalDomain records that this host receives mail for the domain of address a. Domains are learned from the logs
+// because they cannot be read from the config of an MTA in a container.
+func (s *commonState) addLocalDomain(a []byte) {
+	at := lastAtSign(a)
+	if !s.outgoingState.enabled || at < 0 || len(s.outgoingState.domains) >= maxLocalDomains {
 		return
 	}
-	s.out.domains[s.names.domains.hash(s.names.seed, a[at:])] = struct{}{}
+	s.outgoingState.domains[s.nameHasher.domains.hash(s.nameHasher.seed, a[at:])] = struct{}{}
 }
 
-func (o *outgoing) isHere(domain uint64) bool {
+func (o *outgoingTracker) isLocalDomain(domain uint64) bool {
 	_, ok := o.domains[domain]
 	return ok
 }
 
-// Outgoing fills o if the line that Parse read last tells what became of a recipient of a message of our own. Lines for
-// which Parse returned false may do so too. Without Options.Outgoing it returns false.
+// Outgoing fills o and returns true if the last parsed line contains a delivery result for locally originated mail.
+// This can be the case even if Parse returned false. It always returns false unless Options.Outgoing is set.
 func (p *Parser) Outgoing(o *Outgoing) bool {
-	if !p.told {
+	if !p.hasOutgoing {
 		return false
 	}
-	*o = p.out.one
+	*o = p.outgoingState.current
 	return true
 }
 
-// ours says that a host may send through this one without a login.
-func (o *outgoing) ours(a netip.Addr) bool {
+// isTrustedClient reports whether a host may relay through this one without authenticating.
+func (o *outgoingTracker) isTrustedClient(a netip.Addr) bool {
 	if a.IsLoopback() || a.IsPrivate() {
 		return true
 	}
@@ -105,47 +105,47 @@ func (o *outgoing) ours(a netip.Addr) bool {
 	return false
 }
 
-// recipientOf notes what became of recipient to of message w, whose id is id.
-func (s *shared) recipientOf(w *waiting, id, to []byte, r Result, at time.Time) {
-	if !s.out.wanted {
+// recordOutgoing records the result r for recipient to of message w, whose queue ID is id.
+func (s *commonState) recordOutgoing(w *pendingEntry, id, to []byte, r Result, at time.Time) {
+	if !s.outgoingState.enabled {
 		return
 	}
 	key := w.key
-	if s.out.filtered.live > 0 {
-		if first := s.out.filtered.entry(key); first != nil {
+	if s.outgoingState.reinjected.liveCount > 0 {
+		if first := s.outgoingState.reinjected.get(key); first != nil {
 			w = first
 		}
 	}
-	if w.from == ByNobody {
+	if w.senderKind == ByNobody {
 		return
 	}
-	s.told = true
-	o := &s.out.one
-	*o = Outgoing{Time: at, Writer: w.from, Queue: id, Message: key, Tool: w.tool, Result: r, Count: 1}
-	if w.from != ByProgram {
+	s.hasOutgoing = true
+	o := &s.outgoingState.current
+	*o = Outgoing{Time: at, Writer: w.senderKind, Queue: id, Message: key, Tool: w.muaHash, Result: r, Count: 1}
+	if w.senderKind != ByProgram {
 		o.Client = w.source()
 	}
-	if w.from != ByAddress {
-		o.Name = s.out.writers.name(w.writer)
+	if w.senderKind != ByAddress {
+		o.Name = s.outgoingState.senderNames.lookup(w.senderHash)
 	}
-	if w.from == ByProgram {
+	if w.senderKind == ByProgram {
 		o.Name, o.Place, _ = bytes.Cut(o.Name, []byte{0})
 	}
 	if len(to) > 0 {
-		o.To, o.Domain = s.names.mailedHashes(to)
-		o.Here = s.out.isHere(o.Domain)
-		if w.from == ByProgram && s.out.scripts.live > 0 {
-			if script := s.out.placeOf(o.To, at.Unix()); script != nil {
+		o.To, o.Domain = s.nameHasher.outgoingHashes(to)
+		o.Here = s.outgoingState.isLocalDomain(o.Domain)
+		if w.senderKind == ByProgram && s.outgoingState.phpScripts.liveCount > 0 {
+			if script := s.outgoingState.scriptForRecipient(o.To, at.Unix()); script != nil {
 				o.Place = script
 			}
 		}
-		o.Again = s.out.wasDeferred(max(1, stir(key^o.To)), r, at.Unix())
+		o.Again = s.outgoingState.wasDeferred(max(1, mix64(key^o.To)), r, at.Unix())
 	}
 }
 
-// wasDeferred says whether a recipient has been deferred before, and remembers it if it is now.
-func (o *outgoing) wasDeferred(key uint64, r Result, now int64) bool {
-	if o.deferred.live == 0 && r != Deferred {
+// wasDeferred reports whether a recipient was deferred before, and remembers the recipient if r is Deferred.
+func (o *outgoingTracker) wasDeferred(key uint64, r Result, now int64) bool {
+	if o.deferred.liveCount == 0 && r != Deferred {
 		return false
 	}
 	_, again := o.deferred.take(key, now)
@@ -155,56 +155,58 @@ func (o *outgoing) wasDeferred(key uint64, r Result, now int64) bool {
 	return again
 }
 
-// refusedFor notes that our own server refused a recipient, or a whole message, of somebody who has logged in as login, or
-// of a machine of ours. id is nil if there is no message yet.
-func (s *shared) refusedFor(login, id, to []byte, e *Event) {
+// recordLocalRejection records that the local MTA rejected a recipient or a whole message from an authenticated user or
+// trusted host. id is nil if the message has no queue ID yet.
+func (s *commonState) recordLocalRejection(login, id, to []byte, e *Event) {
 	from := ByLogin
 	if len(login) == 0 {
-		if from = ByAddress; !s.out.ours(e.Source) {
+		if from = ByAddress; !s.outgoingState.isTrustedClient(e.Source) {
 			return
 		}
 	}
-	s.told = true
-	s.out.one = Outgoing{Time: e.Time, Writer: from, Name: login, Client: e.Source, Queue: id, Count: 1, Result: Refused}
-	o := &s.out.one
+	s.hasOutgoing = true
+	s.outgoingState.current = Outgoing{Time: e.Time, Writer: from, Name: login, Client: e.Source, Queue: id, Count: 1, Result: Refused}
+	o := &s.outgoingState.current
 	if e.Temporary {
 		o.Result = Deferred
 	}
 	if len(id) > 0 {
-		o.Message = s.names.queueKey(id)
+		o.Message = s.nameHasher.queueKey(id)
 	}
 	if len(to) > 0 {
-		o.To, o.Domain = s.names.mailedHashes(to)
+		o.To, o.Domain = s.nameHasher.outgoingHashes(to)
 	}
-	// Strangers come from such an address too, if a proxy or a container network hides theirs. Who may send through this host is not refused so.
-	o.Here = s.out.isHere(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
+	// External clients also appear with a trusted address if a proxy or container network hides theirs. A host that may
+	// really relay does not get these rejections.
+	o.Here = s.outgoingState.isLocalDomain(o.Domain) || from == ByAddress && (e.Kind == UnknownRecipient || e.Kind == RelayDenied)
 }
 
-// unlessAnswer says that a message without a sender is nobody's, unless somebody has logged in. Programs send bounces, vacation answers and
-// receipts so (RFC 3834, section 3.3), and strangers decide to whom.
-func (w *waiting) unlessAnswer(sender []byte) {
-	if len(sender) == 0 && w.from != ByLogin {
-		w.from = ByNobody
+// excludeAutoReply marks an unauthenticated message with the null sender as not locally originated. Bounces, vacation
+// replies and receipts are sent this way (RFC 3834, section 3.3), and external senders determine their recipients.
+func (w *pendingEntry) excludeAutoReply(sender []byte) {
+	if len(sender) == 0 && w.senderKind != ByLogin {
+		w.senderKind = ByNobody
 	}
 }
 
-// filteredAs remembers whose message w is under the id that it got when a content filter gave it back.
-func (s *shared) filteredAs(key uint64, w *waiting, now int64) {
-	if first := s.out.filtered.entry(w.key); first != nil {
-		w = first // a second filter
+// trackReinjection records the sender of message w under the new queue ID that it got when a content filter reinjected
+// it.
+func (s *commonState) trackReinjection(key uint64, w *pendingEntry, now int64) {
+	if first := s.outgoingState.reinjected.get(w.key); first != nil {
+		w = first // the message already passed through another filter
 	}
-	from, writer, tool := w.from, w.writer, w.tool
-	f := s.out.filtered.add(key, w.source(), now, false)
-	f.from, f.writer, f.tool = from, writer, tool
+	from, senderHash, tool := w.senderKind, w.senderHash, w.muaHash
+	f := s.outgoingState.reinjected.add(key, w.source(), now, false)
+	f.senderKind, f.senderHash, f.muaHash = from, senderHash, tool
 }
 
-// queuedAs finds the id in the answer of the host that took a message: "250 2.0.0 Ok: queued as Q" and "(Q Message accepted
-// for delivery". It is nil if there is none.
-func queuedAs(text []byte) []byte {
+// extractQueuedAsID returns the queue ID in the next hop's reply, "250 2.0.0 Ok: queued as Q" or "(Q Message accepted
+// for delivery". It returns nil if there is none.
+func extractQueuedAsID(text []byte) []byte {
 	const postfix, sendmail = "queued as ", " Message accepted for delivery"
 	if i := bytes.Index(text, []byte(postfix)); i >= 0 {
 		text = text[i+len(postfix):]
-		return text[:run(text, anAlnum, 24)]
+		return text[:countLeading(text, classAlnum, 24)]
 	}
 	if i := bytes.Index(text, []byte(sendmail)); i >= 0 {
 		n := i
@@ -216,9 +218,9 @@ func queuedAs(text []byte) []byte {
 	return nil
 }
 
-// mailedHashes are those of a recipient and of its domain.
-func (n *names) mailedHashes(to []byte) (address, domain uint64) {
-	at := lastAt(to)
+// outgoingHashes returns the hashes of a recipient address and of its domain.
+func (n *nameHasher) outgoingHashes(to []byte) (address, domain uint64) {
+	at := lastAtSign(to)
 	address = n.recipientHashAt(to, at)
 	if at >= 0 {
 		domain = n.domains.hash(n.seed, to[at:])

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// outgoingOfLines returns what each line tells of mail that our own side sends.
-func outgoingOfLines(p *Parser, lines ...string) (got []string) {
+// collectOutgoing parses the lines and returns a description of each Outgoing that they yield.
+func collectOutgoing(p *Parser, lines ...string) (got []string) {
 	var e Event
 	for _, l := range lines {
 		if !strings.HasPrefix(l, "2026") {
@@ -19,13 +19,13 @@ func outgoingOfLines(p *Parser, lines ...string) (got []string) {
 		p.Parse(line, time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC), &e)
 		var o Outgoing
 		if p.Outgoing(&o) {
-			got = append(got, fmt.Sprintf("%v %s %v %s %v", o.Writer, o.Name, clientOf(o.Client), o.Queue, o.Result))
+			got = append(got, fmt.Sprintf("%v %s %v %s %v", o.Writer, o.Name, formatClient(o.Client), o.Queue, o.Result))
 		}
 	}
 	return got
 }
 
-func clientOf(a netip.Addr) string {
+func formatClient(a netip.Addr) string {
 	if !a.IsValid() {
 		return "-"
 	}
@@ -39,10 +39,10 @@ const (
 	postfixQueued   = "postfix/qmgr[7]: %s: from=<anna@example.org>, size=300, nrcpt=3 (queue active)"
 )
 
-func TestOutgoingPostfix(t *testing.T) {
+func TestOutgoingReportsPostfixDeliveries(t *testing.T) {
 	for name, c := range map[string]struct {
-		came string
-		want []string
+		arrival string
+		want    []string
 	}{
 		"login": {"postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna@example.org",
 			[]string{"1 anna@example.org 198.51.100.1 4A00000001 0", "1 anna@example.org 198.51.100.1 4A00000001 1", "1 anna@example.org 198.51.100.1 4A00000001 2"}},
@@ -53,42 +53,42 @@ func TestOutgoingPostfix(t *testing.T) {
 		"stranger": {"postfix/smtpd[7]: 4A00000001: client=mail.example.net[198.51.100.1]", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			lines := []string{c.came}
+			lines := []string{c.arrival}
 			for _, l := range []string{postfixQueued, postfixSent, postfixDeferred, postfixBounced} {
 				lines = append(lines, fmt.Sprintf(l, "4A00000001"))
 			}
-			if got := outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), lines...); fmt.Sprint(got) != fmt.Sprint(c.want) {
+			if got := collectOutgoing(New(Options{Seed: 1, Outgoing: true}), lines...); fmt.Sprint(got) != fmt.Sprint(c.want) {
 				t.Errorf("got %q\nwant %q", got, c.want)
 			}
-			if got := outgoingOfLines(New(Options{Seed: 1, Recipients: true}), lines...); got != nil {
-				t.Errorf("unasked: %q", got)
+			if got := collectOutgoing(New(Options{Seed: 1, Recipients: true}), lines...); got != nil {
+				t.Errorf("got results without Options.Outgoing: %q", got)
 			}
 		})
 	}
 }
 
-// TestOutgoingAnswers: bounces, vacation answers and receipts are no mail of a program or machine. With a login they are: spam can be sent so.
-func TestOutgoingAnswers(t *testing.T) {
-	const answered = "postfix/qmgr[7]: 4A00000001: from=<>, size=300, nrcpt=1 (queue active)"
+// TestOutgoingIgnoresUnauthenticatedAutoReplies checks that null-sender mail is reported only after a login, where it
+// could be spam.
+func TestOutgoingIgnoresUnauthenticatedAutoReplies(t *testing.T) {
+	const nullSender = "postfix/qmgr[7]: 4A00000001: from=<>, size=300, nrcpt=1 (queue active)"
 	for _, c := range []struct{ lines, want string }{
-		{"postfix/pickup[7]: 4A00000001: uid=5000 from=<>\n" + answered, "[]"},
-		{"postfix/smtpd[7]: 4A00000001: client=localhost[127.0.0.1]\n" + answered, "[]"},
-		{"postfix/submission/smtpd[7]: 4A00000001: client=x[198.51.100.1], sasl_method=PLAIN, sasl_username=anna\n" + answered, "[1 anna 198.51.100.1 4A00000001 0]"},
+		{"postfix/pickup[7]: 4A00000001: uid=5000 from=<>\n" + nullSender, "[]"},
+		{"postfix/smtpd[7]: 4A00000001: client=localhost[127.0.0.1]\n" + nullSender, "[]"},
+		{"postfix/submission/smtpd[7]: 4A00000001: client=x[198.51.100.1], sasl_method=PLAIN, sasl_username=anna\n" + nullSender, "[1 anna 198.51.100.1 4A00000001 0]"},
 	} {
 		lines := append(strings.Split(c.lines, "\n"), fmt.Sprintf(postfixSent, "4A00000001"))
-		if got := fmt.Sprint(outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), lines...)); got != c.want {
+		if got := fmt.Sprint(collectOutgoing(New(Options{Seed: 1, Outgoing: true}), lines...)); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.lines, got, c.want)
 		}
 	}
 	const exim = `2026-03-02 10:00:01 1abcde-000001-AA <= <> U=mail P=local S=300
 2026-03-02 10:00:02 1abcde-000001-AA => bob@friends.example R=dnslookup T=remote_smtp H=mx.friends.example [203.0.113.9] C="250 ok"`
-	if got := outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), strings.Split(exim, "\n")...); got != nil {
+	if got := collectOutgoing(New(Options{Seed: 1, Outgoing: true}), strings.Split(exim, "\n")...); got != nil {
 		t.Errorf("Exim: %q", got)
 	}
 }
 
-// TestOutgoingServers: the other mail servers tell the same.
-func TestOutgoingServers(t *testing.T) {
+func TestOutgoingReportsDeliveriesOfOtherMTAs(t *testing.T) {
 	for name, c := range map[string]struct {
 		lines string
 		want  string
@@ -134,20 +134,19 @@ courieresmtp: id=0038C081.4D026173.000051A4,from=<anna@example.org>,addr=<bob@fr
 courieresmtp: id=0038C081.4D026173.000051A4,from=<anna@example.org>,addr=<bob@friends.example>,size=329,status: success`,
 			"[1 anna 198.51.100.1 0038C081.4D026173.000051A4 0]"},
 	} {
-		if got := fmt.Sprint(outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), strings.Split(c.lines, "\n")...)); got != c.want {
+		if got := fmt.Sprint(collectOutgoing(New(Options{Seed: 1, Outgoing: true}), strings.Split(c.lines, "\n")...)); got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}
 	}
 }
 
-// TestOutgoingFiltered: a message that goes through a content filter is one message of its first writer.
-func TestOutgoingFiltered(t *testing.T) {
+func TestOutgoingKeepsSenderAcrossContentFilter(t *testing.T) {
 	const (
-		login  = "postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna"
-		abroad = "postfix/smtpd[7]: 4A00000001: client=mail.example.net[198.51.100.1]"
-		behind = "postfix/lmtp[7]: 4A00000001: to=<bob@friends.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.0.0, status=sent (250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4B00000002)"
-		gave   = "postfix/smtpd[8]: 4B00000002: client=localhost[127.0.0.1]"
-		thrown = "postfix/lmtp[7]: 4A00000001: to=<bob@friends.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.7.0, status=sent (250 2.7.0 Ok, discarded, id=19-9 - spam)"
+		login       = "postfix/submission/smtpd[7]: 4A00000001: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=anna"
+		external    = "postfix/smtpd[7]: 4A00000001: client=mail.example.net[198.51.100.1]"
+		toFilter    = "postfix/lmtp[7]: 4A00000001: to=<bob@friends.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.0.0, status=sent (250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4B00000002)"
+		reinjection = "postfix/smtpd[8]: 4B00000002: client=localhost[127.0.0.1]"
+		discarded   = "postfix/lmtp[7]: 4A00000001: to=<bob@friends.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.7.0, status=sent (250 2.7.0 Ok, discarded, id=19-9 - spam)"
 	)
 	queued := func(id string) string { return fmt.Sprintf(postfixQueued, id) }
 	sent := fmt.Sprintf(postfixSent, "4B00000002")
@@ -155,23 +154,22 @@ func TestOutgoingFiltered(t *testing.T) {
 		lines []string
 		want  string
 	}{
-		"by the filter's answer": {[]string{login, queued("4A00000001"), gave, behind, queued("4B00000002"), sent}, "[1 anna 198.51.100.1 4B00000002 0]"},
-		"by XFORWARD":            {[]string{login, queued("4A00000001"), gave + ", orig_queue_id=4A00000001, orig_client=phone.example.net[198.51.100.1]", queued("4B00000002"), sent, behind}, "[1 anna 198.51.100.1 4B00000002 0]"},
-		"of a stranger":          {[]string{abroad, queued("4A00000001"), gave, behind, queued("4B00000002"), sent}, "[]"},
-		"a host behind this one": {[]string{login, queued("4A00000001"), behind}, "[1 anna 198.51.100.1 4A00000001 0]"},
-		"thrown away":            {[]string{login, queued("4A00000001"), thrown}, "[1 anna 198.51.100.1 4A00000001 3]"},
-		"in front of the queue": {[]string{strings.Replace(login, "4A00000001", "NOQUEUE", 1), gave, queued("4B00000002"),
+		"by the filter's answer": {[]string{login, queued("4A00000001"), reinjection, toFilter, queued("4B00000002"), sent}, "[1 anna 198.51.100.1 4B00000002 0]"},
+		"by XFORWARD":            {[]string{login, queued("4A00000001"), reinjection + ", orig_queue_id=4A00000001, orig_client=phone.example.net[198.51.100.1]", queued("4B00000002"), sent, toFilter}, "[1 anna 198.51.100.1 4B00000002 0]"},
+		"of a stranger":          {[]string{external, queued("4A00000001"), reinjection, toFilter, queued("4B00000002"), sent}, "[]"},
+		"a host behind this one": {[]string{login, queued("4A00000001"), toFilter}, "[1 anna 198.51.100.1 4A00000001 0]"},
+		"thrown away":            {[]string{login, queued("4A00000001"), discarded}, "[1 anna 198.51.100.1 4A00000001 3]"},
+		"in front of the queue": {[]string{strings.Replace(login, "4A00000001", "NOQUEUE", 1), reinjection, queued("4B00000002"),
 			"postfix/submission/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4B00000002; from=<anna@example.org> to=<bob@friends.example> proto=ESMTP helo=<x>", sent},
 			"[1 anna 198.51.100.1 4B00000002 0]"},
 	} {
-		if got := fmt.Sprint(outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), c.lines...)); got != c.want {
+		if got := fmt.Sprint(collectOutgoing(New(Options{Seed: 1, Outgoing: true}), c.lines...)); got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}
 	}
 }
 
-// TestOutgoingRefused: our own server refuses what one of our users or machines wants to send.
-func TestOutgoingRefused(t *testing.T) {
+func TestOutgoingReportsLocalRejections(t *testing.T) {
 	const (
 		client  = "phone.example.net[198.51.100.1]"
 		connect = "postfix/submission/smtpd[7]: connect from " + client
@@ -193,14 +191,15 @@ func TestOutgoingRefused(t *testing.T) {
 		"a machine":              {[]string{machine}, "[2  10.0.0.7  1]"},
 		"a name in the greeting": {[]string{connect, strings.Replace(many, "helo=<x>", "helo=<x> sasl_method=PLAIN sasl_username=anna>", 1)}, "[]"},
 	} {
-		if got := fmt.Sprint(outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), c.lines...)); got != c.want {
+		if got := fmt.Sprint(collectOutgoing(New(Options{Seed: 1, Outgoing: true}), c.lines...)); got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}
 	}
 }
 
-// TestLoginRepeated: "last message repeated" is about the login of the line before, and only of that.
-func TestLoginRepeated(t *testing.T) {
+// TestRepeatedLineKeepsLoginName checks that "last message repeated" uses the login name of the directly preceding line
+// only.
+func TestRepeatedLineKeepsLoginName(t *testing.T) {
 	const failed = "Mar  2 10:00:00 mx1 postfix/smtpd[7]: warning: unknown[192.0.2.1]: SASL LOGIN authentication failed: x"
 	const again = "Mar  2 10:00:01 mx1 last message repeated 2 times"
 	p := New(Options{})
@@ -212,6 +211,6 @@ func TestLoginRepeated(t *testing.T) {
 		if !p.Parse(line, corpusRef, &e) || string(e.Login) != c.want {
 			t.Errorf("line %d: %+v, want login %q", i, e, c.want)
 		}
-		clear(line) // as when the next one is read into the same memory
+		clear(line) // simulate the reuse of the line buffer
 	}
 }

@@ -8,73 +8,76 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
-// Options are the settings of a Parser. The zero value works.
+// Options configures a Parser. The zero value is valid.
 type Options struct {
-	// Seed goes into the hashes of user names and queue ids. Give every host its own and keep it: hashes and the bytes of
-	// Pending mean something only under the seed they were made with.
+	// Seed is the seed for hashing user names and queue IDs. Each host should have its own permanent seed, because
+	// hashes and the output of MarshalState are valid only with the seed that produced them.
 	Seed uint64
-	// MTA is the mail server whose lines are read; lines of all others give no events. The zero value reads them all. It
-	// tells them apart by the tag, or by the shape of the line where Exim and Dovecot write files of their own.
+	// MTA restricts parsing to the lines of one mail server. The zero value parses all servers, and distinguishes them
+	// by the syslog tag or, in the log files of Exim and Dovecot, by the line format.
 	MTA MTA
-	// MaxPending bounds each table of messages and sessions, see Pending. Default 65536. An entry takes 56 bytes. The tables
-	// of a mail server that is not there take no memory.
+	// MaxPending limits each table of messages and sessions; see MarshalState. The default is 65536. An entry takes 56
+	// bytes, and the tables of an unused mail server take no memory.
 	MaxPending int
-	// PendingAge is how long a message may take from its first accepted recipient to the queue. Default 30 minutes. Sessions
-	// of OpenSMTPD may last twice as long.
+	// PendingAge is how long a message may take from its first accepted recipient to the queue. The default is 30
+	// minutes. OpenSMTPD sessions may last twice as long.
 	PendingAge time.Duration
-	// Traps are looked for among the recipients. They are only read; nil is none.
+	// Traps are the spamtraps that recipients are checked against. The parser does not modify them. Traps may be nil.
 	Traps *Traps
-	// Recipients asks for an event Recipient for each delivery of an accepted message.
+	// Recipients enables a Recipient event for each delivery of an accepted message.
 	Recipients bool
-	// Reporter is the address from which the agent writes to abuse desks. Whoever takes that mail is no friend: an attacker can be the abuse desk
-	// of his own network.
+	// AbuseReportSender is the sender address of the agent's abuse reports. Hosts that accept this mail earn no credit,
+	// because an attacker can run the abuse desk of its own network.
 	Reporter string
-	// Outgoing asks for what became of the mail that our own users, machines and programs send, see Parser.Outgoing.
+	// Outgoing enables delivery results for mail from local users, trusted hosts and local programs; see
+	// Parser.Outgoing.
 	Outgoing bool
-	// Networks are those of our own machines that send without a login and have public addresses. Only Outgoing asks.
+	// Networks are the public networks of trusted hosts that relay without authenticating. They are used only with
+	// Outgoing.
 	Networks []netip.Prefix
-	// Domains are some of those that this host takes mail for. The parser learns others from the logs. Only Outgoing asks.
+	// Domains are domains that this host receives mail for. The parser learns others from the logs. They are used only
+	// with Outgoing.
 	Domains []string
-	// Formats read the lines of programs that this package does not know; nil: none.
+	// Formats are user-defined patterns for programs without a built-in parser. Formats may be nil.
 	Formats *format.Set
-	// Several says that there is more than one log, see Parser.Switch. Then a refusal that Exim writes to both its main log
-	// and its reject log counts once.
+	// MultipleLogs indicates that more than one log is read; see Parser.SwitchLog. A rejection that Exim writes to both
+	// its main log and its reject log then counts once.
 	Several bool
 }
 
-// A Parser reads the logs of one host. The lines of each log must come in order, because some lines mean something only
-// together with earlier ones. It is for one goroutine at a time.
+// A Parser parses the mail logs of one host. The lines of each log must be passed in order, because some lines depend
+// on earlier ones. A Parser is not safe for concurrent use.
 //
-// One Parser reads all logs of a host, such as those of Postfix and Dovecot, or Exim's main and reject log. So it counts
-// once what several of them tell. Switch says which log the next lines are from.
+// A single Parser should read all logs of a host, such as those of Postfix and Dovecot, or Exim's main and reject logs,
+// so that an event that appears in several logs counts once. SwitchLog selects the log that the next lines come from.
 type Parser struct {
-	shared
-	headers headers
-	streams streams
+	commonState
+	headers headerParser
+	streams logStreams
 
-	postfix   postfix
-	exim      exim
-	sendmail  sendmail
-	opensmtpd opensmtpd
-	dovecot   dovecot
-	courier   courier
-	formats   formats
+	postfix   postfixParser
+	exim      eximParser
+	sendmail  sendmailParser
+	opensmtpd opensmtpdParser
+	dovecot   dovecotParser
+	courier   courierParser
+	formats   formatParser
 }
 
-// shared is what the readers of all mail servers have in common.
-type shared struct {
-	names
-	transit transit  // accepted messages whose recipients are to come
-	logins  logins   // failed logins that have counted
-	traps   *Traps   // nil if there are none
-	relay   lastSeen // RelayDenied, see Event.SameMessage
-	out     *outgoing
-	told    bool // the line being read tells of an Outgoing, which is out.one
-	helps   bool // ... or something that makes later lines clearer
-	torn    int  // how many bytes behind it may be a part of it; see maxPath
+// commonState is the state that all per-server parsers share.
+type commonState struct {
+	nameHasher
+	transit         transitTable      // accepted messages that await delivery
+	logins          loginDeduplicator // failed logins that were already counted
+	traps           *Traps            // nil if no spamtraps are configured
+	lastRelayDenied repeatDetector    // most recent RelayDenied event; see Event.SameMessage
+	outgoingState   *outgoingTracker
+	hasOutgoing     bool // the current line produced the Outgoing in outgoingState.current
+	hasContext      bool // the current line provides context for later lines
+	untrustedBytes  int  // number of following bytes that may belong to the current line; see maxPath
 }
 
-// New returns a parser.
+// New returns a Parser with the given options.
 func New(o Options) *Parser {
 	if o.MaxPending <= 0 {
 		o.MaxPending = 1 << 16
@@ -83,110 +86,112 @@ func New(o Options) *Parser {
 		o.PendingAge = 30 * time.Minute
 	}
 	n, age := min(o.MaxPending, 1<<20), int64(o.PendingAge/time.Second)
-	p := &Parser{streams: streams{only: stream{mta: o.MTA}}}
-	p.streams.now = &p.streams.only
+	p := &Parser{streams: logStreams{defaultStream: logStream{mta: o.MTA}}}
+	p.streams.current = &p.streams.defaultStream
 	p.seed, p.headers.seed = o.Seed, o.Seed
 	if o.Traps.Len() > 0 {
 		p.traps = o.Traps
 	}
-	p.transit = transit{names: &p.names, traps: p.traps, reporter: strings.ToLower(o.Reporter), recipients: o.Recipients, follows: o.Recipients || o.Outgoing || p.traps != nil}
-	p.out = new(outgoing)
-	p.transit.out = p.out
+	p.transit = transitTable{names: &p.nameHasher, traps: p.traps, abuseReportSender: strings.ToLower(o.Reporter), emitRecipients: o.Recipients, enabled: o.Recipients || o.Outgoing || p.traps != nil}
+	p.outgoingState = new(outgoingTracker)
+	p.transit.out = p.outgoingState
 	p.transit.init(n, age)
-	p.out.wanted, p.out.networks, p.out.domains = o.Outgoing, o.Networks, map[uint64]struct{}{}
+	p.outgoingState.enabled, p.outgoingState.networks, p.outgoingState.domains = o.Outgoing, o.Networks, map[uint64]struct{}{}
 	for _, name := range o.Domains {
-		p.takesFor([]byte("@" + name))
+		p.addLocalDomain([]byte("@" + name))
 	}
-	p.out.deferred.init(n, age)
-	p.out.filtered.init(n, age)
-	p.out.scripts.init(n, age)
+	p.outgoingState.deferred.init(n, age)
+	p.outgoingState.reinjected.init(n, age)
+	p.outgoingState.phpScripts.init(n, age)
 
-	p.postfix.shared, p.exim.shared, p.sendmail.shared = &p.shared, &p.shared, &p.shared
-	p.opensmtpd.shared, p.dovecot.shared, p.courier.shared = &p.shared, &p.shared, &p.shared
+	p.postfix.commonState, p.exim.commonState, p.sendmail.commonState = &p.commonState, &p.commonState, &p.commonState
+	p.opensmtpd.commonState, p.dovecot.commonState, p.courier.commonState = &p.commonState, &p.commonState, &p.commonState
 	p.postfix.accepted.init(n, age)
-	p.sendmail.refused.init(n, age)
-	p.sendmail.senders.init(n, age)
+	p.sendmail.rejected.init(n, age)
+	p.sendmail.processLogins.init(n, age)
 	p.opensmtpd.sessions.init(n, 2*age)
-	p.exim.copies.init(n, copyAge)
-	p.exim.several = o.Several
-	p.formats = formats{shared: &p.shared, set: o.Formats, all: o.Formats.OfLog(""), misfits: map[string][2]int{}}
+	p.exim.fileDuplicates.init(n, duplicateTTLSeconds)
+	p.exim.multipleLogs = o.Several
+	p.formats = formatParser{commonState: &p.commonState, set: o.Formats, timePatterns: o.Formats.ForLog(""), matchCounts: map[string][2]int{}}
 	p.formats.sessions.init(n, 2*age)
 	if o.MTA == Format {
-		p.streams.only.own = p.formats.all
+		p.streams.defaultStream.patterns = p.formats.timePatterns
 	}
 	return p
 }
 
-// Parse reads one line, with or without its newline, and fills e if the line is an event. It does not change e if it returns
-// false. It does not allocate, and its time is linear in the length of the line.
+// Parse parses one line, with or without its newline, and fills e if the line is an event. It does not change e if it
+// returns false. It does not allocate, and it runs in time linear in the length of the line.
 //
-// ref is when the line was read, or the modification time of an old file. Stamps of RFC 3164 take their zone and year
-// from it: the latest year that puts the stamp not more than a day after ref. A stamp with a zone of its own gives an
-// event in UTC.
+// ref is the time at which the line was read, or the modification time of an old file. RFC 3164 timestamps take their
+// zone from ref, and get the latest year that puts them at most one day after ref. A timestamp with its own zone yields
+// an event in UTC.
 func (p *Parser) Parse(line []byte, ref time.Time, e *Event) bool {
-	p.told, p.helps = false, false
-	if s := p.streams.now; s.doubt > 0 {
-		s.doubt -= len(line) + 1
-		s.last.Kind = None
+	p.hasOutgoing, p.hasContext = false, false
+	if s := p.streams.current; s.untrustedBytes > 0 {
+		s.untrustedBytes -= len(line) + 1
+		s.lastEvent.Kind = None
 		return false
 	}
 	h := header{ref: ref}
-	own := p.streams.now.own
-	if own != nil && p.headers.ownForm(line, own, &h) {
-		return p.event(&h, e)
+	own := p.streams.current.patterns
+	if own != nil && p.headers.parseCustomHeader(line, own, &h) {
+		return p.dispatch(&h, e)
 	}
-	if !p.headers.read(line, &h) {
-		p.streams.now.last.Kind = None
+	if !p.headers.parse(line, &h) {
+		p.streams.current.lastEvent.Kind = None
 		return false
 	}
-	return p.event(&h, e)
+	return p.dispatch(&h, e)
 }
 
-// Stamp returns when a line was written; false for one without a stamp. It is the time that Parse would give its event.
+// Timestamp returns the time that Parse would assign to the line's event. It returns false if the line has no
+// timestamp.
 func (p *Parser) Stamp(line []byte, ref time.Time) (time.Time, bool) {
 	h := header{ref: ref}
-	if (!p.headers.read(line, &h) || h.kind == stampNone) && (len(line) == 0 || p.headers.anyStamp(line, &h) == 0) {
+	if (!p.headers.parse(line, &h) || h.timestampKind == timestampNone) && (len(line) == 0 || p.headers.scanTimestamp(line, &h) == 0) {
 		return time.Time{}, false
 	}
-	return p.headers.clock.time(&h)
+	return p.headers.timestamps.parse(&h)
 }
 
-// Helps reports whether the line that Parse read last makes others clearer, although it may tell of no client: PHP's log has only such lines.
-func (p *Parser) Helps() bool { return p.told || p.helps }
+// LastLineUseful reports whether the last parsed line produced an Outgoing or context for later lines, even if it was
+// not an event. PHP's mail log consists only of such lines.
+func (p *Parser) Helps() bool { return p.hasOutgoing || p.hasContext }
 
-// event gives the message to the reader of its mail server.
-func (p *Parser) event(h *header, e *Event) bool {
+// dispatch passes the message to the parser for the mail server that wrote it.
+func (p *Parser) dispatch(h *header, e *Event) bool {
 	p.setHost(h.host)
-	s := p.streams.now
-	if h.again {
-		return p.repeated(h, e)
+	s := p.streams.current
+	if h.repeatsLast {
+		return p.repeatLastEvent(h, e)
 	}
 	mta := h.role.mta
 	if h.mta != Auto {
 		mta = h.mta
 	}
 	if mta == Auto && p.formats.set != nil {
-		if h.lines = p.formats.set.OfProgram(h.tag); h.lines != nil {
+		if h.patterns = p.formats.set.ForTag(h.tag); h.patterns != nil {
 			mta = Format
 		}
 	}
-	ev := &s.last
+	ev := &s.lastEvent
 	ev.Kind = None
 	if mta == Auto && string(h.tag) == "php" {
-		if s.mta == PHP || s.mta == Auto && h.stamp != nil {
-			p.phpMail(h)
+		if s.mta == PHP || s.mta == Auto && h.timestamp != nil {
+			p.parsePHPMail(h)
 		}
 		return false
 	}
-	if mta == Auto || s.mta != Auto && s.mta != mta || mta == Postfix && !p.postfix.reads(h.role.daemon) {
+	if mta == Auto || s.mta != Auto && s.mta != mta || mta == Postfix && !p.postfix.wantsDaemon(h.role.daemon) {
 		return false
 	}
-	at, ok := p.headers.clock.time(h)
+	at, ok := p.headers.timestamps.parse(h)
 	if !ok {
 		return false
 	}
 	*ev = Event{Count: h.count, MTA: mta, Time: at}
-	h.log = s.id
+	h.logID = s.id
 	ok = false
 	switch mta {
 	case Postfix:
@@ -204,15 +209,15 @@ func (p *Parser) event(h *header, e *Event) bool {
 	case Format:
 		ok = p.formats.parse(h, s, ev)
 	}
-	p.out.one.MTA = mta
-	if p.torn > 0 {
-		s.doubt, p.torn = p.torn, 0
+	p.outgoingState.current.MTA = mta
+	if p.untrustedBytes > 0 {
+		s.untrustedBytes, p.untrustedBytes = p.untrustedBytes, 0
 	}
 	if !ok {
 		ev.Kind = None
 		return false
 	}
-	s.login, s.host = h.login, h.host
+	s.lastReport, s.lastHost = h.loginReport, h.host
 	if ev.Login != nil && ev.Kind != AuthFailure && ev.Kind != AuthSuccess {
 		ev.Login = nil
 	}
@@ -220,45 +225,47 @@ func (p *Parser) event(h *header, e *Event) bool {
 		ev.List = nil
 	}
 	*e = *ev
-	if ev.Kind == AuthFailure && len(ev.Login)+len(s.name) > 0 { // it may be repeated, and then this line may be gone
-		s.name = append(s.name[:0], ev.Login...)
+	// Copy the login name, because a "repeated" line may need it after the line buffer is reused.
+	if ev.Kind == AuthFailure && len(ev.Login)+len(s.lastLogin) > 0 {
+		s.lastLogin = append(s.lastLogin[:0], ev.Login...)
 		ev.Login = nil
 	}
 	if e.Kind == AuthFailure && !e.Untried {
-		p.logins.count(h, e)
+		p.logins.deduplicate(h, e)
 	}
 	return true
 }
 
-// repeated reads "last message repeated N times", which is N more events like the one of the line before. It must be of the
-// same host: a syslog server writes the lines of many. What is no offence is not repeated: one message is delivered once.
-func (p *Parser) repeated(h *header, e *Event) bool {
-	s := p.streams.now
-	last := &s.last
+// repeatLastEvent handles "last message repeated N times" by returning the previous event with a count of N. Both lines
+// must be from the same host, because a syslog server mixes many hosts. Events such as deliveries and successful logins
+// are not repeated, since a message is delivered only once.
+func (p *Parser) repeatLastEvent(h *header, e *Event) bool {
+	s := p.streams.current
+	last := &s.lastEvent
 	switch last.Kind {
 	case None, Delivered, AuthSuccess, Trap, Recipient:
 		last.Kind = None
 		return false
 	}
-	if s.host != 0 && s.host != h.host {
+	if s.lastHost != 0 && s.lastHost != h.host {
 		last.Kind = None
 		return false
 	}
-	if h.kind != stampNone || last.Time.IsZero() { // metalog writes no stamp there
-		at, ok := p.headers.clock.time(h)
+	if h.timestampKind != timestampNone || last.Time.IsZero() { // metalog's repeat notice has no timestamp
+		at, ok := p.headers.timestamps.parse(h)
 		if !ok {
 			last.Kind = None
 			return false
 		}
 		last.Time = at
 	}
-	last.Count, last.List = h.count, nil // the line with the name of the list may be gone
+	last.Count, last.List = h.count, nil // the DNSBL zone points into a line that may have been overwritten
 	*e = *last
-	if e.Kind == AuthFailure && len(s.name) > 0 {
-		e.Login = s.name
+	if e.Kind == AuthFailure && len(s.lastLogin) > 0 {
+		e.Login = s.lastLogin
 	}
-	if h.login = s.login; e.Kind == AuthFailure && !e.Untried {
-		p.logins.count(h, e)
+	if h.loginReport = s.lastReport; e.Kind == AuthFailure && !e.Untried {
+		p.logins.deduplicate(h, e)
 	}
 	return true
 }

@@ -2,12 +2,12 @@ package maillog
 
 import "bytes"
 
-// postscreenLines are all lines of postscreen but refusals: fixed words, for some a number or a duration and the word
-// until, and then the client as [IP]:PORT.
-var postscreenLines = [...]struct {
-	words string
-	until []byte
-	kind  Kind
+// postscreenLineRules match all postscreen lines except rejections. Each line has a literal prefix, then in some cases
+// a number or duration that ends at until, and then the client as [IP]:PORT.
+var postscreenLineRules = [...]struct {
+	prefix string
+	until  []byte
+	kind   Kind
 }{
 	{"CONNECT from ", nil, Connect},
 	{"DISCONNECT ", nil, Disconnect},
@@ -34,33 +34,33 @@ var postscreenLines = [...]struct {
 
 const postscreenPipelining = "COMMAND PIPELINING from "
 
-// pipelinedProbe reports whether " after CMD: TEXT" is from a client that sent nothing but QUIT too early.
-func pipelinedProbe(b []byte) bool {
-	b, ok := cut(b, " after ")
-	text, hasText := cut(b[command(b):], ": ")
+// isPipelinedProbe reports whether " after CMD: TEXT" is from a client that sent nothing but QUIT too early.
+func isPipelinedProbe(b []byte) bool {
+	b, ok := cutPrefix(b, " after ")
+	text, hasText := cutPrefix(b[commandLen(b):], ": ")
 	return ok && hasText && isProbe(text)
 }
 
-func (p *postfix) postscreen(m []byte, e *Event) bool {
-	m, _ = cut(m, "NOQUEUE: ")
+func (p *postfixParser) parsePostscreen(m []byte, e *Event) bool {
+	m, _ = cutPrefix(m, "NOQUEUE: ")
 	if len(m) == 0 {
 		return false
 	}
-	if b, ok := cut(m, "reject: "); ok {
-		if !postscreenReject(b, e) {
+	if b, ok := cutPrefix(m, "reject: "); ok {
+		if !parsePostscreenReject(b, e) {
 			return false
 		}
-		if p.traps.hits(b) {
+		if p.traps.matchPostfixReply(b) {
 			e.Kind = Trap
 		}
 		return true
 	}
-	for i := range postscreenLines {
-		l := &postscreenLines[i]
-		if m[0] != l.words[0] {
+	for i := range postscreenLineRules {
+		l := &postscreenLineRules[i]
+		if m[0] != l.prefix[0] {
 			continue
 		}
-		b, ok := cut(m, l.words)
+		b, ok := cutPrefix(m, l.prefix)
 		if !ok {
 			continue
 		}
@@ -71,14 +71,14 @@ func (p *postfix) postscreen(m []byte, e *Event) bool {
 			}
 			b = b[i+n:]
 		}
-		a, rest, ok := bracketed(b)
+		a, rest, ok := parseBracketedAddr(b)
 		if !ok || len(rest) > 0 && rest[0] != ' ' && rest[0] != ':' {
 			return false
 		}
 		e.Kind, e.Source, e.Rank = l.kind, a, l.kind == DNSBLReject
-		if l.kind == Pregreet && has(rest, ": ") && isProbe(rest[2:]) {
+		if l.kind == Pregreet && hasPrefix(rest, ": ") && isProbe(rest[2:]) {
 			e.Kind = Other
-		} else if l.words == postscreenPipelining && pipelinedProbe(rest) {
+		} else if l.prefix == postscreenPipelining && isPipelinedProbe(rest) {
 			e.Kind = Other
 		}
 		return true
@@ -86,32 +86,32 @@ func (p *postfix) postscreen(m []byte, e *Event) bool {
 	return false
 }
 
-// postscreenReject reads "{RCPT|CONNECT|connect|...} from [IP]:P: REPLY; from=<S>, to=<R>, ...".
-func postscreenReject(b []byte, e *Event) bool {
-	n := run(b, aLetter, 24)
-	c, ok := cut(b[n:], " from ")
+// parsePostscreenReject parses "{RCPT|CONNECT|connect|...} from [IP]:PORT: REPLY; from=<S>, to=<R>, ...".
+func parsePostscreenReject(b []byte, e *Event) bool {
+	n := countLeading(b, classLetter, 24)
+	c, ok := cutPrefix(b[n:], " from ")
 	if !ok || n == 0 {
 		return false
 	}
-	a, rest, ok := bracketed(c)
+	a, rest, ok := parseBracketedAddr(c)
 	if !ok {
 		return false
 	}
-	r, ok := cut(rest, ": ")
+	r, ok := cutPrefix(rest, ": ")
 	if !ok {
 		return false
 	}
 	e.Source, e.Kind = a, Other
 	_, text := splitReply(r)
 	switch {
-	case has(text, "Service unavailable; client ["):
-		e.Kind, e.List = listing(text), postfixZone(r, a, postscreenListed)
+	case hasPrefix(text, "Service unavailable; client ["):
+		e.Kind, e.List = classifyDNSBLReply(text), postfixDNSBLZone(r, a, postscreenDNSBLTemplates)
 		e.Failed = e.Kind == Other && e.List != nil
-	case len(r) > 0 && r[0] == '4' && has(text, "Service currently unavailable"):
-		e.Kind = Greylisted // the client is to come back after its first deep test
-	case has(text, "Protocol error"):
+	case len(r) > 0 && r[0] == '4' && hasPrefix(text, "Service currently unavailable"):
+		e.Kind = Greylisted // the client must reconnect after its first deep protocol test
+	case hasPrefix(text, "Protocol error"):
 		e.Kind = ProtocolError
-	case has(text, "too many connections"):
+	case hasPrefix(text, "too many connections"):
 		e.Kind = RateLimit
 	}
 	return true

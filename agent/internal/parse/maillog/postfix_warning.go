@@ -2,139 +2,140 @@ package maillog
 
 import "bytes"
 
-// smtpdWarnings are the warnings that consist of fixed words and a client, with next or nothing behind it.
+// smtpdWarnings are the warnings that consist of a literal prefix and a client, followed by the byte next or the end of
+// the line.
 var smtpdWarnings = [...]struct {
-	words string
-	next  byte
-	kind  Kind
+	prefix string
+	next   byte
+	kind   Kind
 }{
 	{"non-SMTP command from ", ':', ProtocolError},
-	{"Illegal address syntax from ", ' ', Other}, // a mistyped address, which reveals nothing
+	{"Illegal address syntax from ", ' ', Other}, // a mistyped address, which reveals nothing to an attacker
 	{"Wrapper-mode request dropped from ", ' ', LostConnection},
-	{"Refusing STARTTLS request from ", ' ', Other}, // our TLS does not work
+	{"Refusing STARTTLS request from ", ' ', Other}, // TLS is broken on the local server
 	{"Refusing TLS service request from ", ' ', Other},
 }
 
-// warning reads what follows "warning: ".
-func (p *postfix) warning(h *header, b []byte, e *Event) bool {
+// parseWarning parses the text that follows "warning: " in an smtpd line.
+func (p *postfixParser) parseWarning(h *header, b []byte, e *Event) bool {
 	for i := range smtpdWarnings {
 		w := &smtpdWarnings[i]
-		if b[0] != w.words[0] {
+		if b[0] != w.prefix[0] {
 			continue
 		}
-		if c, ok := cut(b, w.words); ok {
-			return onlyClient(w.kind, c, w.next, e)
+		if c, ok := cutPrefix(b, w.prefix); ok {
+			return parseDelimitedClient(w.kind, c, w.next, e)
 		}
 	}
-	if c, ok := cut(b, "hostname "); ok {
-		return unverifiedName(c, e)
+	if c, ok := cutPrefix(b, "hostname "); ok {
+		return parseUnverifiedHostname(c, e)
 	}
 	for _, etrn := range [...]string{"bad ETRN ", "reject: ETRN "} {
-		if c, ok := cut(b, etrn); ok {
-			return lastClient(Other, c, e)
+		if c, ok := cutPrefix(b, etrn); ok {
+			return parseTrailingClient(Other, c, e)
 		}
 	}
-	if c, ok := limitExceeded(b); ok {
-		if ok = onlyClient(RateLimit, c, ' ', e); ok && has(b, "AUTH ") {
-			p.logins.of(e.Source.As16()).report(e.Count, e.Time.Unix())
+	if c, ok := cutLimitExceeded(b); ok {
+		if ok = parseDelimitedClient(RateLimit, c, ' ', e); ok && hasPrefix(b, "AUTH ") {
+			p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
 		}
 		return ok
 	}
-	if _, c, ok := queueID(b); ok {
-		return bdatWarning(c, e)
+	if _, c, ok := cutQueueID(b); ok {
+		return parseBDATWarning(c, e)
 	}
-	if (isDigit(b[0]) || b[0] == ':') && unverifiedNameOld(b, e) {
+	if (isDigit(b[0]) || b[0] == ':') && parseLegacyUnverifiedHostname(b, e) {
 		return true
 	}
-	rest, ok := anyClient(AuthFailure, b, e)
+	rest, ok := parseClient(AuthFailure, b, e)
 	if !ok {
 		return false
 	}
-	if c, ok := cut(rest, " sent "); ok { // before 2.9
+	if c, ok := cutPrefix(rest, " sent "); ok { // format used before Postfix 2.9
 		e.Kind = ProtocolError
-		return has(c, "non-SMTP command: ") || has(c, "message header instead of SMTP command: ")
+		return hasPrefix(c, "non-SMTP command: ") || hasPrefix(c, "message header instead of SMTP command: ")
 	}
-	if rest, ok = cut(rest, ": SASL "); !ok || !p.sasl(rest, e) {
+	if rest, ok = cutPrefix(rest, ": SASL "); !ok || !p.parseSASLFailure(rest, e) {
 		return false
 	}
-	if e.Kind != AuthFailure { // of an AuthFailure logins.count notes it
-		p.logins.of(e.Source.As16()).report(e.Count, e.Time.Unix())
-	} else if name := p.asked.failed(h.logAndHost(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
+	if e.Kind != AuthFailure { // for an AuthFailure, loginDeduplicator.deduplicate records the line
+		p.logins.getOrCreate(e.Source.As16()).recordReported(e.Count, e.Time.Unix())
+	} else if name := p.saslNames.takeName(h.logHostKey(), e.Time.Unix(), e.Count); e.User == 0 && name != nil {
 		p.setLogin(name, e)
 	}
 	return true
 }
 
-// sasl reads "MECH authentication failed: REASON[, sasl_username=U]". The client wrote MECH, which may hold anything.
-// What follows is known to be Postfix's only if MECH is a single word. Else the failure counts without a name.
-func (p *postfix) sasl(b []byte, e *Event) bool {
+// parseSASLFailure parses "MECH authentication failed: REASON[, sasl_username=U]". The client controls MECH, so the
+// text after it is trusted only if MECH is a single word. Otherwise the failure counts without a login name.
+func (p *postfixParser) parseSASLFailure(b []byte, e *Event) bool {
 	i := bytes.IndexByte(b, ' ')
 	if i < 0 {
 		return false
 	}
 	b = b[i:]
-	if has(b, " authentication aborted") {
+	if hasPrefix(b, " authentication aborted") {
 		e.Kind = Other
 		return true
 	}
-	r, ok := cut(b, " authentication failed:")
+	r, ok := cutPrefix(b, " authentication failed:")
 	if !ok {
-		// Some versions end the line here.
+		// Some Postfix versions log no colon and no reason.
 		return bytes.Contains(b, []byte(" authentication failed")) || bytes.Contains(b, []byte(" authentication aborted"))
 	}
 	r = bytes.TrimPrefix(r, []byte(" "))
-	// REASON is the authentication server's. U stands behind it and may hold anything.
+	// REASON comes from the authentication server. The user name follows it and may contain any text.
 	if u := bytes.Index(r, []byte("sasl_username=")); u >= 0 {
 		if u >= 2 && r[u-2] == ',' {
 			p.setLogin(r[u+len("sasl_username="):], e)
 		}
 		r = r[:u]
 	}
-	if ourAuthFault(r) || passwordUnchecked(r) {
+	if isAuthBackendError(r) || passwordUnchecked(r) {
 		e.Kind, e.User = Other, 0
 	}
 	return true
 }
 
-// anvilLimits are what the anvil daemon counts.
+// anvilLimits are the names of the limits that Postfix's anvil daemon tracks.
 var anvilLimits = [...]string{"Connection concurrency", "Connection rate", "Message delivery request rate",
 	"Recipient address rate", "New TLS session rate", "AUTH command rate"}
 
-// limitExceeded reads "WHAT limit exceeded: N from ".
-func limitExceeded(b []byte) ([]byte, bool) {
+// cutLimitExceeded removes a leading "LIMIT limit exceeded: N from ".
+func cutLimitExceeded(b []byte) ([]byte, bool) {
 	for _, what := range &anvilLimits {
 		if b[0] != what[0] {
 			continue
 		}
-		c, ok := cut(b, what)
+		c, ok := cutPrefix(b, what)
 		if !ok {
 			continue
 		}
-		if c, ok = cut(c, " limit exceeded: "); !ok {
+		if c, ok = cutPrefix(c, " limit exceeded: "); !ok {
 			return nil, false
 		}
-		n := run(c, aDigit, len(c))
-		return cut(c[n:], " from ")
+		n := countLeading(c, classDigit, len(c))
+		return cutPrefix(c[n:], " from ")
 	}
 	return nil, false
 }
 
-// bdatWarning reads "WHAT from C" of the warnings about BDAT. WHAT holds only Postfix's words and numbers.
-func bdatWarning(b []byte, e *Event) bool {
+// parseBDATWarning parses the BDAT warnings, "TEXT from CLIENT". TEXT is generated entirely by Postfix.
+func parseBDATWarning(b []byte, e *Event) bool {
 	for _, what := range [...]string{"malformed BDAT command syntax", "null BDAT request", "too much BDAT content"} {
-		if c, ok := cut(b, what); ok {
+		if c, ok := cutPrefix(b, what); ok {
 			i := bytes.Index(c, []byte("from "))
-			return i > 0 && i < 80 && onlyClient(ProtocolError, c[i+5:], ':', e)
+			return i > 0 && i < 80 && parseDelimitedClient(ProtocolError, c[i+5:], ':', e)
 		}
 	}
 	return false
 }
 
-// unverifiedName reads "NAME does not resolve to address IP[: why]". The client controls NAME, but it has only the
-// characters of a host name. The warning rejects nothing, so the event is Other.
-func unverifiedName(b []byte, e *Event) bool {
-	n := run(b, aHost, 256)
-	c, ok := cut(b[n:], " does not resolve to address ")
+// parseUnverifiedHostname parses "NAME does not resolve to address IP[: reason]". The client controls NAME, but it
+// contains only host name characters. The warning is not a rejection, so the event is Other.
+func parseUnverifiedHostname(b []byte, e *Event) bool {
+	n := countLeading(b, classHost, 256)
+	c, ok := cutPrefix(b[n:], " does not resolve to address ")
 	if !ok || n == 0 {
 		return false
 	}
@@ -149,9 +150,9 @@ func unverifiedName(b []byte, e *Event) bool {
 	return ok
 }
 
-// unverifiedNameOld reads the same warning of Postfix before 2.8: "IP: hostname NAME verification failed: why" or
-// "IP: address not listed for hostname NAME".
-func unverifiedNameOld(b []byte, e *Event) bool {
+// parseLegacyUnverifiedHostname parses the host name warnings of Postfix before 2.8: "IP: hostname NAME verification
+// failed: reason" and "IP: address not listed for hostname NAME".
+func parseLegacyUnverifiedHostname(b []byte, e *Event) bool {
 	i := bytes.Index(b[:min(len(b), 64)], []byte(": "))
 	if i < 0 {
 		return false
@@ -159,5 +160,5 @@ func unverifiedNameOld(b []byte, e *Event) bool {
 	a, ok := parseAddr(b[:i])
 	b = b[i+2:]
 	e.Kind, e.Source = Other, a
-	return ok && (has(b, "hostname ") || has(b, "address not listed for hostname "))
+	return ok && (hasPrefix(b, "hostname ") || hasPrefix(b, "address not listed for hostname "))
 }

@@ -8,30 +8,30 @@ import (
 )
 
 const (
-	redactMax   = 300  // characters of a redacted line
-	redactInput = 2048 // bytes of a line that Redact looks at
+	maxRedactedChars  = 300  // maximum number of characters that Redact returns
+	maxRedactInputLen = 2048 // maximum number of bytes that Redact examines
 )
 
-// Redact makes a log line fit to be shown to people.
+// Redact sanitizes a log line for display.
 //
-//   - Control bytes, bytes that are not UTF-8 and invisible characters become \xNN or \u{N}.
-//   - The local part of every mail address and every SASL user name is cut to its first letter and "***".
-//   - Passwords become "***", see secret.
+//   - Control bytes, invalid UTF-8 and invisible characters become \xNN or \u{N}.
+//   - The local part of every email address and every SASL user name is reduced to its first letter and "***".
+//   - Passwords become "***"; see passwordLen.
 //   - The result has at most 300 characters.
 func Redact(line []byte) string {
 	line = bytes.TrimRight(line, "\r\n")
-	long := len(line) > redactInput
+	long := len(line) > maxRedactInputLen
 	if long {
-		line = line[:redactInput]
-		for len(line) > 0 && isLocal(line[len(line)-1]) { // may be the half of an address
+		line = line[:maxRedactInputLen]
+		for len(line) > 0 && isLocalPartByte(line[len(line)-1]) { // drop what may be the start of a truncated address
 			line = line[:len(line)-1]
 		}
 	}
-	out := make([]byte, 0, min(len(line)+16, redactInput+64))
+	out := make([]byte, 0, min(len(line)+16, maxRedactInputLen+64))
 	for i := 0; i < len(line); {
 		c := line[i]
 		if c == '@' {
-			out = append(shorten(out), '@')
+			out = append(maskLocalPart(out), '@')
 			i++
 			continue
 		}
@@ -47,11 +47,11 @@ func Redact(line []byte) string {
 				if n < 0 {
 					n = len(line) - i
 				}
-				out = append(out, shortened(line[i:i+n])...)
+				out = append(out, maskName(line[i:i+n])...)
 				i += n
 			}
 			if c == ' ' || c == '"' || c == 'n' && bytes.HasSuffix(out, []byte(`\n`)) {
-				if n := secret(out, line[i:]); n > 0 {
+				if n := passwordLen(out, line[i:]); n > 0 {
 					out = append(out, "***"...)
 					i += n
 				}
@@ -77,7 +77,7 @@ func Redact(line []byte) string {
 	}
 	n := 0
 	for i := range string(out) {
-		if n++; n == redactMax {
+		if n++; n == maxRedactedChars {
 			if utf8.RuneCount(out[i:]) > 1 || long {
 				return string(out[:i]) + "…"
 			}
@@ -87,24 +87,24 @@ func Redact(line []byte) string {
 	return string(out)
 }
 
-// secret returns the length of the password at the start of rest, which follows out, or 0 if there is none.
+// passwordLen returns the length of the password at the start of rest, which follows out, or 0 if there is none.
 //
 // Dovecot logs passwords if it is configured to. The other servers log them by accident: as the argument of a failed
 // AUTH, or as an unrecognized command if the client sends its credentials although AUTH has failed.
-func secret(out, rest []byte) int {
+func passwordLen(out, rest []byte) int {
 	if bytes.HasSuffix(out, []byte("given password: ")) {
 		return len(rest)
 	}
 	for _, auth := range [...]string{"auth plain ", "auth login "} {
-		if len(out) >= len(auth) && foldEqual(out[len(out)-len(auth):], auth) {
-			return blank(rest)
+		if len(out) >= len(auth) && equalFold(out[len(out)-len(auth):], auth) {
+			return wordLen(rest)
 		}
 	}
 	word := rest
 	if n := bytes.IndexAny(rest, ` "\`); n >= 0 {
 		word = rest[:n]
 	}
-	if echoesCommand(out) && !isVerb(word) || isEncodedText(word) {
+	if echoesCommand(out) && !isKnownCommand(word) || isEncodedText(word) {
 		return len(word)
 	}
 	return 0
@@ -120,19 +120,19 @@ func echoesCommand(out []byte) bool {
 	return false
 }
 
-// isVerb reports whether a word is an SMTP command, or an HTTP method as scanners send it.
-func isVerb(word []byte) bool {
+// isKnownCommand reports whether a word is an SMTP command, or an HTTP method as scanners send it.
+func isKnownCommand(word []byte) bool {
 	for _, verb := range [...]string{"auth", "bdat", "connect", "data", "ehlo", "etrn", "expn", "get", "head", "helo", "help",
 		"mail", "noop", "options", "post", "quit", "rcpt", "rset", "starttls", "vrfy"} {
-		if foldEqual(word, verb) {
+		if equalFold(word, verb) {
 			return true
 		}
 	}
 	return false
 }
 
-// isEncodedText reports whether a word is the base64 encoding of at least four bytes of text, other than the two prompts of
-// AUTH LOGIN.
+// isEncodedText reports whether a word is the base64 encoding of at least four bytes of text, other than the two
+// prompts of AUTH LOGIN.
 func isEncodedText(word []byte) bool {
 	if len(word) < 8 || len(word)%4 != 0 || string(word) == "UGFzc3dvcmQ6" || string(word) == "VXNlcm5hbWU6" {
 		return false
@@ -142,18 +142,18 @@ func isEncodedText(word []byte) bool {
 		!bytes.ContainsFunc(text, func(r rune) bool { return r != 0 && r != '\n' && !unicode.IsPrint(r) })
 }
 
-// shorten cuts the local part at the end of out. It reaches back to a delimiter or, if it is quoted, to the other quote.
-// The "name=" of a log field in front of it stays.
-func shorten(out []byte) []byte {
+// maskLocalPart masks the local part at the end of out. The local part extends back to a delimiter or, if it is quoted,
+// to the opening quote. A preceding "name=" of a log field is kept.
+func maskLocalPart(out []byte) []byte {
 	end := len(out)
 	start := end
 	if end > 0 && out[end-1] == '"' {
 		if i := bytes.LastIndexByte(out[:end-1], '"'); i >= 0 {
-			return append(append(out[:i+1], shortened(out[i+1:end-1])...), '"')
+			return append(append(out[:i+1], maskName(out[i+1:end-1])...), '"')
 		}
-		start-- // half a quoted string
+		start-- // the opening quote is missing
 	}
-	for start > 0 && isLocal(out[start-1]) {
+	for start > 0 && isLocalPartByte(out[start-1]) {
 		start--
 	}
 	if start == 0 || out[start-1] != '<' {
@@ -165,11 +165,11 @@ func shorten(out []byte) []byte {
 			start = n + 1
 		}
 	}
-	return append(out[:start], shortened(out[start:end])...)
+	return append(out[:start], maskName(out[start:end])...)
 }
 
-// shortened returns the first character of a name and "***", in new memory.
-func shortened(name []byte) []byte {
+// maskName returns a new slice with the first character of name followed by "***".
+func maskName(name []byte) []byte {
 	if len(name) == 0 {
 		return nil
 	}
@@ -180,8 +180,9 @@ func shortened(name []byte) []byte {
 	return append(append(make([]byte, 0, n+3), name[:n]...), "***"...)
 }
 
-// isLocal says whether c may be part of an unquoted local part; \ is there for what has been escaped.
-func isLocal(c byte) bool {
+// isLocalPartByte reports whether c may occur in an unquoted local part. The backslash is included for bytes that
+// Redact has escaped.
+func isLocalPartByte(c byte) bool {
 	return isAlnum(c) || c >= utf8.RuneSelf || bytes.IndexByte([]byte(".!#$%&'*+/=?^_`{|}~-\\"), c) >= 0
 }
 

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestUnwelcome: what others say about this host, and what about the message or its recipient.
-func TestUnwelcome(t *testing.T) {
-	for _, said := range []string{
+func TestRemoteRejectionOfHostDiffersFromBounce(t *testing.T) {
+	for _, remoteReply := range []string{
 		"550 5.7.1 Service unavailable, Client host [198.51.100.25] blocked using Spamhaus",
 		"550 5.7.1 Unfortunately, messages from [198.51.100.25] weren't sent. Please contact your Internet service provider since part of their network is on our block list (S3150).",
 		"550 5.7.1 Unfortunately, messages from 2001:db8::25 weren't sent.",
@@ -18,11 +17,11 @@ func TestUnwelcome(t *testing.T) {
 		"550-5.7.1 [198.51.100.25] An unusual rate of unsolicited mail comes from your IP address. To protect our users from spam, it has been blocked.",
 		"553 5.7.1 Rejected: listed in a DNSBL",
 	} {
-		if refusalOf([]byte(said)) != Unwelcome {
-			t.Errorf("about the message: %s", said)
+		if classifyRemoteRejection([]byte(remoteReply)) != Unwelcome {
+			t.Errorf("not classified as a host rejection: %s", remoteReply)
 		}
 	}
-	for _, said := range []string{
+	for _, remoteReply := range []string{
 		"550 5.1.1 <bob@friends.example>: Recipient address rejected: User unknown",
 		"550-5.1.1 There is no such account [198.51.100.25]",
 		"550 5.7.1 [198.51.100.25] This message is likely spam",
@@ -30,14 +29,13 @@ func TestUnwelcome(t *testing.T) {
 		"552 5.2.2 The mailbox is full at 12:30:45, version 8.17.1",
 		"550", "",
 	} {
-		if refusalOf([]byte(said)) != Bounced {
-			t.Errorf("about this host: %s", said)
+		if classifyRemoteRejection([]byte(remoteReply)) != Bounced {
+			t.Errorf("not classified as a bounce: %s", remoteReply)
 		}
 	}
 }
 
-// TestUnwelcomeServers: each mail server logs such a refusal in its own way.
-func TestUnwelcomeServers(t *testing.T) {
+func TestHostRejectionIsDetectedForEachMTA(t *testing.T) {
 	for name, lines := range map[string]string{
 		"postfix": `postfix/pickup[7]: 4A00000001: uid=33 from=<www-data>
 postfix/qmgr[7]: 4A00000001: from=<www-data@example.org>, size=300, nrcpt=3 (queue active)
@@ -51,43 +49,43 @@ postfix/smtp[7]: 4A00000001: to=<joe@friends.example>, relay=mx.friends.example[
 smtpd[1]: 7f3a90bc5e1d0022 smtp envelope evpid=f6e94209918f7e7b from=<www@example.org> to=<joe@friends.example>
 smtpd[1]: 7f3a90bc5e1d0023 mta delivery evpid=f6e94209918f7e7b from=<www@example.org> to=<joe@friends.example> rcpt=<-> source="192.0.2.25" relay="203.0.113.9 (mx)" delay=0s result="PermFail" stat="550 5.7.1 Client host [198.51.100.25] blocked"`,
 	} {
-		got := outgoingOfLines(New(Options{Seed: 1, Outgoing: true}), strings.Split(lines, "\n")...)
+		got := collectOutgoing(New(Options{Seed: 1, Outgoing: true}), strings.Split(lines, "\n")...)
 		if len(got) != 1 || !strings.HasSuffix(got[0], fmt.Sprint(" ", Unwelcome)) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
 }
 
-// TestHere: mail for our own domains does not go out, also if a proxy or a container network hides who brings it. The config names some of
-// these domains, and deliveries show others.
-func TestHere(t *testing.T) {
+// TestOutgoingDetectsLocalDomains checks that mail to configured or learned local domains is marked as local, even if a
+// proxy or container network hides the real client.
+func TestOutgoingDetectsLocalDomains(t *testing.T) {
 	const (
-		came    = "postfix/smtpd[7]: 4A0000000%d: client=unknown[172.19.0.1]"
-		queued  = "postfix/qmgr[7]: 4A0000000%d: from=<a@firm.example>, size=300, nrcpt=1 (queue active)"
-		arrives = "postfix/%s[7]: 4A0000000%d: to=<%s>, relay=%s, delay=1, dsn=2.0.0, status=sent (250 2.0.0 Ok)"
-		refused = "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[172.19.0.1]: %s; from=<a@firm.example> to=<x@%s> proto=ESMTP helo=<x>"
+		arrival  = "postfix/smtpd[7]: 4A0000000%d: client=unknown[172.19.0.1]"
+		queued   = "postfix/qmgr[7]: 4A0000000%d: from=<a@firm.example>, size=300, nrcpt=1 (queue active)"
+		arrives  = "postfix/%s[7]: 4A0000000%d: to=<%s>, relay=%s, delay=1, dsn=2.0.0, status=sent (250 2.0.0 Ok)"
+		rejected = "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[172.19.0.1]: %s; from=<a@firm.example> to=<x@%s> proto=ESMTP helo=<x>"
 	)
 	message := func(n int, daemon, to, relay string) string {
-		return fmt.Sprintf(came+"\n"+queued+"\n"+arrives, n, n, daemon, n, to, relay)
+		return fmt.Sprintf(arrival+"\n"+queued+"\n"+arrives, n, n, daemon, n, to, relay)
 	}
 	for _, c := range []struct {
 		name, lines string
-		here        bool
+		isLocal     bool
 	}{
 		{"named in the config", message(1, "smtp", "u@named.example", "inner[10.0.0.3]:25"), true},
 		{"virtual", message(1, "virtual", "u@example.org", "virtual"), true},
 		{"Dovecot", message(1, "lmtp", "u@example.org", "mx[private/dovecot-lmtp]"), true},
 		{"Dovecot in a container", message(1, "lmtp", "u@example.org", "dovecot[172.19.0.250]:24"), true},
 		{"a domain seen before", message(1, "virtual", "u@example.org", "virtual") + "\n" + message(2, "smtp", "v@example.org", "inner[10.0.0.3]:25"), true},
-		{"unknown recipient", fmt.Sprintf(refused, "550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table", "example.org"), true},
-		{"relay denied", fmt.Sprintf(refused, "554 5.7.1 <x@friends.example>: Relay access denied", "friends.example"), true},
+		{"unknown recipient", fmt.Sprintf(rejected, "550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table", "example.org"), true},
+		{"relay denied", fmt.Sprintf(rejected, "554 5.7.1 <x@friends.example>: Relay access denied", "friends.example"), true},
 		{"mail to others", message(1, "smtp", "u@friends.example", "mx.friends.example[203.0.113.9]:25"), false},
 		{"mail to others through a relay", message(1, "smtp", "u@friends.example", "relay[10.0.0.9]:25"), false},
 	} {
 		p := New(Options{Seed: 1, Outgoing: true, Domains: []string{"named.example"}})
-		outgoingOfLines(p, strings.Split(c.lines, "\n")...)
-		if !p.told || p.out.one.Here != c.here {
-			t.Errorf("%s: told %v, here %v", c.name, p.told, p.out.one.Here)
+		collectOutgoing(p, strings.Split(c.lines, "\n")...)
+		if !p.hasOutgoing || p.outgoingState.current.Here != c.isLocal {
+			t.Errorf("%s: has Outgoing = %v, local domain = %v", c.name, p.hasOutgoing, p.outgoingState.current.Here)
 		}
 	}
 }

@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// An MTA is a mail server whose log can be read.
+// An MTA identifies a mail server whose log format is supported.
 type MTA uint8
 
-// Auto stands for all of them.
+// These are the supported servers. Auto selects all of them.
 const (
 	Auto MTA = iota
 	Postfix
@@ -16,21 +16,21 @@ const (
 	Sendmail
 	OpenSMTPD
 	Dovecot
-	Courier // and the logins of Cyrus
-	Format  // a program that a file of package format describes
-	PHP     // which says what its scripts send
+	Courier // also covers Cyrus logins
+	Format  // a program described by a user-defined format file
+	PHP     // PHP's mail log, which records the scripts that send mail
 	NumMTAs
 )
 
 var mtaNames = [NumMTAs]string{"auto", "postfix", "exim", "sendmail", "opensmtpd", "dovecot", "courier", "format", "php"}
 
-// MTANames returns the names of all servers, MTAWords the same as a part of a sentence.
+// MTANames returns the names of all MTA values. MTAChoices returns them in the form "a, b or c".
 func MTANames() []string { return mtaNames[:] }
 func MTAWords() string {
 	return strings.Join(mtaNames[:NumMTAs-1], ", ") + " or " + mtaNames[NumMTAs-1]
 }
 
-// String returns the name as it stands in the config.
+// String returns the MTA's name as used in the config.
 func (m MTA) String() string {
 	if m < NumMTAs {
 		return mtaNames[m]
@@ -38,7 +38,7 @@ func (m MTA) String() string {
 	return "unknown"
 }
 
-// ParseMTA is the reverse of String.
+// ParseMTA returns the MTA whose String method returns s.
 func ParseMTA(s string) (MTA, bool) {
 	for m, n := range mtaNames {
 		if n == s {
@@ -48,10 +48,10 @@ func ParseMTA(s string) (MTA, bool) {
 	return Auto, false
 }
 
-// mtaOf says which server writes under a syslog tag; Auto if none does.
-func mtaOf(tag []byte) MTA {
+// mtaForTag returns the server that logs under a syslog tag, or Auto if the tag is unknown.
+func mtaForTag(tag []byte) MTA {
 	if bytes.IndexByte(tag, '/') > 0 {
-		if has(tag, "cyrus/") {
+		if hasPrefix(tag, "cyrus/") {
 			return Courier
 		}
 		return Postfix
@@ -72,30 +72,31 @@ func mtaOf(tag []byte) MTA {
 		return Courier
 	}
 	switch {
-	case has(tag, "sm-"):
-		return Sendmail // sm-mta, sm-msp-queue, sm-acceptingconnections
-	case has(tag, "exim"):
-		return Exim // exim-in, exim4-daemon, ...
+	case hasPrefix(tag, "sm-"):
+		return Sendmail // for example sm-mta, sm-msp-queue or sm-acceptingconnections
+	case hasPrefix(tag, "exim"):
+		return Exim // for example exim-in or exim4-daemon
 	}
 	return Auto
 }
 
-// A role is what a tag says: the server, and for Postfix also the daemon and whether users log in there.
-type role struct {
+// A tagRole is the information derived from a syslog tag: the server and, for Postfix, the daemon and whether it is a
+// submission service.
+type tagRole struct {
 	mta        MTA
-	daemon     daemon
+	daemon     postfixDaemon
 	submission bool
 }
 
-func roleOf(tag []byte) role {
+func roleForTag(tag []byte) tagRole {
 	if bytes.IndexByte(tag, '[') >= 0 {
-		return role{} // not a program's name
+		return tagRole{} // a program name cannot contain a bracket
 	}
-	r := role{mta: mtaOf(tag)}
+	r := tagRole{mta: mtaForTag(tag)}
 	if i := bytes.LastIndexByte(tag, '/'); r.mta == Postfix && i > 0 {
-		r.daemon, r.submission = daemonOf(tag[i+1:]), submission(tag[:i])
+		r.daemon, r.submission = daemonForName(tag[i+1:]), isSubmissionService(tag[:i])
 	} else if r.mta == Postfix {
-		r.daemon = saslauthd
+		r.daemon = daemonSaslauthd
 	}
 	return r
 }

@@ -5,47 +5,49 @@ import (
 	"net/netip"
 )
 
-// pending remembers clients by a key, such as a queue id, until a later line of the same message or session needs them.
-// It is a ring in the order of arrival, with an index. It grows with what waits, up to max. From there on a new entry
-// takes the place of the oldest.
-type pending struct {
-	max   int
-	ring  []waiting // made at the first use
-	index []uint32  // ring position + 1, open addressing, 0 is free
-	head  int       // where the next one goes
-	live  int       // how many there are
-	age   int64     // seconds
-	last  int64     // the newest time seen, seconds since 1970
+// A pendingTable maps a key, such as a queue ID, to a client until a later line of the same message or session needs
+// it. It is a ring buffer in insertion order with a hash index. It grows on demand up to maxEntries, after which each
+// new entry evicts the oldest.
+type pendingTable struct {
+	maxEntries int
+	ring       []pendingEntry // allocated on first use
+	index      []uint32       // open-addressing hash table of ring position + 1; 0 is a free slot
+	head       int            // ring position of the next insertion
+	liveCount  int            // number of entries in use
+	maxAge     int64          // lifetime of an entry in seconds
+	newestTime int64          // Unix time of the newest entry added
 }
 
-// firstRing is the length of the ring at first. So a quiet server's fits into the processor's cache.
-const firstRing = 256
+// initialRingSize is small so that the ring of a quiet server fits in the CPU cache.
+const initialRingSize = 256
 
-type waiting struct {
-	key        uint64 // 0 is free
-	addr       [16]byte
-	at         int64 // seconds since 1970
-	submission bool  // came in on a submission service, or after a login; of sendmail.refused: one of the recipients is a trap
-	loginOnMX  bool  // see Event.loginOnMX; it is not saved
-	// What is known of a message beside its client:
-	noTraps bool       // no trap counts: its client logged in, or its sender answers other mail
-	single  bool       // it has one recipient
-	from    WriterKind // how it came in, if it is ours
-	tool    uint16     // with which it was written, see Outgoing.Tool
-	writer  uint32     // which of our own users wrote it, see transit.noteWriter; 0: none
+type pendingEntry struct {
+	key     uint64 // 0 marks an unused entry
+	addr    [16]byte
+	addedAt int64 // Unix time at which the entry was added
+	// submission is set for a submission service or an authenticated client. In sendmailParser.rejected, it instead
+	// means that a recipient is a spamtrap.
+	submission bool
+	loginOnMX  bool // see Event.loginOnMX; not included in the saved state
+	// The remaining fields describe the message rather than its client.
+	trapExempt      bool       // spamtraps do not count, because the sender is authenticated or automated
+	singleRecipient bool       // the message has exactly one recipient
+	senderKind      WriterKind // how the message was submitted, if it originated locally
+	muaHash         uint16     // fingerprint of the mail client; see Outgoing.MUAHash
+	senderHash      uint32     // hash of the local sender, or 0; see transitTable.recordSender
 }
 
-func (t *pending) init(n int, age int64) { t.max, t.age = n, max(1, age) }
+func (t *pendingTable) init(n int, age int64) { t.maxEntries, t.maxAge = n, max(1, age) }
 
-// size makes the ring n long. If it is already, size only moves the entries together.
-func (t *pending) size(n int) {
+// resize changes the ring's length to n. If the length is already n, it only compacts the entries.
+func (t *pendingTable) resize(n int) {
 	old, from := t.ring, t.head
 	if n != len(old) {
 		slots := 4
 		for slots < 2*n {
 			slots *= 2
 		}
-		t.ring, t.index, t.head = make([]waiting, n), make([]uint32, slots), 0
+		t.ring, t.index, t.head = make([]pendingEntry, n), make([]uint32, slots), 0
 	} else {
 		clear(t.index)
 	}
@@ -54,21 +56,21 @@ func (t *pending) size(n int) {
 		if w.key == 0 {
 			continue
 		}
-		old[(from+i)%len(old)] = waiting{}
+		old[(from+i)%len(old)] = pendingEntry{}
 		t.ring[t.head] = w
 		slot, _ := t.find(w.key)
 		t.index[slot] = uint32(t.head + 1)
-		t.next()
+		t.advanceHead()
 	}
 }
 
-func (t *pending) next() {
+func (t *pendingTable) advanceHead() {
 	if t.head++; t.head == len(t.ring) {
 		t.head = 0
 	}
 }
 
-func (t *pending) find(key uint64) (slot int, ok bool) {
+func (t *pendingTable) find(key uint64) (slot int, ok bool) {
 	if t.index == nil {
 		return 0, false
 	}
@@ -84,116 +86,117 @@ func (t *pending) find(key uint64) (slot int, ok bool) {
 	}
 }
 
-// add remembers a client by its key. The entry is valid until the next call.
-func (t *pending) add(key uint64, a netip.Addr, at int64, sub bool) *waiting {
+// add stores a client under key. The returned entry is valid until the next call.
+func (t *pendingTable) add(key uint64, a netip.Addr, at int64, sub bool) *pendingEntry {
 	if t.index == nil {
-		t.size(min(t.max, firstRing))
+		t.resize(min(t.maxEntries, initialRingSize))
 	}
-	t.last = max(t.last, at)
+	t.newestTime = max(t.newestTime, at)
 	slot, moved := t.find(key)
-	if moved { // the queue id is used again: the old message never came
-		t.drop(slot)
+	if moved { // the queue ID was reused, so the old message never arrived
+		t.deleteSlot(slot)
 	}
-	if t.ring[t.head].key != 0 { // the oldest still waits
+	if t.ring[t.head].key != 0 { // the oldest entry is still in use
 		moved = true
-		// At least half of the ring is free after this, so it does not happen often.
+		// Compacting or growing frees at least half of the ring, so it happens rarely.
 		switch {
-		case t.live <= len(t.ring)/2:
-			t.size(len(t.ring))
-		case len(t.ring) < t.max:
-			t.size(min(t.max, 2*len(t.ring)))
+		case t.liveCount <= len(t.ring)/2:
+			t.resize(len(t.ring))
+		case len(t.ring) < t.maxEntries:
+			t.resize(min(t.maxEntries, 2*len(t.ring)))
 		}
 	}
 	w := &t.ring[t.head]
 	if w.key != 0 {
 		i, _ := t.find(w.key)
-		t.drop(i)
+		t.deleteSlot(i)
 	}
-	*w = waiting{key: key, addr: a.As16(), at: at, submission: sub}
+	*w = pendingEntry{key: key, addr: a.As16(), addedAt: at, submission: sub}
 	if moved {
 		slot, _ = t.find(key)
 	}
 	t.index[slot] = uint32(t.head + 1)
-	t.live++
-	t.next()
+	t.liveCount++
+	t.advanceHead()
 	return w
 }
 
-// entry is what is known under a key, nil if nothing is. It is valid until the next add.
-func (t *pending) entry(key uint64) *waiting {
+// get returns the entry for key, or nil. The entry is valid until the next add.
+func (t *pendingTable) get(key uint64) *pendingEntry {
 	if i, ok := t.find(key); ok {
 		return &t.ring[t.index[i]-1]
 	}
 	return nil
 }
 
-func (t *pending) remove(key uint64) {
+func (t *pendingTable) remove(key uint64) {
 	if i, ok := t.find(key); ok {
-		t.drop(i)
+		t.deleteSlot(i)
 	}
 }
 
-func (t *pending) take(key uint64, now int64) (w waiting, ok bool) {
+func (t *pendingTable) take(key uint64, now int64) (w pendingEntry, ok bool) {
 	i, ok := t.find(key)
 	if !ok {
 		return w, false
 	}
 	w = t.ring[t.index[i]-1]
-	t.drop(i)
-	return w, now-w.at <= t.age
+	t.deleteSlot(i)
+	return w, now-w.addedAt <= t.maxAge
 }
 
-// look is like take, but leaves the entry there.
-func (t *pending) look(key uint64, now int64) *waiting {
+// getUnexpired returns the entry for key, or nil if there is none. It deletes an expired entry and returns nil.
+func (t *pendingTable) getUnexpired(key uint64, now int64) *pendingEntry {
 	i, ok := t.find(key)
 	if !ok {
 		return nil
 	}
 	w := &t.ring[t.index[i]-1]
-	if now-w.at > t.age {
-		t.drop(i)
+	if now-w.addedAt > t.maxAge {
+		t.deleteSlot(i)
 		return nil
 	}
 	return w
 }
 
-// Some tables hold numbers in place of the address: addNumber one and a hash, addNumbers two.
+// Some tables store numbers in the address field. addRejectionCount stores a count and a hash, and addCountPair stores
+// two numbers.
 
-// number is the first number.
-func (w *waiting) number() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
+// count returns the first number stored in the address field.
+func (w *pendingEntry) count() int { return int(binary.LittleEndian.Uint32(w.addr[:])) }
 
-// who is the hash beside a number.
-func (w *waiting) who() uint64 { return binary.LittleEndian.Uint64(w.addr[8:]) }
+// recipientHash returns the hash stored by addRejectionCount.
+func (w *pendingEntry) recipientHash() uint64 { return binary.LittleEndian.Uint64(w.addr[8:]) }
 
-func (t *pending) addNumber(key uint64, n int, who uint64, trap bool, at int64) {
+func (t *pendingTable) addRejectionCount(key uint64, n int, rcptHash uint64, trap bool, at int64) {
 	var a [16]byte
 	binary.LittleEndian.PutUint32(a[:], uint32(min(n, 1e6)))
-	a[4] = 1 // so that the address is never 0
-	binary.LittleEndian.PutUint64(a[8:], who)
+	a[4] = 1 // keep the address nonzero, as RestoreState requires
+	binary.LittleEndian.PutUint64(a[8:], rcptHash)
 	t.add(key, netip.AddrFrom16(a), at, trap)
 }
 
-func (t *pending) addNumbers(key uint64, n int, m uint32, at int64) {
-	var w waiting
-	w.setNumbers(n, m)
+func (t *pendingTable) addCountPair(key uint64, n int, m uint32, at int64) {
+	var w pendingEntry
+	w.setCountPair(n, m)
 	t.add(key, netip.AddrFrom16(w.addr), at, false)
 }
 
-func (w *waiting) numbers() (int, uint32) {
-	return w.number(), binary.LittleEndian.Uint32(w.addr[4:])
+func (w *pendingEntry) countPair() (int, uint32) {
+	return w.count(), binary.LittleEndian.Uint32(w.addr[4:])
 }
 
-func (w *waiting) setNumbers(n int, m uint32) {
+func (w *pendingEntry) setCountPair(n int, m uint32) {
 	binary.LittleEndian.PutUint32(w.addr[:], uint32(min(n, 1e6)))
 	binary.LittleEndian.PutUint32(w.addr[4:], m)
 }
 
-func (w *waiting) source() netip.Addr { return netip.AddrFrom16(w.addr).Unmap() }
+func (w *pendingEntry) source() netip.Addr { return netip.AddrFrom16(w.addr).Unmap() }
 
-// drop frees slot i of the index and its entry. Later slots of the same run move up.
-func (t *pending) drop(i int) {
-	t.ring[t.index[i]-1] = waiting{}
-	t.live--
+// deleteSlot frees index slot i and its entry, and shifts back the later slots of the same probe sequence.
+func (t *pendingTable) deleteSlot(i int) {
+	t.ring[t.index[i]-1] = pendingEntry{}
+	t.liveCount--
 	mask := len(t.index) - 1
 	for j := (i + 1) & mask; t.index[j] != 0; j = (j + 1) & mask {
 		home := int(t.ring[t.index[j]-1].key) & mask
@@ -205,7 +208,7 @@ func (t *pending) drop(i int) {
 	t.index[i] = 0
 }
 
-// fill sets the client and the service of an event that is about the message w.
-func (w *waiting) fill(e *Event) {
+// copyClientTo sets the source and service of e from the message w.
+func (w *pendingEntry) copyClientTo(e *Event) {
 	e.Source, e.Submission, e.loginOnMX = w.source(), w.submission, w.loginOnMX
 }

@@ -16,7 +16,7 @@ func activeLine(q string, at time.Time) []byte {
 	return fmt.Appendf(nil, "%s mx postfix/qmgr[1]: %s: from=<a@b>, size=1, nrcpt=1 (queue active)", at.Format(time.RFC3339), q)
 }
 
-func TestPendingBounds(t *testing.T) {
+func TestPendingTableEvictsOldestAndExpired(t *testing.T) {
 	p, at := New(Options{MaxPending: 100, PendingAge: time.Minute}), corpusRef
 	var e Event
 	for i := range 1000 {
@@ -26,29 +26,29 @@ func TestPendingBounds(t *testing.T) {
 	for i := range 1000 {
 		if p.Parse(activeLine(fmt.Sprintf("Q%06d", i), at), at, &e) {
 			if i < 900 {
-				t.Fatalf("%d is still known", i)
+				t.Fatalf("entry %d was not evicted", i)
 			}
 			n++
 		}
 	}
 	if n != 100 {
-		t.Errorf("%d of the newest 100 are known", n)
+		t.Errorf("%d of the newest 100 entries remain", n)
 	}
 	p.Parse(clientLine("ABCDEF", "192.0.2.1", at), at, &e)
 	if p.Parse(activeLine("ABCDEF", at.Add(61*time.Second)), at, &e) {
-		t.Error("too old, but delivered")
+		t.Error("an expired entry yielded a Delivered event")
 	}
 }
 
-// TestPendingModel: the table against a map, over many adds and removes of few keys.
-func TestPendingModel(t *testing.T) {
-	var tab pending
+// TestPendingTableAgreesWithMap applies many random insertions and removals of a few keys to both.
+func TestPendingTableAgreesWithMap(t *testing.T) {
+	var tab pendingTable
 	tab.init(64, 1000)
 	model, x := map[uint64]netip.Addr{}, uint64(1)
 	for range 100000 {
-		x = stir(x + 1)
+		x = mix64(x + 1)
 		key := x>>8%50 + 1
-		key = key << 60 >> 3 // long runs in the index
+		key = key << 60 >> 3 // force long probe sequences in the index
 		key |= x >> 8 % 50
 		key++
 		a := netip.AddrFrom4([4]byte{192, 0, 2, byte(x >> 20)})
@@ -80,8 +80,9 @@ func TestPendingModel(t *testing.T) {
 	}
 }
 
-// TestPendingAlone: a restart between a message and its bounce does not leave it to its source's credit.
-func TestPendingAlone(t *testing.T) {
+// TestBounceAfterRestartRevokesDelivery checks that a source loses its credit even if a restart occurs between a
+// message and its bounce.
+func TestBounceAfterRestartRevokesDelivery(t *testing.T) {
 	at, o := corpusRef, Options{Seed: 7, Recipients: true}
 	p, q, e := New(o), New(o), Event{}
 	p.Parse(clientLine("AAAAAA", "192.0.2.1", at), at, &e)
@@ -96,8 +97,8 @@ func TestPendingAlone(t *testing.T) {
 	}
 }
 
-// TestPendingSession: a restart between a failed login and the end of its session does not make two of it.
-func TestPendingSession(t *testing.T) {
+// TestFailedLoginCountsOnceAcrossRestart restarts between a failed login and the session's disconnect summary.
+func TestFailedLoginCountsOnceAcrossRestart(t *testing.T) {
 	p, q, e := New(Options{}), New(Options{}), Event{}
 	const failed = "Mar  2 10:00:00 mx postfix/smtpd[7]: warning: x[192.0.2.1]: SASL LOGIN authentication failed: x, sasl_username=a"
 	if !p.Parse([]byte(failed), corpusRef, &e) || e.Kind != AuthFailure {
@@ -116,7 +117,7 @@ func TestPendingSession(t *testing.T) {
 	}
 }
 
-func TestPendingPersists(t *testing.T) {
+func TestPendingMessagesSurviveRestart(t *testing.T) {
 	p, at := New(Options{Seed: 7}), corpusRef
 	var e Event
 	p.Parse(clientLine("AAAAAA", "192.0.2.1", at), at, &e)
@@ -127,13 +128,13 @@ func TestPendingPersists(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(q.Pending(), b) {
-		t.Error("not the same bytes again")
+		t.Error("restored state encodes differently")
 	}
 	if !q.Parse(activeLine("BBBBBB", at), at, &e) || e.Source != netip.MustParseAddr("2001:db8::1") || e.Kind != Delivered {
 		t.Errorf("got %+v", e)
 	}
 	if err := New(Options{Seed: 8}).Restore(b); err == nil {
-		t.Error("restored under another seed")
+		t.Error("state was restored with a different seed")
 	}
 	for i := range b {
 		if New(Options{Seed: 7}).Restore(b[:i]) == nil {
@@ -142,7 +143,7 @@ func TestPendingPersists(t *testing.T) {
 	}
 	small := New(Options{Seed: 7, MaxPending: 1})
 	if err := small.Restore(b); err != nil || !small.Parse(activeLine("BBBBBB", at), at, &e) {
-		t.Errorf("a smaller table: %v", err)
+		t.Errorf("restoring into a smaller table: %v", err)
 	}
 }
 
@@ -158,12 +159,12 @@ func FuzzPending(f *testing.F) {
 		if err := p.Restore(b); err != nil {
 			return
 		}
-		if b = p.Pending(); len(b) > pendingHead+3*16*pendingEntry {
+		if b = p.Pending(); len(b) > stateHeaderSize+3*16*stateEntrySize {
 			t.Errorf("%d bytes", len(b))
 		}
 		q := New(Options{MaxPending: 16})
 		if err := q.Restore(b); err != nil || !bytes.Equal(q.Pending(), b) {
-			t.Errorf("does not survive a second trip: %v", err)
+			t.Errorf("state does not survive a second round trip: %v", err)
 		}
 	})
 }

@@ -2,52 +2,52 @@ package maillog
 
 import "github.com/mxshield/mxshield/agent/internal/parse/format"
 
-// streams are the logs that a Parser reads.
-type streams struct {
-	only   stream  // for callers who have one log and never call Switch
-	now    *stream // the one that the next line is from
-	byName map[string]*stream
+// logStreams holds the state of each log that a Parser reads.
+type logStreams struct {
+	defaultStream logStream  // used if the caller never calls SwitchLog
+	current       *logStream // log that the next line comes from
+	byName        map[string]*logStream
 }
 
-// A stream is one log, and what the next line of it may refer to.
-type stream struct {
-	id    uint32       // hash of its name
-	mta   MTA          // whose lines to read
-	last  Event        // the event of the last line, for "last message repeated"; its Kind is None if there was no event
-	login report       // who reported it, if it was a failed login
-	host  uint64       // whose line it was; 0: not known
-	name  []byte       // its Event.Login
-	own   format.Lines // patterns for a log that a program without a reader here writes itself
-	doubt int          // so many bytes may have been written by a user of this host
-	torn  bool         // the last line that a format read was so long that the next one may be the rest of it
+// A logStream is the state of one log that its next line may depend on.
+type logStream struct {
+	id             uint32          // hash of the log's name
+	mta            MTA             // server whose lines are parsed in this log
+	lastEvent      Event           // event to use for "last message repeated"; Kind is None if there is none
+	lastReport     loginReport     // reporter of lastEvent, if it was a failed login
+	lastHost       uint64          // hash of the host that logged lastEvent; 0 if unknown
+	lastLogin      []byte          // copy of the login name of lastEvent
+	patterns       format.Patterns // user-defined patterns, if this is a program's own log file
+	untrustedBytes int             // number of upcoming bytes that a local user may have forged
+	maybeSplit     bool            // the last line given to a format was so long that the next may be its remainder
 }
 
-// maxStreams bounds how many logs are remembered.
+// maxStreams is the maximum number of logs whose state is kept.
 const maxStreams = 1024
 
-// Switch says that the next lines are from the log of this name. mta is the mail server whose lines to read there, as in
-// Options.
+// SwitchLog selects the named log as the origin of the following lines. mta restricts parsing in that log, like
+// Options.MTA.
 func (p *Parser) Switch(name string, mta MTA) {
 	s := p.streams.byName[name]
 	if s == nil {
 		s = p.streams.add(name, p.seed)
-		s.own = p.ownLog(name, mta)
+		s.patterns = p.patternsForInput(name, mta)
 	}
 	s.mta = mta
-	p.streams.now = s
+	p.streams.current = s
 }
 
-func (s *streams) add(name string, seed uint64) *stream {
-	if len(s.byName) >= maxStreams { // forget any: only its next line can miss it
+func (s *logStreams) add(name string, seed uint64) *logStream {
+	if len(s.byName) >= maxStreams { // evict an arbitrary log, which affects only its next line
 		for n := range s.byName {
 			delete(s.byName, n)
 			break
 		}
 	}
 	if s.byName == nil {
-		s.byName = map[string]*stream{}
+		s.byName = map[string]*logStream{}
 	}
-	added := &stream{id: uint32(hash(seed, []byte(name), false))}
+	added := &logStream{id: uint32(hash(seed, []byte(name), false))}
 	s.byName[name] = added
 	return added
 }

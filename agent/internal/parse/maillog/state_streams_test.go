@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// feed gives lines to the parser as those of one log, and adds up what counts.
-func feed(t *testing.T, p *Parser, name string, lines ...string) (sum map[Kind]int) {
+// feedLog parses the lines as part of the named log and returns the total event count for each kind.
+func feedLog(t *testing.T, p *Parser, name string, lines ...string) (sum map[Kind]int) {
 	t.Helper()
 	sum = map[Kind]int{}
 	p.Switch(name, Auto)
@@ -31,16 +31,16 @@ const (
 	repeated4     = "Mar  2 10:00:05 mx last message repeated 4 times"
 )
 
-// TestOneLoginInTwoLogs: Postfix and Dovecot tell of one failed login in two logs, in any order of reading. It counts once,
-// over a restart too.
-func TestOneLoginInTwoLogs(t *testing.T) {
+// TestFailedLoginInTwoLogsCountsOnce reads the Postfix and Dovecot lines of one failure in several orders, with and
+// without restarts.
+func TestFailedLoginInTwoLogsCountsOnce(t *testing.T) {
 	type part struct{ log, line string }
 	parts := []part{{"mail.log", failedSMTPD}, {"dovecot.log", failedAuth}, {"mail.log", failedQuit}}
 	for _, order := range [][]int{{0, 1, 2}, {1, 0, 2}, {0, 2, 1}} {
 		for _, restart := range []bool{false, true} {
 			p, n := New(Options{Seed: 7, Several: true}), 0
 			for _, i := range order {
-				n += feed(t, p, parts[i].log, parts[i].line)[AuthFailure]
+				n += feedLog(t, p, parts[i].log, parts[i].line)[AuthFailure]
 				if restart {
 					b := p.Pending()
 					p = New(Options{Seed: 7, Several: true})
@@ -56,36 +56,36 @@ func TestOneLoginInTwoLogs(t *testing.T) {
 	}
 }
 
-// TestRepeatedIsOfItsLog: "last message repeated" is about the line before it in its own log.
-func TestRepeatedIsOfItsLog(t *testing.T) {
+func TestRepeatedLineRefersToSameLog(t *testing.T) {
 	p := New(Options{Seed: 7})
-	feed(t, p, "a", postfixReject)
-	if n := feed(t, p, "b", repeated4); len(n) != 0 {
-		t.Errorf("of another log: %v", n)
+	feedLog(t, p, "a", postfixReject)
+	if n := feedLog(t, p, "b", repeated4); len(n) != 0 {
+		t.Errorf("repeat notice in another log yielded %v", n)
 	}
 	b := p.Pending()
-	if n := feed(t, p, "a", repeated4)[UnknownRecipient]; n != 4 {
-		t.Errorf("of its own: %d", n)
+	if n := feedLog(t, p, "a", repeated4)[UnknownRecipient]; n != 4 {
+		t.Errorf("repeat notice in the same log counted %d, want 4", n)
 	}
 	q := New(Options{Seed: 7})
 	if err := q.Restore(b); err != nil {
 		t.Fatal(err)
 	}
-	if n := feed(t, q, "b", repeated4); len(n) != 0 {
-		t.Errorf("of another log, after a restart: %v", n)
+	if n := feedLog(t, q, "b", repeated4); len(n) != 0 {
+		t.Errorf("after a restart, repeat notice in another log yielded %v", n)
 	}
-	if n := feed(t, q, "a", repeated4)[UnknownRecipient]; n != 4 {
-		t.Errorf("of its own, after a restart: %d", n)
+	if n := feedLog(t, q, "a", repeated4)[UnknownRecipient]; n != 4 {
+		t.Errorf("after a restart, repeat notice in the same log counted %d, want 4", n)
 	}
 }
 
-// TestEximMainAndReject: what Exim writes to its main and its reject log counts once; what it writes twice to each, twice.
-func TestEximMainAndReject(t *testing.T) {
+// TestEximRejectionInMainAndRejectLogCountsOnce also checks that a rejection logged n times in each file counts n
+// times.
+func TestEximRejectionInMainAndRejectLogCountsOnce(t *testing.T) {
 	for _, n := range []int{1, 2, 40} {
 		p := New(Options{Seed: 7, Several: true})
 		sum := 0
 		for range n {
-			sum += feed(t, p, "mainlog", eximUnknown)[UnknownRecipient]
+			sum += feedLog(t, p, "mainlog", eximUnknown)[UnknownRecipient]
 		}
 		b := p.Pending()
 		p = New(Options{Seed: 7, Several: true})
@@ -93,33 +93,33 @@ func TestEximMainAndReject(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range n {
-			sum += feed(t, p, "rejectlog", eximUnknown)[UnknownRecipient]
+			sum += feedLog(t, p, "rejectlog", eximUnknown)[UnknownRecipient]
 		}
 		if sum != n {
-			t.Errorf("%d refusals in both logs count %d", n, sum)
+			t.Errorf("%d rejections in both logs were counted as %d", n, sum)
 		}
-		if more := feed(t, p, "rejectlog", eximUnknown)[UnknownRecipient]; more != 1 {
-			t.Errorf("one that only the reject log has counts %d", more)
+		if more := feedLog(t, p, "rejectlog", eximUnknown)[UnknownRecipient]; more != 1 {
+			t.Errorf("a rejection only in the reject log was counted as %d, want 1", more)
 		}
 	}
-	// One log far ahead of the other: what was read at start-up.
+	// Read one log far ahead of the other, as happens during the backfill at start-up.
 	p, sum := New(Options{Seed: 7, Several: true}), 0
 	var lines []string
 	for i := range 30_000 {
 		at := time.Date(2026, 3, 2, 8, 0, i/10, 0, time.UTC)
 		lines = append(lines, fmt.Sprintf("%s H=(h) [198.18.%d.%d]:4711 F=<a@example.net> rejected RCPT <b%d@example.org>: Unrouteable address", at.Format(time.DateTime), i%50, i%201, i))
 	}
-	sum += feed(t, p, "mainlog", lines...)[UnknownRecipient]
-	sum += feed(t, p, "rejectlog", lines...)[UnknownRecipient]
+	sum += feedLog(t, p, "mainlog", lines...)[UnknownRecipient]
+	sum += feedLog(t, p, "rejectlog", lines...)[UnknownRecipient]
 	if sum != len(lines) {
-		t.Errorf("%d refusals count %d", len(lines), sum)
+		t.Errorf("%d rejections were counted as %d", len(lines), sum)
 	}
 }
 
-func TestStreamsAreBounded(t *testing.T) {
+func TestLogStreamTableIsBounded(t *testing.T) {
 	p := New(Options{Seed: 7})
 	for i := range 3 * maxStreams {
-		feed(t, p, fmt.Sprint(i), postfixReject)
+		feedLog(t, p, fmt.Sprint(i), postfixReject)
 	}
 	if len(p.streams.byName) > maxStreams {
 		t.Errorf("%d logs remembered", len(p.streams.byName))
@@ -128,8 +128,8 @@ func TestStreamsAreBounded(t *testing.T) {
 
 func TestSwitchDoesNotAllocate(t *testing.T) {
 	p := New(Options{Seed: 7, Several: true})
-	feed(t, p, "a", eximUnknown, failedAuth)
-	feed(t, p, "b", eximUnknown, failedAuth)
+	feedLog(t, p, "a", eximUnknown, failedAuth)
+	feedLog(t, p, "b", eximUnknown, failedAuth)
 	lines := [][]byte{[]byte(eximUnknown), []byte(failedAuth), []byte(failedSMTPD)}
 	var e Event
 	if n := testing.AllocsPerRun(100, func() {
@@ -144,7 +144,8 @@ func TestSwitchDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// FuzzState: what stands behind the entries of Pending. Whatever is taken makes the same bytes again.
+// FuzzState fuzzes the lists that follow the table entries in the saved state. Any accepted input must re-encode
+// stably.
 func FuzzState(f *testing.F) {
 	p := New(Options{Several: true})
 	empty := p.appendState(nil)
@@ -156,7 +157,7 @@ func FuzzState(f *testing.F) {
 			p.Parse([]byte(l), corpusRef, &e)
 		}
 	}
-	if b := p.appendState(nil); len(b) < len(empty)+loginBytes+twiceBytes+2*streamBytes {
+	if b := p.appendState(nil); len(b) < len(empty)+loginRecordSize+duplicateRecordSize+2*streamRecordSize {
 		f.Fatalf("%d bytes", len(b))
 	} else {
 		f.Add(b)
@@ -167,19 +168,19 @@ func FuzzState(f *testing.F) {
 			return
 		}
 		p := New(Options{})
-		p.restoreState(&s)
+		p.applyState(&s)
 		one := p.appendState(nil)
 		if s, ok = readState(one); !ok {
-			t.Fatal("its own bytes are refused")
+			t.Fatal("readState rejected the output of appendState")
 		}
 		q := New(Options{})
-		q.restoreState(&s)
+		q.applyState(&s)
 		if two := q.appendState(nil); !bytes.Equal(one, two) {
 			t.Errorf("%x, then %x", one, two)
 		}
 		for _, st := range q.streams.byName {
-			if st.last.Source == (netip.Addr{}) || st.last.Source.Is4In6() {
-				t.Errorf("source %v", st.last.Source)
+			if st.lastEvent.Source == (netip.Addr{}) || st.lastEvent.Source.Is4In6() {
+				t.Errorf("source %v", st.lastEvent.Source)
 			}
 		}
 	})

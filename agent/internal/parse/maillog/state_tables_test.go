@@ -10,15 +10,15 @@ import (
 	"testing"
 )
 
-func TestLower8(t *testing.T) {
+func TestToLowerASCII8ChangesOnlyCapitals(t *testing.T) {
 	for c := range 256 {
 		for i := range 8 {
 			got, want := Lower8(uint64(c)<<(8*i)), uint64(bytes.ToLower([]byte{byte(c)})[0])
 			if c >= 0x80 {
-				want = uint64(c) // no letter of ASCII
+				want = uint64(c) // non-ASCII bytes are unchanged
 			}
 			if got != want<<(8*i) {
-				t.Errorf("byte %d, place %d: %x", c, i, got)
+				t.Errorf("byte %d at position %d: %x", c, i, got)
 			}
 		}
 	}
@@ -27,14 +27,14 @@ func TestLower8(t *testing.T) {
 	}
 }
 
-func TestHash(t *testing.T) {
+func TestHashAvoidsCollisionsAndFoldsCase(t *testing.T) {
 	seen := map[uint64]string{}
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for i := range 200_000 {
 		b := fmt.Appendf(nil, "%X", i)
 		switch i % 4 {
 		case 1:
-			b = bytes.Repeat([]byte{0}, i%64/4) // only the length differs
+			b = bytes.Repeat([]byte{0}, i%64/4) // these inputs differ only in length
 		case 2:
 			b = fmt.Appendf(nil, "user%d@example.org", i)
 		case 3:
@@ -52,46 +52,44 @@ func TestHash(t *testing.T) {
 	}
 }
 
-// TestPendingStaysSmall: the ring is as long as what waits at one time needs, whatever passes through; and nothing is
-// lost before max of them wait.
-func TestPendingStaysSmall(t *testing.T) {
-	const most = 10_000
-	var p pending
-	p.init(most, 1800)
+// TestPendingTableGrowsOnlyWithLiveEntries also checks that no entry is evicted before the table is full.
+func TestPendingTableGrowsOnlyWithLiveEntries(t *testing.T) {
+	const limit = 10_000
+	var p pendingTable
+	p.init(limit, 1800)
 	a := netip.MustParseAddr("192.0.2.1")
-	p.add(1, a, 1000, false) // waits all the time
+	p.add(1, a, 1000, false) // this entry stays live throughout
 	for k := uint64(2); k < 100_000; k++ {
 		p.add(k, a, 1000, false)
 		if k > 100 {
 			if _, ok := p.take(k-99, 1000); !ok {
-				t.Fatalf("%d is lost", k-99)
+				t.Fatalf("entry %d was lost", k-99)
 			}
 		}
-		if p.look(1, 1000) == nil {
-			t.Fatalf("the first is lost at %d", k)
+		if p.getUnexpired(1, 1000) == nil {
+			t.Fatalf("the first entry was lost at insertion %d", k)
 		}
 	}
 	if len(p.ring) > 512 {
-		t.Errorf("%d places for a hundred", len(p.ring))
+		t.Errorf("ring has %d slots for 100 live entries", len(p.ring))
 	}
-	for k := uint64(200_000); k < 200_000+most; k++ {
+	for k := uint64(200_000); k < 200_000+limit; k++ {
 		p.add(k, a, 1000, false)
 	}
-	if len(p.ring) != most || p.live != most {
-		t.Fatalf("%d of %d", p.live, len(p.ring))
+	if len(p.ring) != limit || p.liveCount != limit {
+		t.Fatalf("%d live entries in %d slots", p.liveCount, len(p.ring))
 	}
-	for k := uint64(200_000); k < 200_000+most; k++ {
-		if p.look(k, 1000) == nil {
-			t.Fatalf("%d is lost", k)
+	for k := uint64(200_000); k < 200_000+limit; k++ {
+		if p.getUnexpired(k, 1000) == nil {
+			t.Fatalf("entry %d was lost", k)
 		}
 	}
-	if p.look(1, 1000) != nil {
-		t.Error("the oldest did not give way")
+	if p.getUnexpired(1, 1000) != nil {
+		t.Error("the oldest entry was not evicted")
 	}
 }
 
-// TestMessageID: against an expression.
-func TestMessageID(t *testing.T) {
+func TestEximMessageIDLenAgreesWithRegexp(t *testing.T) {
 	re := regexp.MustCompile(`^[A-Za-z0-9]{6}-(?:[A-Za-z0-9]{6}-[A-Za-z0-9]{2}|[A-Za-z0-9]{11}-[A-Za-z0-9]{4}) `)
 	rnd := rand.New(rand.NewPCG(15, 16))
 	found := 0
@@ -102,7 +100,7 @@ func TestMessageID(t *testing.T) {
 		}
 		b = b[:len(b)-rnd.IntN(len(b))]
 		want := len(re.Find(b))
-		if got := messageID(b); got != want {
+		if got := eximMessageIDLen(b); got != want {
 			t.Fatalf("%q: %d, want %d", b, got, want)
 		}
 		if want > 0 {
@@ -110,58 +108,58 @@ func TestMessageID(t *testing.T) {
 		}
 	}
 	if found < 20_000 {
-		t.Errorf("only %d are ids", found)
+		t.Errorf("only %d inputs were valid IDs", found)
 	}
 }
 
-// TestLoginTable: against maps.
-func TestLoginTable(t *testing.T) {
+func TestFailedLoginTableAgreesWithMaps(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(19, 20))
-	var got logins
-	young, old := map[[16]byte]login{}, map[[16]byte]login{}
+	var got loginDeduplicator
+	current, previous := map[[16]byte]loginFailures{}, map[[16]byte]loginFailures{}
 	for i := range 100_000 {
 		addr := netip.AddrFrom4([4]byte{10, 0, byte(rnd.IntN(40)), byte(rnd.IntN(256))}).As16()
 		if i%3 == 0 {
 			addr = netip.AddrFrom16([16]byte{0x20, 1, 7: byte(rnd.IntN(20)), 15: byte(rnd.IntN(200))}).As16()
 		}
-		want, ok := young[addr]
+		want, ok := current[addr]
 		if !ok {
-			if want = old[addr]; len(young) == loginSources {
-				young, old = map[[16]byte]login{}, young
+			if want = previous[addr]; len(current) == maxLoginSources {
+				current, previous = map[[16]byte]loginFailures{}, current
 			}
 		}
-		l := got.of(addr)
-		if *l != want || len(got.young.list) > loginSources {
+		l := got.getOrCreate(addr)
+		if *l != want || len(got.current.entries) > maxLoginSources {
 			t.Fatalf("%d: %+v, want %+v", i, *l, want)
 		}
-		l.at, l.owed[1] = int64(i), uint16(i)
-		young[addr] = *l
+		l.lastCountedAt, l.expectedReports[1] = int64(i), uint16(i)
+		current[addr] = *l
 	}
-	if len(got.young.list) != len(young) || len(got.old.list) != len(old) || len(old) != loginSources {
-		t.Errorf("%d and %d, want %d and %d", len(got.young.list), len(got.old.list), len(young), len(old))
+	if len(got.current.entries) != len(current) || len(got.previous.entries) != len(previous) || len(previous) != maxLoginSources {
+		t.Errorf("%d and %d, want %d and %d", len(got.current.entries), len(got.previous.entries), len(current), len(previous))
 	}
 }
 
-// TestKnownTags: whoever writes under ever new and long tags fills no memory, and the mail server's tag is known again.
-func TestKnownTags(t *testing.T) {
+// TestTagCacheIsBounded checks that many new or long tags do not grow the cache, and that the mail server's tag is
+// cached again afterwards.
+func TestTagCacheIsBounded(t *testing.T) {
 	p := New(Options{})
 	var e Event
 	line := func(tag string) {
 		p.Parse([]byte("Mar  2 10:00:00 mx1 "+tag+"[7]: connect from unknown[192.0.2.1]"), corpusRef, &e)
 	}
-	for i := range 3 * mostKnown {
+	for i := range 3 * maxCachedTags {
 		line(fmt.Sprintf("tag%d", i))
-		line(strings.Repeat("x", longestKnown) + fmt.Sprint(i))
+		line(strings.Repeat("x", maxCachedTagLen) + fmt.Sprint(i))
 	}
 	if line("postfix/smtpd"); e.Kind != Connect {
 		t.Errorf("%+v", e)
 	}
-	if _, ok := p.headers.known["mx1 postfix/smtpd"]; !ok || len(p.headers.known) > mostKnown {
-		t.Errorf("%d are known, the mail server: %v", len(p.headers.known), ok)
+	if _, ok := p.headers.tagCache["mx1 postfix/smtpd"]; !ok || len(p.headers.tagCache) > maxCachedTags {
+		t.Errorf("cache has %d tags; contains the mail server's tag = %v", len(p.headers.tagCache), ok)
 	}
-	for text := range p.headers.known {
-		if len(text) > longestKnown {
-			t.Fatalf("%d bytes are kept", len(text))
+	for text := range p.headers.tagCache {
+		if len(text) > maxCachedTagLen {
+			t.Fatalf("cached a tag of %d bytes", len(text))
 		}
 	}
 }

@@ -5,88 +5,90 @@ import (
 	"net/netip"
 )
 
-// transit knows the accepted messages that are on their way to their recipients. The lines that name a recipient, such as
-// "to=<R> ... status=sent", have no client address. So this table remembers the client by the queue id.
+// transitTable maps the queue IDs of accepted messages to their clients until delivery. It is needed because delivery
+// lines, such as "to=<R> ... status=sent", have no client address.
 //
-// It is filled if traps or recipients are asked for (see Options). Sendmail needs it in any case.
-type transit struct {
-	pending
-	names      *names
-	traps      *Traps
-	follows    bool // traps or recipients are asked for
-	recipients bool // Options.Recipients
-	reporter   string
-	out        *outgoing
+// It is filled if Options enables spamtraps, Recipient events or Outgoing, and always for Sendmail.
+type transitTable struct {
+	pendingTable
+	names             *nameHasher
+	traps             *Traps
+	enabled           bool // spamtraps, Recipient events or Outgoing need this table
+	emitRecipients    bool // copy of Options.Recipients
+	abuseReportSender string
+	out               *outgoingTracker
 }
 
-// follow remembers the client of an accepted message. With noTraps, no trap counts for it.
-func (t *transit) follow(key uint64, e *Event, noTraps bool) {
-	if t.follows {
-		t.remember(key, e, noTraps)
+// trackIfEnabled records the client of an accepted message if the table is enabled. If trapExempt is set, spamtraps do
+// not count for the message.
+func (t *transitTable) trackIfEnabled(key uint64, e *Event, trapExempt bool) {
+	if t.enabled {
+		t.track(key, e, trapExempt)
 	}
 }
 
-func (t *transit) remember(key uint64, e *Event, noTraps bool) *waiting {
+func (t *transitTable) track(key uint64, e *Event, trapExempt bool) *pendingEntry {
 	w := t.add(key, e.Source, e.Time.Unix(), e.Submission)
-	w.noTraps, w.loginOnMX = noTraps, e.loginOnMX
+	w.trapExempt, w.loginOnMX = trapExempt, e.loginOnMX
 	return w
 }
 
-// recipient makes an event of one recipient of message w: Trap, or Recipient if the message was sent. asked is the address
-// that the client gave, to is the one behind the aliases. A trap may be an alias, and a catch-all is one mailbox.
-func (t *transit) recipient(w *waiting, to, asked []byte, sent bool, e *Event) bool {
-	w.fill(e)
+// emitRecipient fills e for one recipient of message w: a Trap event, or a Recipient event if the message was sent.
+// origTo is the address that the client gave, and to is the result of alias expansion. Both are needed because a
+// spamtrap may be an alias and a catch-all is a single mailbox.
+func (t *transitTable) emitRecipient(w *pendingEntry, to, origTo []byte, sent bool, e *Event) bool {
+	w.copyClientTo(e)
 	e.Count = 1
-	if !w.noTraps && t.traps.match(asked) {
-		w.noTraps = true // one hit a message
+	if !w.trapExempt && t.traps.match(origTo) {
+		w.trapExempt = true // count at most one spamtrap hit per message
 		e.Kind = Trap
 		return true
 	}
-	if !sent || !t.recipients || len(to) == 0 {
+	if !sent || !t.emitRecipients || len(to) == 0 {
 		return false
 	}
-	if len(asked) == 0 {
-		asked = to
+	if len(origTo) == 0 {
+		origTo = to
 	}
 	e.Kind = Recipient
-	e.User, e.Asked = t.names.deliveredHashes(to, asked)
+	e.User, e.Asked = t.names.deliveredHashes(to, origTo)
 	return true
 }
 
-// noteWriter notes which of our own users wrote a message: login is the hash of the name that the client logged in with. Without
-// a login, a sender on this host or in its private network counts, such as webmail. A sender with a digit in its name does
-// not, because programs often number theirs.
-func (t *transit) noteWriter(w *waiting, login uint64, sender []byte, from netip.Addr) {
+// recordSender records which local user sent a message. login is the hash of the client's login name. Without a login,
+// it uses the sender address if the client has a loopback or private address, as webmail does. It ignores senders with
+// a digit in the local part, because programs often number their addresses.
+func (t *transitTable) recordSender(w *pendingEntry, login uint64, sender []byte, from netip.Addr) {
 	if login != 0 {
-		w.writer, w.from = uint32(login>>32), ByLogin
+		w.senderHash, w.senderKind = uint32(login>>32), ByLogin
 		return
 	}
-	if t.out.wanted && t.out.ours(from) {
-		w.from = ByAddress
+	if t.out.enabled && t.out.isTrustedClient(from) {
+		w.senderKind = ByAddress
 	}
-	if !t.recipients || !from.IsLoopback() && !from.IsPrivate() {
+	if !t.emitRecipients || !from.IsLoopback() && !from.IsPrivate() {
 		return
 	}
-	if at := lastAt(sender); at > 0 && !bytes.ContainsAny(sender[:at], "0123456789") && !automatic(sender) && !foldEqual(sender, t.reporter) {
-		w.writer = uint32(t.names.recipientHashAt(sender, at) >> 32)
+	if at := lastAtSign(sender); at > 0 && !bytes.ContainsAny(sender[:at], "0123456789") && !isAutomatedSender(sender) && !equalFold(sender, t.abuseReportSender) {
+		w.senderHash = uint32(t.names.recipientHashAt(sender, at) >> 32)
 	}
 }
 
-// writtenEvent makes an event of a message that another host took, if one of our own users wrote it.
-func (t *transit) writtenEvent(w *waiting, host netip.Addr, to []byte, e *Event) bool {
-	at := lastAt(to)
-	if w.writer == 0 || !t.recipients || at < 0 || !host.IsGlobalUnicast() || host.IsPrivate() {
+// emitOutboundDelivery fills e with an OutboundDelivery event if a public host accepted a message from a local user.
+func (t *transitTable) emitOutboundDelivery(w *pendingEntry, host netip.Addr, to []byte, e *Event) bool {
+	at := lastAtSign(to)
+	if w.senderHash == 0 || !t.emitRecipients || at < 0 || !host.IsGlobalUnicast() || host.IsPrivate() {
 		return false
 	}
-	e.Kind, e.Source, e.Count, e.Submission = Written, host, 1, w.from == ByLogin
-	e.User, e.Asked = uint64(w.writer)<<32, uint64(uint32(t.names.domains.hash(t.names.seed, to[at:])))
+	e.Kind, e.Source, e.Count, e.Submission = Written, host, 1, w.senderKind == ByLogin
+	e.User, e.Asked = uint64(w.senderHash)<<32, uint64(uint32(t.names.domains.hash(t.names.seed, to[at:])))
 	return true
 }
 
-// relayAddress reads the address in "NAME[A]..." (Postfix) or "NAME [A]..." (Exim).
-func relayAddress(b []byte) (a netip.Addr) {
+// parseNextHopAddr returns the address in "NAME[IP]..." (Postfix) or "NAME [IP]..." (Exim).
+func parseNextHopAddr(b []byte) (a netip.Addr) {
 	if i := bytes.IndexByte(b, '['); i >= 0 && i < 256 {
-		a, _, _ = bracketed(b[i:])
+		a, _, _ = parseBracketedAddr(b[i:])
 	}
 	return a
 }

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-func TestTrapsAdd(t *testing.T) {
+func TestTrapsValidateAndMatchAddresses(t *testing.T) {
 	for _, s := range []string{"", "@", "nobody", "a@b", "a@", "a b@example.org", "<a@example.org>", "a,b@example.org", "*@example.org", "a*@example.org",
 		"-*@example.org", "a@*.example.org", "@.example.org", "a@example..org", "a\x00@example.org", strings.Repeat("a", 400) + "@example.org"} {
 		if err := new(Traps).Add(s); err == nil {
-			t.Errorf("%q is taken", s)
+			t.Errorf("invalid spamtrap %q was accepted", s)
 		}
 	}
-	tr := trapsOf("Honeypot@Example.ORG", "old.example.org", "@OLDER.example.org.", "box-*@example.org", "müll@example.org", "x+y@example.org")
+	tr := mustTraps("Honeypot@Example.ORG", "old.example.org", "@OLDER.example.org.", "box-*@example.org", "müll@example.org", "x+y@example.org")
 	for s, want := range map[string]bool{
 		"honeypot@example.org": true, "HONEYPOT+1@example.org": true, "honeypot-1@example.org": false, "a@old.example.org": true, "a@b.old.example.org": false,
 		"A@Older.Example.org": true, "box-a@example.org": true, "box-a-b+c@example.org": true, "box@example.org": false, "müll@example.org": true,
@@ -30,15 +30,15 @@ func TestTrapsAdd(t *testing.T) {
 	}
 	rest, found := tr.Without([]string{"example.org", "OLD.example.org.", "older.example.org"})
 	if len(found) != 2 || rest.match([]byte("a@old.example.org")) || !rest.match([]byte("honeypot@example.org")) || !tr.match([]byte("a@old.example.org")) {
-		t.Errorf("without our domains: %q, %+v", found, rest)
+		t.Errorf("after removing domains: %q, %+v", found, rest)
 	}
 	var none *Traps
 	if none.match([]byte("a@b.c")) || none.Len() != 0 || tr.Len() != 6 {
-		t.Error("no traps, or not six")
+		t.Error("want an empty nil set and six spamtraps in the filled set")
 	}
 }
 
-func TestTrapsBounded(t *testing.T) {
+func TestTrapsAddEnforcesLimit(t *testing.T) {
 	tr := new(Traps)
 	for i := range MaxTraps {
 		if err := tr.Add(fmt.Sprintf("t%d@example.org", i)); err != nil {
@@ -46,17 +46,17 @@ func TestTrapsBounded(t *testing.T) {
 		}
 	}
 	if tr.Add("one@example.org") == nil {
-		t.Error("one more is taken")
+		t.Error("Add accepted a spamtrap beyond MaxTraps")
 	}
 	if n := testing.AllocsPerRun(100, func() { tr.match([]byte("T99999+a@Example.Org")) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 	if !tr.match([]byte("T99999+a@Example.Org")) {
-		t.Error("not found")
+		t.Error("the last spamtrap does not match")
 	}
 }
 
-// FuzzTraps: match against a slow second opinion.
+// FuzzTraps compares Traps.match with a simple reference implementation.
 func FuzzTraps(f *testing.F) {
 	for _, s := range []string{"honeypot@example.org", "x+y@example.org", `"honeypot"@example.org`, "box-a@example.org", "@", "a@trap.example.net", "a+b+c-d-e@example.org."} {
 		f.Add([]byte(s))
@@ -69,7 +69,7 @@ func FuzzTraps(f *testing.F) {
 			}
 			return r
 		}, bytes.ToValidUTF8(a, []byte("?")))
-		if i := bytes.LastIndexByte(fold, '@'); i > 0 && len(a) <= maxRecipient {
+		if i := bytes.LastIndexByte(fold, '@'); i > 0 && len(a) <= maxRecipientLen {
 			local, domain := string(fold[:i]), strings.TrimSuffix(string(fold[i+1:]), ".")
 			if len(local) > 2 && local[0] == '"' && local[len(local)-1] == '"' {
 				local = local[1 : len(local)-1]
@@ -78,14 +78,14 @@ func FuzzTraps(f *testing.F) {
 			want = domain == "trap.example.net" || domain == "example.org" &&
 				(first == "honeypot" || local == "user+tag" || strings.HasPrefix(local, "user+tag+") || strings.HasPrefix(local, "box-"))
 		}
-		if got != want && bytes.Count(a, []byte("+"))+bytes.Count(a, []byte("-")) < maxTags {
+		if got != want && bytes.Count(a, []byte("+"))+bytes.Count(a, []byte("-")) < maxSubaddressDelimiters {
 			t.Errorf("%q: %v, want %v", a, got, want)
 		}
 	})
 }
 
-// TestRecipients: with the option each delivery is an event with a hash of the mailbox, tags aside.
-func TestRecipients(t *testing.T) {
+// TestEachDeliveryYieldsRecipientEvent also checks that the mailbox hash ignores +tags.
+func TestEachDeliveryYieldsRecipientEvent(t *testing.T) {
 	p := New(Options{Seed: 3, Recipients: true})
 	hashes := map[uint64]bool{}
 	n := 0
@@ -112,7 +112,7 @@ func TestRecipients(t *testing.T) {
 		}
 		n++
 		hashes[e.User] = true
-		if e.Source != client1 || e.Count != 1 || e.User == 0 {
+		if e.Source != testClient || e.Count != 1 || e.User == 0 {
 			t.Errorf("%d: %+v", i, e)
 		}
 	}
@@ -121,9 +121,9 @@ func TestRecipients(t *testing.T) {
 	}
 }
 
-// TestGuessesAreApart: what is refused is one recipient with all its +tags, and another one with each dash; of what is reached a
-// dash may be a tag too. The lower half of what we do not relay is its domain's.
-func TestGuessesAreApart(t *testing.T) {
+// TestRecipientHashesHandleSubaddresses checks that the hash of a rejected recipient ignores +tags but not dash
+// suffixes, while that of a delivered recipient ignores both. For denied relaying, the low 32 bits hash the domain.
+func TestRecipientHashesHandleSubaddresses(t *testing.T) {
 	p := New(Options{Seed: 3, Recipients: true})
 	hash := func(line string) uint64 {
 		var e Event
@@ -137,13 +137,13 @@ func TestGuessesAreApart(t *testing.T) {
 		{"exim", "exim[1]: H=(h) [192.0.2.1] F=<s@example.com> rejected RCPT <@>: Unrouteable address"},
 		{"sendmail", "sm-mta[1]: 622A1abC012345: ruleset=check_rcpt, arg1=<@>, relay=h [192.0.2.1], reject=550 5.1.1 <@>... User unknown"},
 	} {
-		refused := func(to string) uint64 { return hash(strings.ReplaceAll(mta.line, "<@>", "<"+to+">")) }
-		sales, shop, info := refused("info-sales@example.org"), refused("info-shop@example.org"), refused("info@example.org")
+		rejected := func(to string) uint64 { return hash(strings.ReplaceAll(mta.line, "<@>", "<"+to+">")) }
+		sales, shop, info := rejected("info-sales@example.org"), rejected("info-shop@example.org"), rejected("info@example.org")
 		if sales == shop || sales == info || shop == info {
-			t.Errorf("%s: two guesses are one", mta.name)
+			t.Errorf("%s: different recipients have the same hash", mta.name)
 		}
-		if refused("ops+a@example.org") != refused("OPS+b@Example.org") || refused("a@example.org") == refused("a@example.net") {
-			t.Errorf("%s: tags or domains", mta.name)
+		if rejected("ops+a@example.org") != rejected("OPS+b@Example.org") || rejected("a@example.org") == rejected("a@example.net") {
+			t.Errorf("%s: the hash must ignore +tags and depend on the domain", mta.name)
 		}
 	}
 	for _, l := range []string{
@@ -157,7 +157,7 @@ func TestGuessesAreApart(t *testing.T) {
 		return hash("postfix/lmtp[1]: 4D0000000001: to=<" + to + ">, relay=x, delay=1, dsn=2.0.0, status=sent (250 ok)")
 	}
 	if reached("u-1@example.org") != reached("u+2@example.org") || reached("u@example.org") == reached("v@example.org") {
-		t.Error("reached")
+		t.Error("the mailbox hash must ignore + and - suffixes and depend on the name")
 	}
 	for _, line := range []string{
 		"postfix/smtpd[1]: NOQUEUE: reject: RCPT from h[192.0.2.1]: 554 5.7.1 <@>: Relay access denied; from=<s@example.com> to=<@> proto=ESMTP helo=<h>",
@@ -171,8 +171,8 @@ func TestGuessesAreApart(t *testing.T) {
 	}
 }
 
-// TestTransitPersists: a message on its way to a trap outlives a restart, and who may hit it too.
-func TestTransitPersists(t *testing.T) {
+// TestSpamtrapHitIsDetectedAfterRestart checks that an in-transit message and its spamtrap exemption survive a restart.
+func TestSpamtrapHitIsDetectedAfterRestart(t *testing.T) {
 	for _, sender := range []string{"s@example.com", ""} {
 		p := New(Options{Seed: 7, Traps: corpusTraps})
 		var e Event
@@ -185,7 +185,7 @@ func TestTransitPersists(t *testing.T) {
 			t.Fatal(err)
 		}
 		ok := q.Parse([]byte("Mar  2 10:00:01 mx postfix/lmtp[1]: 4D0000000001: to=<honeypot@example.org>, relay=x, status=sent (ok)"), corpusRef, &e)
-		if hit := ok && e.Kind == Trap && e.Source == client1; hit != (sender != "") {
+		if hit := ok && e.Kind == Trap && e.Source == testClient; hit != (sender != "") {
 			t.Errorf("from <%s>: %v %+v", sender, ok, e)
 		}
 		if !q.Parse([]byte("Mar  2 10:00:01 mx sm-mta[1]: 622A1abC012345: from=<s@x>, size=0, class=0, nrcpts=0, proto=SMTP, daemon=MTA, relay=[192.0.2.3]"), corpusRef, &e) || e.Kind != Trap {
@@ -194,8 +194,7 @@ func TestTransitPersists(t *testing.T) {
 	}
 }
 
-// TestTransitBounded: messages that never arrive make room for new ones.
-func TestTransitBounded(t *testing.T) {
+func TestTransitTableIsBounded(t *testing.T) {
 	p, at := New(Options{MaxPending: 100, Traps: corpusTraps}), corpusRef
 	var e Event
 	for i := range 1000 {
@@ -206,22 +205,23 @@ func TestTransitBounded(t *testing.T) {
 	if len(p.transit.ring) != 100 {
 		t.Errorf("%d entries", len(p.transit.ring))
 	}
-	// What is stored of them is a minute's. What is not about messages has the same size in an empty parser, up to a line.
+	// Only the last minute of messages is saved. The rest of the state is about the same size as that of an empty
+	// parser.
 	empty := len(New(Options{}).Pending())
-	if n := len(p.Pending()) - empty; n/pendingEntry != 100 {
+	if n := len(p.Pending()) - empty; n/stateEntrySize != 100 {
 		t.Errorf("%d bytes", n)
 	}
 	at = at.Add(2 * time.Minute)
 	p.Parse(clientLine("QQQQQQ", "192.0.2.1", at), at, &e)
 	p.Parse(activeLine("QQQQQQ", at), at, &e)
-	if n := len(p.Pending()) - empty; n/pendingEntry != 1 {
+	if n := len(p.Pending()) - empty; n/stateEntrySize != 1 {
 		t.Errorf("%d bytes after two minutes", n)
 	}
 }
 
-// BenchmarkRecipients: what it costs to look at recipients, against not doing so.
+// BenchmarkRecipients measures the cost of tracking recipients.
 func BenchmarkRecipients(b *testing.B) {
-	log := mixedLog(20000)
+	log := postfixLog(20000)
 	for _, c := range []struct {
 		name string
 		o    Options

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// beforeRestart leaves something in every table that Pending stores.
+// beforeRestart is a log that adds an entry to every table that MarshalState saves.
 const beforeRestart = `
 Mar  2 10:00:00 mx postfix/smtpd[1]: AAAAAA: client=a.example.net[192.0.2.1]
 Mar  2 10:00:00 mx postfix/smtpd[1]: BBBBBB: client=b.example.net[192.0.2.2]
@@ -21,7 +21,7 @@ Mar  2 10:00:00 mx exim[4]: H=(d) [192.0.2.4] F=<s@example.com> rejected RCPT <x
 Mar  2 10:00:00 mx dovecot: auth: sql(joe,192.0.2.6): Password mismatch
 `
 
-// afterRestart has what the lines that follow mean, if the ones before are known.
+// afterRestart lists the lines that follow beforeRestart, with the events expected if the state was restored.
 var afterRestart = []struct{ line, want string }{
 	{`Mar  2 10:00:01 mx postfix/qmgr[1]: AAAAAA: from=<a@a.example.net>, size=1, nrcpt=1 (queue active)`, "delivered 192.0.2.1"},
 	{`Mar  2 10:00:01 mx postfix/local[1]: BBBBBB: to=<x@example.org>, relay=local, delay=1, dsn=2.0.0, status=sent (delivered to mailbox)`, "recipient 192.0.2.2"},
@@ -31,9 +31,10 @@ var afterRestart = []struct{ line, want string }{
 	{`Mar  2 10:00:01 mx dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<joe>, method=PLAIN, rip=192.0.2.6, lip=192.0.2.25`, "other 192.0.2.6"},
 }
 
-// TestRelease: a state that release 0.1.0 has written is restored whole, and is written so again. testdata/pending-0.1.0.hex
-// is what Pending gave there after the lines of beforeRestart, with the same options and Switch.
-func TestRelease(t *testing.T) {
+// TestStateFromRelease010RoundTrips checks that a state written by release 0.1.0 is fully restored and encodes to the
+// same bytes. testdata/pending-0.1.0.hex is that release's state after beforeRestart, with the same options and log
+// name.
+func TestStateFromRelease010RoundTrips(t *testing.T) {
 	text, err := os.ReadFile("testdata/pending-0.1.0.hex")
 	if err != nil {
 		t.Fatal(err)
@@ -66,15 +67,14 @@ func TestRelease(t *testing.T) {
 	}
 }
 
-// TestOutgoingRestart: after a restart it is known who wrote the messages that were on their way.
-func TestOutgoingRestart(t *testing.T) {
+func TestOutgoingSendersSurviveRestart(t *testing.T) {
 	const (
 		client = "postfix/submission/smtpd[7]: 4A0000000%d: client=phone.example.net[198.51.100.1], sasl_method=PLAIN, sasl_username=%s"
 		want   = "[1 anna 198.51.100.1 4A00000001 0 1 otto 198.51.100.1 4A00000002 0]"
 	)
 	o := Options{Seed: 7, Outgoing: true}
 	p := New(o)
-	outgoingOfLines(p, fmt.Sprintf(client, 1, "anna"), fmt.Sprintf(postfixQueued, "4A00000001"), fmt.Sprintf(client, 2, "otto"))
+	collectOutgoing(p, fmt.Sprintf(client, 1, "anna"), fmt.Sprintf(postfixQueued, "4A00000001"), fmt.Sprintf(client, 2, "otto"))
 	state := p.Pending()
 	rest := []string{fmt.Sprintf(postfixSent, "4A00000001"), fmt.Sprintf(postfixQueued, "4A00000002"), fmt.Sprintf(postfixSent, "4A00000002")}
 	for _, o := range []Options{o, {Seed: 7, Recipients: true}} {
@@ -83,19 +83,20 @@ func TestOutgoingRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(p.streams.byName) != 0 {
-			t.Errorf("%d logs", len(p.streams.byName))
+			t.Errorf("%d dummy logs were restored as real logs", len(p.streams.byName))
 		}
 		if o.Outgoing && !bytes.Equal(p.Pending(), state) {
-			t.Error("another state after a restart")
+			t.Error("state changed after a restart")
 		}
-		if got := fmt.Sprint(outgoingOfLines(p, rest...)); o.Outgoing && got != want || !o.Outgoing && got != "[]" {
+		if got := fmt.Sprint(collectOutgoing(p, rest...)); o.Outgoing && got != want || !o.Outgoing && got != "[]" {
 			t.Errorf("%+v: got %s, want %s", o, got, want)
 		}
 	}
 }
 
-// TestStateForRelease: 0.1.0 refuses a whole state if the last event of a log is of a kind that it does not know.
-func TestStateForRelease(t *testing.T) {
+// TestStateOmitsKindsUnknownToRelease010 guards downgrades, because 0.1.0 rejects the whole state if a log's last event
+// has an unknown kind.
+func TestStateOmitsKindsUnknownToRelease010(t *testing.T) {
 	p := New(Options{Seed: 7, Recipients: true})
 	p.Switch("main", Auto)
 	var e Event
@@ -110,6 +111,6 @@ func TestStateForRelease(t *testing.T) {
 		t.Fatalf("the last event is %s", e.Kind)
 	}
 	if bytes.Contains(p.Pending(), []byte("main")) {
-		t.Error("the state has a kind that 0.1.0 does not know")
+		t.Error("the state contains a kind that 0.1.0 does not support")
 	}
 }

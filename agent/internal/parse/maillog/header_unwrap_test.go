@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// wrappers puts each form of wrapper around the ith line.
+// wrappers maps each wrapper format to a function that wraps line number i.
 var wrappers = map[string]func(i int, line string) string{
 	"grep, one file":     func(_ int, l string) string { return "/var/log/mail.log:" + l },
 	"grep, two files":    func(i int, l string) string { return fmt.Sprintf("mail.log.%d:%s", i%2, l) },
@@ -59,8 +59,9 @@ func journalRecord(name, comm, uid, message string) string {
 	return string(b)
 }
 
-// insides are logs that may be in a wrapper: of each sort of server, and one with a container's own words at its beginning.
-func insides() map[string][]string {
+// innerLogs returns logs to wrap: one for each of several servers, and one that begins with a container's start-up
+// messages.
+func innerLogs() map[string][]string {
 	text := func(log [][]byte) (out []string) {
 		for _, l := range log {
 			out = append(out, string(l))
@@ -68,25 +69,25 @@ func insides() map[string][]string {
 		return out
 	}
 	return map[string][]string{
-		"postfix": text(mixedLog(60)), "exim": text(eximLog(60)), "dovecot": text(dovecotLog(60)), "opensmtpd": text(opensmtpdLog(60)),
-		"start-up": append([]string{"Starting \"mail\" <now>", "* ready"}, text(mixedLog(60))...),
+		"postfix": text(postfixLog(60)), "exim": text(eximLog(60)), "dovecot": text(dovecotLog(60)), "opensmtpd": text(opensmtpdLog(60)),
+		"start-up": append([]string{"Starting \"mail\" <now>", "* ready"}, text(postfixLog(60))...),
 	}
 }
 
-func TestWrapping(t *testing.T) {
+func TestDetectWrapperUnwrapsEachFormat(t *testing.T) {
 	for what, wrap := range wrappers {
-		for log, lines := range insides() {
+		for log, lines := range innerLogs() {
 			if log == "start-up" && (strings.Contains(what, "grep")) {
-				continue // grep finds the lines of the server
+				continue // grep output contains only the server's lines
 			}
 			t.Run(what+"/"+log, func(t *testing.T) {
 				var file strings.Builder
 				for i, l := range lines {
 					fmt.Fprintln(&file, wrap(i%60, l))
 				}
-				w := Wrapping([]byte(file.String()[:file.Len()-20]), false) // the last line is cut off
+				w := Wrapping([]byte(file.String()[:file.Len()-20]), false) // truncate the last line
 				if w == nil {
-					t.Fatalf("nothing is found around %s", wrap(0, lines[0]))
+					t.Fatalf("no wrapper detected in %s", wrap(0, lines[0]))
 				}
 				for i, l := range lines {
 					if got, ok := w.Line([]byte(wrap(i%60, l))); !ok || string(got) != l {
@@ -94,28 +95,27 @@ func TestWrapping(t *testing.T) {
 					}
 				}
 				if got, ok := w.Line([]byte(lines[len(lines)-1])); ok && bytes.Equal(got, []byte(lines[len(lines)-1])) {
-					t.Errorf("a line without the wrapper is one too: %q", got)
+					t.Errorf("a line without the wrapper was accepted: %q", got)
 				}
 			})
 		}
 	}
 }
 
-// TestNoWrapping: logs that have none, and files of which not all lines have the same one.
-func TestNoWrapping(t *testing.T) {
-	for log, lines := range insides() {
+func TestDetectWrapperRejectsPlainAndMixedLogs(t *testing.T) {
+	for log, lines := range innerLogs() {
 		file := strings.Join(lines, "\n")
 		if w := Wrapping([]byte(file), true); w != nil {
 			t.Errorf("%s: %+v", log, w)
 		}
 		for what, wrap := range wrappers {
 			if w := Wrapping([]byte(wrap(1, lines[5])+"\n"+wrap(2, lines[6])+"\n"+lines[7]+"\n"), true); w != nil {
-				t.Errorf("%s, but not in the last line: %+v", what, w)
+				t.Errorf("%s: wrapper detected although the last line lacks it: %+v", what, w)
 			}
 		}
 	}
 	for _, file := range corpora {
-		if w := Wrapping(bytes.Join(corpus(t, file), []byte("\n")), true); w != nil {
+		if w := Wrapping(bytes.Join(readCorpus(t, file), []byte("\n")), true); w != nil {
 			t.Errorf("%s: %+v", file, w)
 		}
 	}
@@ -123,14 +123,14 @@ func TestNoWrapping(t *testing.T) {
 	for _, file := range []string{
 		"",
 		"\n",
-		// What a grep for a web server found, whose clients write what they like.
+		// This is a web server's log, in which a client has forged a line.
 		"Mar  2 10:00:00 mx1 web[7]: GET /\nMar  2 10:00:00 mx1 web[7]: " + forged + "\nMar  2 10:00:00 mx1 web[7]: GET /b\n",
-		// A host's own log, with what clients wrote into that of a web server.
+		// These are host logs that include a line forged in a web server's message.
 		"Mar  2 10:00:00 mx1 web[7]: " + forged + "\nMar  2 10:00:01 mx1 postfix/smtpd[7]: connect from y[192.0.2.1]",
 		"2026-03-02T10:00:00.000001+01:00 mx1 web[7]: " + forged + "\n2026-03-02T10:00:00.000001+01:00 mx1 postfix/smtpd[7]: connect from y[192.0.2.1]",
-		// The whole journal of a host with several containers: which of them write the lines of a mail server nobody has said.
+		// This journal has several containers, and it is unknown which one is the mail server.
 		journalRecord("mail", "dockerd", "0", forged) + "\n" + journalRecord("web", "dockerd", "0", forged),
-		// Records that any user may write.
+		// Any local user could have written these records.
 		journalRecord("mail", "dockerd", "0", "starting") + "\n" + journalRecord("mail", "dockerd", "1000", forged),
 		journalRecord("mail", "logger", "0", forged),
 		`{"log":"` + forged + `\n","log"`,
@@ -141,25 +141,26 @@ func TestNoWrapping(t *testing.T) {
 	}
 }
 
-// TestWrappedParts: the second part of a line begins where the client liked it to.
-func TestWrappedParts(t *testing.T) {
+// TestUnwrapJoinsPartialLines checks that a continuation, which can start with client-controlled text, is never
+// returned as a separate line.
+func TestUnwrapJoinsPartialLines(t *testing.T) {
 	const line = "Mar  2 10:00:00 mx1 postfix/smtpd[7]: warning: non-SMTP command from x[192.0.2.1]: "
 	const forged = "Mar  2 10:00:00 mx1 postfix/smtpd[7]: connect from x[198.51.100.9]"
 	cri := func(stream, tag, l string) string { return "2026-03-02T10:00:00.1Z " + stream + " " + tag + " " + l }
 	for _, c := range []struct {
-		form  Form
+		form  WrapperKind
 		lines []string
 		want  []string
 	}{
-		{CRI, []string{cri("stdout", "P", line), cri("stderr", "F", "other"), cri("stdout", "P:x", forged), cri("stdout", "F", forged), cri("stdout", "F", "next")}, []string{"other", line + forged + forged, "next"}},
-		{DockerJSON, []string{dockerRecord(line), dockerRecord(forged), dockerRecord(forged + "\n"), dockerRecord("next\n")}, []string{line + forged + forged, "next"}},
-		{DockerJSON, []string{dockerRecord(line + `\n`), dockerRecord(forged + "\n"), dockerRecord(`\` + "\n"), dockerRecord("next\n")}, []string{line + `\n` + forged, `\`, "next"}},
-		{DockerJSON, []string{dockerRecord(strings.Repeat("a", maxWhole)), dockerRecord(forged), dockerRecord("\n"), dockerRecord("next\n")}, []string{strings.Repeat("a", maxWhole), "next"}},
-		{CRI, []string{cri("stdin", "F", forged), cri("stdout", "X", forged), cri("stdout", "Fx", forged), "10:00 stdout F " + forged, forged}, nil},
-		{DockerJSON, []string{`{"log":null}`, `{"log":["a"]}`, `{"stream":"stdout"}`, `{}`, `{"log":"x\n"`, forged, `{"log":{"a":"b"}}`}, nil},
-		{Dated, []string{"2026-03-02T10:00:00.1Z x", "2026-13-02T10:00:00.1Z " + forged, forged, "2026-03-02T10:00:00.1Z"}, []string{"x"}},
+		{WrapperCRI, []string{cri("stdout", "P", line), cri("stderr", "F", "other"), cri("stdout", "P:x", forged), cri("stdout", "F", forged), cri("stdout", "F", "next")}, []string{"other", line + forged + forged, "next"}},
+		{WrapperDockerJSON, []string{dockerRecord(line), dockerRecord(forged), dockerRecord(forged + "\n"), dockerRecord("next\n")}, []string{line + forged + forged, "next"}},
+		{WrapperDockerJSON, []string{dockerRecord(line + `\n`), dockerRecord(forged + "\n"), dockerRecord(`\` + "\n"), dockerRecord("next\n")}, []string{line + `\n` + forged, `\`, "next"}},
+		{WrapperDockerJSON, []string{dockerRecord(strings.Repeat("a", maxJoinedLineLen)), dockerRecord(forged), dockerRecord("\n"), dockerRecord("next\n")}, []string{strings.Repeat("a", maxJoinedLineLen), "next"}},
+		{WrapperCRI, []string{cri("stdin", "F", forged), cri("stdout", "X", forged), cri("stdout", "Fx", forged), "10:00 stdout F " + forged, forged}, nil},
+		{WrapperDockerJSON, []string{`{"log":null}`, `{"log":["a"]}`, `{"stream":"stdout"}`, `{}`, `{"log":"x\n"`, forged, `{"log":{"a":"b"}}`}, nil},
+		{WrapperTimestamp, []string{"2026-03-02T10:00:00.1Z x", "2026-13-02T10:00:00.1Z " + forged, forged, "2026-03-02T10:00:00.1Z"}, []string{"x"}},
 	} {
-		w := NewWrap(c.form)
+		w := NewUnwrapper(c.form)
 		var got []string
 		for _, l := range c.lines {
 			if b, ok := w.Line([]byte(l)); ok {
@@ -172,8 +173,8 @@ func TestWrappedParts(t *testing.T) {
 	}
 }
 
-// TestWrappedWithoutStamp: some containers write no time of their own.
-func TestWrappedWithoutStamp(t *testing.T) {
+// TestUnwrapAddsMissingTimestamp covers containers that log without a timestamp.
+func TestUnwrapAddsMissingTimestamp(t *testing.T) {
 	const line = "postfix/smtpd[7]: connect from x[192.0.2.1]"
 	for _, wrapped := range []string{
 		dockerRecord(line + "\n"), "2026-03-02T10:00:00.123456789Z stderr F " + line, journalRecord("mail", "conmon", "0", line), "2026-03-02T10:00:00.123456789Z " + line,
@@ -191,7 +192,7 @@ func TestWrappedWithoutStamp(t *testing.T) {
 
 func FuzzWrapping(f *testing.F) {
 	for _, wrap := range wrappers {
-		for _, lines := range insides() {
+		for _, lines := range innerLogs() {
 			f.Add([]byte(wrap(1, lines[0])+"\n"+wrap(2, lines[1])), []byte(wrap(3, lines[2])))
 		}
 	}

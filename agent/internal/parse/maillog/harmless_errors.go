@@ -1,7 +1,7 @@
 package maillog
 
-// This file recognizes failures that reveal nothing to a client and that legitimate clients cause too. All servers log
-// them, each in its own words. The event is Other.
+// This file recognizes failures that reveal nothing to an attacker and that legitimate clients also cause. Each server
+// logs them differently. They yield events of kind Other.
 
 // thunderbirdHelo is what Thunderbird's account wizard sends to each SMTP port without waiting for the greeting, with
 // the line end escaped as in a log.
@@ -10,7 +10,7 @@ const thunderbirdHelo = `EHLO we-guess.mozilla.org\r\n`
 // isProbe reports whether text, which a client sent too early, only tests that the server is there: a monitor's QUIT,
 // or the EHLO and QUIT of Thunderbird's account wizard.
 func isProbe(text []byte) bool {
-	text, wizard := cut(text, thunderbirdHelo)
+	text, wizard := cutPrefix(text, thunderbirdHelo)
 	if wizard && (len(text) == 0 || text[0] == '"') { // Exim puts the text in quotes
 		return true
 	}
@@ -44,7 +44,7 @@ var uncheckedReasons = [...]string{
 // CRAM-MD5 first, and then log in with PLAIN.
 func passwordUnchecked(reason []byte) bool {
 	for _, s := range &uncheckedReasons {
-		if has(reason, s) {
+		if hasPrefix(reason, s) {
 			return true
 		}
 	}

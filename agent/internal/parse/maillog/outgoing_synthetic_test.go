@@ -7,15 +7,15 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/month"
 )
 
-// TestMonthOfUsers: in a month of 200 users each message is told of under the login that sent it.
-func TestMonthOfUsers(t *testing.T) {
+// TestSyntheticMonthAttributesMessagesToLogins parses a synthetic month of mail from 200 users.
+func TestSyntheticMonthAttributesMessagesToLogins(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
 	for _, o := range []month.Options{{Seed: 1}, {Seed: 1, Exim: true}} {
 		m := month.New(o)
-		owner := map[string]string{} // of the bad messages
+		owner := map[string]string{} // maps the queue ID of each spam message to its login
 		missing := map[string]int{}
 		for _, h := range m.Hacked {
 			for _, id := range h.Bad {
@@ -26,16 +26,16 @@ func TestMonthOfUsers(t *testing.T) {
 		p := New(Options{Seed: 1, Outgoing: true})
 		var e Event
 		var out Outgoing
-		seen, writers := map[string]bool{}, map[WriterKind]int{}
+		seen, byKind := map[string]bool{}, map[WriterKind]int{}
 		for _, l := range m.Lines {
 			p.Parse([]byte(l), month.Start.AddDate(0, 1, 0), &e)
 			if !p.Outgoing(&out) {
 				continue
 			}
-			writers[out.Writer]++
+			byKind[out.Writer]++
 			name, id := string(out.Name), string(out.Queue)
 			if out.Writer == ByLogin && !slices.Contains(m.Logins, name) {
-				t.Fatalf("%+v: nobody is called %q: %s", o, name, l)
+				t.Fatalf("%+v: unknown login %q: %s", o, name, l)
 			}
 			if h := owner[id]; h != "" {
 				if name != h {
@@ -49,11 +49,11 @@ func TestMonthOfUsers(t *testing.T) {
 		}
 		for login, n := range missing {
 			if n != 0 {
-				t.Errorf("%+v: %d bad messages of %s were not told of", o, n, login)
+				t.Errorf("%+v: %d spam messages of %s were not reported", o, n, login)
 			}
 		}
-		if writers[ByLogin] < 50_000 || writers[ByAddress] < 1000 || writers[ByProgram] < 5000 || writers[ByNobody] != 0 {
-			t.Errorf("%+v: recipients by kind of writer: %v", o, writers)
+		if byKind[ByLogin] < 50_000 || byKind[ByAddress] < 1000 || byKind[ByProgram] < 5000 || byKind[ByNobody] != 0 {
+			t.Errorf("%+v: recipients by sender kind: %v", o, byKind)
 		}
 	}
 }

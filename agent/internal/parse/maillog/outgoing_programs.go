@@ -1,0 +1,178 @@
+package maillog
+
+import (
+	"bytes"
+	"net/netip"
+)
+
+// This file determines the path of a local program that sends mail, such as a web form. The Unix user alone is not
+// enough, because one user may run a hundred sites.
+
+// sendmailCallRing holds the recent invocations of Exim's sendmail command whose message has not arrived yet. Exim logs
+// them with log_selector +arguments.
+type sendmailCallRing struct {
+	calls [16]sendmailCall
+	next  int
+}
+
+type sendmailCall struct {
+	calledAt int64 // Unix time of the call; 0 once its message has arrived
+	pid      []byte
+	dir      []byte
+}
+
+// maxPath is the maximum length of a directory path (PATH_MAX in Linux's limits.h). Exim logs the path unescaped, so a
+// local user could use a directory name with newlines to forge log lines and get other addresses blocked or trusted.
+// After such a name, the parser ignores as many bytes as the path could still span.
+const maxPath = 4096
+
+// sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
+const sendmailCallTTLSeconds = 60
+
+// recordSendmailCall parses "DIR N args: ARG ARG" after "cwd=" (log_arguments in exim.c). DIR may contain any byte, so
+// the line is ignored if " args: " occurs twice.
+func (p *eximParser) recordSendmailCall(b []byte, at int64) {
+	marker := []byte(" args: ")
+	i := bytes.Index(b, marker)
+	if i < 0 { // the directory name contains a newline
+		p.untrustedBytes = maxPath - len(b)
+		return
+	}
+	if !p.outgoingState.enabled || bytes.LastIndex(b, marker) != i || !submitsMessage(b[i+len(marker):]) {
+		return
+	}
+	dir := b[:i]
+	n := bytes.LastIndexByte(dir, ' ')
+	if n <= 0 || countLeading(dir[n+1:], classDigit, 9) != i-n-1 || dir[0] != '/' {
+		return
+	}
+	c := &p.sendmailCalls.calls[p.sendmailCalls.next]
+	p.sendmailCalls.next = (p.sendmailCalls.next + 1) % len(p.sendmailCalls.calls)
+	c.calledAt, c.pid, c.dir = at, append(c.pid[:0], p.pid...), append(c.dir[:0], dir[:n]...)
+}
+
+// submitsMessage reports whether an Exim command with these arguments accepts a message from a program. Exim also
+// invokes itself to deliver (-Mc), to run its queue (-q), to send a bounce (-E), and with -b options other than -bm.
+func submitsMessage(args []byte) bool {
+	for word := range bytes.SplitSeq(args, []byte(" ")) {
+		if hasPrefix(word, "-M") || hasPrefix(word, "-q") || hasPrefix(word, "-E") || hasPrefix(word, "-b") && string(word) != "-bm" {
+			return false
+		}
+	}
+	return true
+}
+
+// takeDir returns the working directory of the program that sent a message, or nil if it is ambiguous. pid is the
+// process that accepted the message. If the log has no PIDs, all candidate calls must have the same directory. The
+// result is valid until the next call.
+func (c *sendmailCallRing) takeDir(pid, user []byte, now int64) []byte {
+	var best *sendmailCall
+	bestUserOwned, certain := false, true
+	for i := range c.calls {
+		x := &c.calls[i]
+		if x.calledAt == 0 || now-x.calledAt > sendmailCallTTLSeconds || !bytes.Equal(x.pid, pid) {
+			continue
+		}
+		switch userOwned := hasPathElement(x.dir, user); {
+		case best == nil || userOwned && !bestUserOwned:
+			best, bestUserOwned, certain = x, userOwned, true
+		case userOwned == bestUserOwned:
+			certain = certain && bytes.Equal(x.dir, best.dir)
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	best.calledAt = 0
+	if !certain {
+		return nil
+	}
+	return best.dir
+}
+
+// hasPathElement reports whether name is one of the elements of path.
+func hasPathElement(path, name []byte) bool {
+	for part := range bytes.SplitSeq(path, []byte("/")) {
+		if len(part) > 0 && bytes.Equal(part, name) {
+			return true
+		}
+	}
+	return false
+}
+
+// trackProgramMessage records a message that a local program sent as user. path is the program's directory or script,
+// if it was logged. Such a message has no client address.
+func (s *commonState) trackProgramMessage(key uint64, user, path []byte, now int64) {
+	w := s.transit.add(key, netip.Addr{}, now, false)
+	w.trapExempt, w.senderKind = true, ByProgram
+	s.setProgramSender(w, user, path)
+}
+
+// setProgramSender records the user and path of the sending program as a single NUL-separated name.
+func (s *commonState) setProgramSender(w *pendingEntry, user, path []byte) {
+	name := append(s.outgoingState.nameBuf[:0], user...)
+	if len(path) > 0 {
+		name = append(append(name, 0), path...)
+		name = name[:min(len(name), maxLoginLen)]
+	}
+	w.senderHash = uint32(s.nameHasher.userHash(name) >> 32)
+	s.outgoingState.senderNames.put(w.senderHash, name)
+	s.outgoingState.nameBuf = name
+}
+
+// parseOriginatingScript parses "header X-PHP-Originating-Script: UID:FILE from local; ..." after "info: ". PHP adds
+// this header with mail.add_x_header, and Postfix logs it if header_checks has an INFO action for it.
+func (p *postfixParser) parseOriginatingScript(id, b []byte, at int64) {
+	file, ok := cutPrefix(b, "header X-PHP-Originating-Script: ")
+	if !ok || !p.outgoingState.enabled {
+		return
+	}
+	uid := countLeading(file, classDigit, 10)
+	file, ok = cutPrefix(file[uid:], ":")
+	end := bytes.Index(file, []byte(" from local; "))
+	w := p.transit.getUnexpired(p.queueKey(id), at)
+	if !ok || uid == 0 || end <= 0 || w == nil || w.senderKind != ByProgram {
+		return
+	}
+	if user, _, hasPath := bytes.Cut(p.outgoingState.senderNames.lookup(w.senderHash), []byte{0}); !hasPath {
+		p.setProgramSender(w, bytes.Clone(user), file[:end])
+	}
+}
+
+// parsePHPMail parses "mail() on [FILE:LINE]: To: R -- Headers: ..." (mail.log in php.ini), which precedes the MTA's
+// lines about a message to R. Code run by eval adds " : eval()'d code" after LINE. Every web site can write to this
+// file, so the config must declare it as a PHP log, and MTA lines in it are then ignored.
+func (p *Parser) parsePHPMail(h *header) {
+	b, ok := cutPrefix(h.msg, "mail() on [")
+	end := bytes.Index(b, []byte("]: To: "))
+	if !ok || !p.outgoingState.enabled || end <= 0 {
+		return
+	}
+	p.hasContext = true
+	file, to := b[:end], b[end+len("]: To: "):]
+	if i := bytes.Index(file, []byte("(")); i > 0 {
+		file = file[:i]
+	}
+	to, _, _ = bytes.Cut(to, []byte(" -- "))
+	name := append(append(p.outgoingState.nameBuf[:0], 0), file[:min(len(file), maxLoginLen-1)]...)
+	p.outgoingState.nameBuf = name
+	script := uint32(p.nameHasher.userHash(name) >> 32)
+	p.outgoingState.senderNames.put(script, name)
+	for one := range bytes.SplitSeq(to, []byte(",")) {
+		if i := bytes.LastIndexByte(one, '<'); i >= 0 {
+			one = bytes.TrimSuffix(one[i+1:], []byte(">"))
+		}
+		key, _ := p.nameHasher.outgoingHashes(bytes.TrimSpace(one))
+		p.outgoingState.phpScripts.add(max(1, key), netip.Addr{}, h.ref.Unix(), false).senderHash = script
+	}
+}
+
+// scriptForRecipient returns the script that sent a message to the recipient, according to PHP's mail log.
+func (o *outgoingTracker) scriptForRecipient(to uint64, now int64) []byte {
+	w := o.phpScripts.getUnexpired(max(1, to), now)
+	if w == nil {
+		return nil
+	}
+	_, path, _ := bytes.Cut(o.senderNames.lookup(w.senderHash), []byte{0})
+	return path
+}

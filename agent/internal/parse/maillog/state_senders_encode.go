@@ -1,0 +1,75 @@
+package maillog
+
+import (
+	"encoding/binary"
+	"strings"
+)
+
+// The state format of release 0.1.0 has no field for a message's sender, and that release rejects additional data. It
+// does accept any log name, however. Senders are therefore encoded in the names of dummy logs, after senderRecordPrefix
+// and a one-byte sequence number. Each message has this record:
+//
+//	key (8), sender kind (1), sender hash (4), name length (1), name
+//
+// An older release preserves the dummy logs. If a newer release reads them again later, their keys no longer match any
+// message.
+const (
+	senderRecordPrefix = "\x00writers"
+	senderRecordSize   = 8 + 1 + 4 + 1
+	maxSenderChunks    = 200 // maximum number of dummy logs, enough for a few thousand messages
+)
+
+// encodeSenders returns the dummy log names that encode the senders of pending messages.
+func (p *Parser) encodeSenders() (names []string) {
+	if !p.outgoingState.enabled {
+		return nil
+	}
+	var b []byte
+	for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {
+		for i := range t.ring {
+			w := &t.ring[(t.head+i)%len(t.ring)]
+			if w.key == 0 || w.senderKind == ByNobody || w.senderKind == ByProgram || t.newestTime-w.addedAt > maxSavedTransitSeconds {
+				continue
+			}
+			name := p.outgoingState.senderNames.lookup(w.senderHash)
+			if b == nil || len(b)+senderRecordSize+len(name) > maxStreamNameLen {
+				if b != nil {
+					names = append(names, string(b))
+				}
+				if len(names) == maxSenderChunks {
+					return names
+				}
+				b = append([]byte(senderRecordPrefix), byte(len(names)))
+			}
+			b = append(binary.LittleEndian.AppendUint64(b, w.key), byte(w.senderKind))
+			b = append(binary.LittleEndian.AppendUint32(b, w.senderHash), byte(len(name)))
+			b = append(b, name...)
+		}
+	}
+	if b != nil {
+		names = append(names, string(b))
+	}
+	return names
+}
+
+// restoreSenders decodes a log name made by encodeSenders. It returns false for the name of a real log.
+func (p *Parser) restoreSenders(log string) bool {
+	log, ok := strings.CutPrefix(log, senderRecordPrefix)
+	if !ok || len(log) == 0 {
+		return ok
+	}
+	for b := []byte(log[1:]); len(b) >= senderRecordSize && len(b) >= senderRecordSize+int(b[senderRecordSize-1]); {
+		key, from, senderHash := binary.LittleEndian.Uint64(b), WriterKind(b[8]), binary.LittleEndian.Uint32(b[9:])
+		name := b[senderRecordSize : senderRecordSize+int(b[senderRecordSize-1])]
+		b = b[senderRecordSize+len(name):]
+		for _, t := range []*pendingTable{&p.postfix.accepted, &p.transit.pendingTable} {
+			if w := t.get(key); w != nil && p.outgoingState.enabled && (from == ByLogin || from == ByAddress) {
+				w.senderKind, w.senderHash = from, senderHash
+				if from == ByLogin {
+					p.outgoingState.senderNames.put(senderHash, name)
+				}
+			}
+		}
+	}
+	return true
+}

@@ -1,0 +1,18 @@
+package maillog
+
+import "strings"
+
+// ForgetSenders erases the given user names or paths from the sender table. Their in-transit messages are no longer
+// reported under these names.
+func (p *Parser) Forget(names ...string) {
+	for i := range p.outgoingState.senderNames.slots {
+		w := &p.outgoingState.senderNames.slots[i]
+		user, path, _ := strings.Cut(string(w.text), "\x00")
+		for _, name := range names {
+			if strings.EqualFold(user, name) || strings.HasPrefix(path, name+"/") || path != "" && path == name {
+				clear(w.text)
+				w.text = nil
+			}
+		}
+	}
+}
