@@ -12,16 +12,16 @@ import (
 )
 
 const (
-	pastBytes = 512 << 20        // how much text of them is read; this takes some seconds
-	pastLimit = 30 * time.Second // how long reading may take if the disk is slow
-	ongoing   = 10 * time.Minute // a source that attacked in this time before the first start is probably still attacking
+	maxBackfillBytes    = 512 << 20        // bytes of rotated logs to read; this takes a few seconds
+	backfillTimeout     = 30 * time.Second // limits the backfill on a slow disk
+	ongoingAttackWindow = 10 * time.Minute // an attack this shortly before the first start is probably still running
 )
 
 // backfillKey is the state file key that marks the backfill as done.
 const backfillKey = "past"
 
-// A FileReader reads log files in the order of time until ctx ends. It calls event for each event and line for each
-// line, in two different goroutines.
+// A FileReader reads log files in chronological order until ctx is done. It calls event for each event and line for
+// each line, from two different goroutines.
 type FileReader func(ctx context.Context, files []string, cfg *config.Config, parser *maillog.Parser, event func(*maillog.Event), line func(p *maillog.Parser, e *maillog.Event, parsed bool)) (lines int, err error)
 
 // JournalSpan returns how far back to read a journal that has no checkpoint. Zero means the default.
@@ -29,25 +29,25 @@ func (l *Loaded) JournalSpan() time.Duration {
 	if !l.firstStart {
 		return 0
 	}
-	return tail.JournalPast(tail.JournalFolders, inputs.PastSpan, pastBytes)
+	return tail.JournalPast(tail.JournalFolders, inputs.PastSpan, maxBackfillBytes)
 }
 
-// Backfill reads the rotated logs at the agent's first start; the inputs read the current logs from their beginning. A
-// new agent would otherwise treat senders of many years as unknown clients. The old logs cause no blocks, but their
-// offences count if the attacker returns. Call it before Run.
+// Backfill reads the rotated logs on the agent's first start; the inputs read the current logs from the beginning.
+// Without it, a new agent would treat long-standing senders as unknown clients. The old logs cause no blocks, but their
+// offences count if the attacker returns. Backfill must be called before Run.
 func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	if !p.o.Loaded.firstStart {
 		return
 	}
 	p.o.State.Put(backfillKey, []byte{1}) // stored first, because a second pass would count everything twice
-	files := tail.Rotated(p.o.Inputs.Following(), p.o.Started.Add(-inputs.PastSpan), pastBytes)
+	files := tail.Rotated(p.o.Inputs.Following(), p.o.Started.Add(-inputs.PastSpan), maxBackfillBytes)
 	if len(files) == 0 {
 		return
 	}
-	ctx, stop := context.WithTimeout(ctx, pastLimit)
+	ctx, stop := context.WithTimeout(ctx, backfillTimeout)
 	defer stop()
 	p.mu.Lock()
-	parsing, observers := p.parsing, p.observers
+	parsing, observers := p.parserOptions, p.observers
 	p.mu.Unlock()
 	parsing.Several = len(files) > 1
 	lines, err := read(ctx, files, p.o.Config, maillog.New(parsing), p.backfillEvent, func(parser *maillog.Parser, e *maillog.Event, parsed bool) {
@@ -58,7 +58,7 @@ func (p *Pipeline) Backfill(ctx context.Context, read FileReader) {
 	})
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.scorer.News() // discards notices about the past
+	p.scorer.News() // discard the notices that the old logs raised
 	if err != nil {
 		p.o.Log.Warn("an older log could not be read to its end", "error", err)
 	}
@@ -75,7 +75,7 @@ func (p *Pipeline) backfillEvent(e *maillog.Event) {
 	now := time.Now() // not the start time: the clock may have been set since
 	var v score.Verdict
 	p.scorer.ObserveInto(e, e.Time, &v)
-	p.noteKnownLocked(e, now)
+	p.observeKnownLocked(e, now)
 	p.o.MTARejects.Note(e, false, e.Time, now)
 	p.notifyLocked(func(o Observer) { o.OnEvent(e, Clock{Now: now, Backfill: true}) })
 }

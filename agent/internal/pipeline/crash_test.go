@@ -16,20 +16,20 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// crashed is an agent that gets its lines from the test, and saves when the test wants it.
-type crashed struct {
+// crashAgent is an agent for crash tests: the test feeds it log lines and decides when it saves.
+type crashAgent struct {
 	t *testing.T
 	*agenttest.Agent
-	at map[string]int // how far each log has been read
+	linesRead map[string]int // number of lines read from each log
 }
 
 const (
-	crashMail    = "file:/log/mail.log"
-	crashDovecot = "file:/log/dovecot.log"
+	mailLogInput    = "file:/log/mail.log"
+	dovecotLogInput = "file:/log/dovecot.log"
 )
 
-// openCrashed starts an agent with the given content of the state file.
-func openCrashed(t *testing.T, state []byte) *crashed {
+// openCrashAgent starts an agent with the given state file content.
+func openCrashAgent(t *testing.T, state []byte) *crashAgent {
 	t.Helper()
 	d := agenttest.Open(t, state, agenttest.Config(func(c *config.Config) {
 		c.Weights = agenttest.BusyConfig().Weights
@@ -41,19 +41,19 @@ func openCrashed(t *testing.T, state []byte) *crashed {
 	if len(d.Warnings.All()) > 0 {
 		t.Fatal(d.Warnings.All())
 	}
-	c := &crashed{t: t, Agent: d, at: map[string]int{}}
+	c := &crashAgent{t: t, Agent: d, linesRead: map[string]int{}}
 	for id, m := range d.Pipeline.Checkpoints() {
 		var n int
 		if err := json.Unmarshal(m, &n); err != nil {
 			t.Fatal(err)
 		}
-		c.at[id] = n
+		c.linesRead[id] = n
 	}
 	return c
 }
 
 // state returns the content of the state file.
-func (c *crashed) state() []byte {
+func (c *crashAgent) state() []byte {
 	c.t.Helper()
 	b, err := os.ReadFile(c.Config.State)
 	if err != nil {
@@ -62,21 +62,21 @@ func (c *crashed) state() []byte {
 	return b
 }
 
-// readOn reads the rest of the logs in batches of a few lines. One log may be far ahead of the other. It calls after when a
-// batch has been read.
-func (c *crashed) readOn(logs map[string][]string, rnd *rand.Rand, after func()) {
+// readRemaining processes the rest of the logs in batches of a few lines, and calls after following each batch. One log
+// may get far ahead of the other.
+func (c *crashAgent) readRemaining(logs map[string][]string, rnd *rand.Rand, after func()) {
 	ahead := 1 + rnd.IntN(40)
-	for limit := 0; c.at[crashMail] < len(logs[crashMail]) || c.at[crashDovecot] < len(logs[crashDovecot]); limit += ahead {
+	for limit := 0; c.linesRead[mailLogInput] < len(logs[mailLogInput]) || c.linesRead[dovecotLogInput] < len(logs[dovecotLogInput]); limit += ahead {
 		for _, i := range rnd.Perm(2) {
-			id := []string{crashMail, crashDovecot}[i]
-			for end := min(len(logs[id]), limit+rnd.IntN(ahead)); c.at[id] < end; {
-				n := min(1+rnd.IntN(6), end-c.at[id])
+			id := []string{mailLogInput, dovecotLogInput}[i]
+			for end := min(len(logs[id]), limit+rnd.IntN(ahead)); c.linesRead[id] < end; {
+				n := min(1+rnd.IntN(6), end-c.linesRead[id])
 				b := tail.Batch{Input: id, Read: time.Now()}
-				for _, l := range logs[id][c.at[id] : c.at[id]+n] {
+				for _, l := range logs[id][c.linesRead[id] : c.linesRead[id]+n] {
 					b.Lines = append(b.Lines, []byte(l))
 				}
-				c.at[id] += n
-				b.Mark = fmt.Append(nil, c.at[id])
+				c.linesRead[id] += n
+				b.Mark = fmt.Append(nil, c.linesRead[id])
 				c.Pipeline.Process(&b)
 				after()
 			}
@@ -84,10 +84,10 @@ func (c *crashed) readOn(logs map[string][]string, rnd *rand.Rand, after func())
 	}
 }
 
-// TestCrashAtEverySave: two logs report the same logins, and are read in batches. The agent dies after each save, and also
-// during the save, when only half of the pages or all pages but the file's head are written. The next agent reads the logs in
-// another order. Each source must have the score that it gets without a crash.
-func TestCrashAtEverySave(t *testing.T) {
+// TestScoresSurviveCrashAtEverySave reads two logs that report the same logins, and simulates a crash after each save
+// and during it: with half of the pages written, or with all pages except the file header. The next agent reads the
+// logs in a different order. Each source must end up with the same score as without a crash.
+func TestScoresSurviveCrashAtEverySave(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped: long")
@@ -107,12 +107,12 @@ func TestCrashAtEverySave(t *testing.T) {
 	}
 
 	for _, every := range []int{1, 4} { // batches between two saves
-		first := openCrashed(t, nil)
+		first := openCrashAgent(t, nil)
 		files := [][]byte{first.state()}
-		first.Commit(t) // the seed
+		first.Commit(t) // persists the hash seed
 		files = append(files, first.state())
 		n := 0
-		first.readOn(logs, rnd, func() {
+		first.readRemaining(logs, rnd, func() {
 			if n++; n%every == 0 {
 				first.Commit(t)
 				files = append(files, first.state())
@@ -126,9 +126,9 @@ func TestCrashAtEverySave(t *testing.T) {
 			cases := map[string][]byte{"after": file}
 			if k > 1 {
 				before := files[k-1]
-				torn := bytes.Clone(file)
-				copy(torn[:2*page], before[:2*page])
-				cases["before its head"] = torn
+				staleHeader := bytes.Clone(file)
+				copy(staleHeader[:2*page], before[:2*page])
+				cases["before its head"] = staleHeader
 				half := bytes.Clone(before)
 				for i := 2 * page; i+page <= len(before); i += page {
 					if rnd.IntN(2) == 0 {
@@ -138,15 +138,15 @@ func TestCrashAtEverySave(t *testing.T) {
 				cases["in the midst of"] = half
 			}
 			for name, file := range cases {
-				c := openCrashed(t, file)
+				c := openCrashAgent(t, file)
 				if k > 0 && c.State.Seed() != seedOf {
-					t.Fatalf("save %d: another seed", k)
+					t.Fatalf("save %d: the seed has changed", k)
 				}
-				c.readOn(logs, rnd, func() {})
+				c.readRemaining(logs, rnd, func() {})
 				c.Commit(t)
 				c.State.Close()
 				now := time.Now()
-				last := openCrashed(t, c.state()) // checks what the file has in the end
+				last := openCrashAgent(t, c.state()) // verify the final content of the state file
 				want, events := h.CleanPass(agenttest.BusyConfig(), last.State.Seed(), now), 0
 				last.Pipeline.WithScores(func(got *score.Scorer) { events = agenttest.CompareScores(t, got, want, now) })
 				last.State.Close()

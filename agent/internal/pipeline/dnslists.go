@@ -18,21 +18,22 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// The points for the reverse name of a source. They are few, because honest hosts may have none.
+// These are the penalties for a source without forward-confirmed reverse DNS. They are small, because some legitimate
+// hosts have none.
 const (
-	pointsNoName    = 5 // no PTR record
-	pointsOtherName = 3 // the names do not lead back to the address
+	pointsNoPTR          = 5 // the source has no PTR record
+	pointsUnconfirmedPTR = 3 // no PTR name resolves back to the address
 )
 
-// manyWaiting is how many sources may wait for DNS lists before status warns.
-const manyWaiting = 5000
+// backlogWarnThreshold is the number of sources waiting for DNSBL queries above which the status shows a warning.
+const backlogWarnThreshold = 5000
 
-// DNSLists queries the configured DNSBLs and DNSWLs, and looks up the reverse names of sources.
+// DNSLists queries the configured DNSBLs and DNSWLs, and looks up the PTR names of sources.
 type DNSLists struct {
-	o      DNSListsOptions
-	some   atomic.Bool        // lists are configured; without them only names are looked up
-	engine *dnslist.Engine    // nil if neither lists nor names are needed
-	seen   *dnslist.Collector // guarded by the pipeline's lock
+	o         DNSListsOptions
+	hasLists  atomic.Bool        // if false, only PTR names are looked up
+	engine    *dnslist.Engine    // nil if neither lists nor PTR names are needed
+	collector *dnslist.Collector // guarded by the pipeline's lock
 }
 
 // DNSListsOptions holds the dependencies of DNSLists.
@@ -41,28 +42,29 @@ type DNSListsOptions struct {
 	State    *store.Writer
 	Log      *slog.Logger
 	Warnings *health.Warnings
-	Resolver *resolve.Resolver // for the status
-	Querier  dnslist.Resolver  // for the queries
-	Names    bool              // an allow rule needs the reverse names of sources
+	Resolver *resolve.Resolver // used to report the resolver's status
+	Querier  dnslist.Resolver  // used to send the queries
+	Names    bool              // an allowlist entry needs the PTR names of sources
 
-	Found func(dnslist.Finding) // receives the results
+	Found func(dnslist.Finding) // receives the query results for each source
 	Known func(netip.Addr) bool // reports whether mail from a source was accepted
-	Skip  func(netip.Addr) bool // reports whether a source can never be blocked
+	Skip  func(netip.Addr) bool // reports whether a source is exempt from all blocks
 }
 
-// NewDNSLists creates the query engine only if the config has lists or an allow rule needs reverse names.
+// NewDNSLists returns a DNSLists. It creates the query engine only if lists are configured or an allowlist entry needs
+// PTR names.
 func NewDNSLists(o DNSListsOptions) *DNSLists {
 	l := &DNSLists{o: o}
 	cfg, saved := o.Config, o.State.Saved(budgetsKey)
 	if len(cfg.DNS.Lists) == 0 && !o.Names {
 		return l
 	}
-	l.some.Store(len(cfg.DNS.Lists) > 0)
+	l.hasLists.Store(len(cfg.DNS.Lists) > 0)
 	l.engine = dnslist.NewEngine(dnslist.Options{
-		Lists: l.withKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, Private: cfg.Block.Private, Log: o.Log,
+		Lists: l.loadKeys(cfg.DNS.Lists), Saved: saved, Resolver: o.Querier, Private: cfg.Block.Private, Log: o.Log,
 		Found: o.Found, Known: o.Known, Skip: o.Skip,
 	})
-	l.seen = l.engine.NewCollector()
+	l.collector = l.engine.NewCollector()
 	o.State.Register(budgetsKey, l.engine.Save)
 	return l
 }
@@ -70,12 +72,12 @@ func NewDNSLists(o DNSListsOptions) *DNSLists {
 // Engine returns the query engine, or nil if there is none.
 func (l *DNSLists) Engine() *dnslist.Engine { return l.engine }
 
-// withKeys loads the keys of lists and returns those that can be asked.
-func (l *DNSLists) withKeys(all []dnslist.List) []dnslist.List {
+// loadKeys loads the access key of each list, and returns the lists that can be queried.
+func (l *DNSLists) loadKeys(all []dnslist.List) []dnslist.List {
 	lists := make([]dnslist.List, 0, len(all))
 	for _, x := range all {
 		if err := x.LoadKey(); err != nil {
-			// If the key of one list is missing, the other lists and the shield must work all the same.
+			// A missing key for one list must not disable the other lists or the agent.
 			l.o.Warnings.Warn("list "+x.Name, "the DNS list "+x.Name+" is not asked", err)
 			continue
 		}
@@ -85,24 +87,24 @@ func (l *DNSLists) withKeys(all []dnslist.List) []dnslist.List {
 	return lists
 }
 
-// Reload applies the lists of a new config, and changed keys. It returns false if the agent started without lists and so has
-// no engine for them.
+// Reload applies the lists of a reloaded config and rereads their access keys. It returns false if there are lists but
+// the agent started without a query engine.
 func (l *DNSLists) Reload(lists []dnslist.List) bool {
 	if l.engine == nil {
 		return len(lists) == 0
 	}
-	l.engine.SetLists(l.withKeys(lists))
-	l.some.Store(len(lists) > 0)
+	l.engine.SetLists(l.loadKeys(lists))
+	l.hasLists.Store(len(lists) > 0)
 	return true
 }
 
-// budgetsKey is where the state file has the number of queries of the day.
+// budgetsKey is the state file key of today's query counts.
 const budgetsKey = "dns_budgets"
 
-// Listed reports whether any lists are configured. Without lists only reverse names are looked up.
-func (l *DNSLists) Listed() bool { return l.some.Load() }
+// HasLists reports whether any DNSBL or DNSWL is configured. Without lists, only PTR names are looked up.
+func (l *DNSLists) Listed() bool { return l.hasLists.Load() }
 
-// Run asks until ctx ends.
+// Run performs the DNS queries until ctx is done.
 func (l *DNSLists) Run(ctx context.Context) error {
 	if l.engine == nil {
 		<-ctx.Done()
@@ -111,18 +113,18 @@ func (l *DNSLists) Run(ctx context.Context) error {
 	return l.engine.Run(ctx)
 }
 
-// recent returns the latest answers about a source.
-func (l *DNSLists) recent(a netip.Addr) (f dnslist.Finding, ok bool) {
+// recentFinding returns the most recent query results for a source.
+func (l *DNSLists) recentFinding(a netip.Addr) (f dnslist.Finding, ok bool) {
 	if l.engine == nil {
 		return f, false
 	}
 	return l.engine.Recent(a)
 }
 
-// gate is the gate of the lists. It adds their answers to the verdict. If they recommend the source, more points are needed to
-// block it.
-func (l *DNSLists) gate(c *policy.Case) (a policy.Answer) {
-	f, ok := l.recent(c.Source)
+// checkVerdict implements the policy's lists gate. It adds the DNSBL results to the verdict's evidence, and raises the
+// threshold for a source that a DNSWL lists.
+func (l *DNSLists) checkVerdict(c *policy.Case) (a policy.Result) {
+	f, ok := l.recentFinding(c.Source)
 	if !ok || !l.Listed() {
 		return a
 	}
@@ -132,17 +134,19 @@ func (l *DNSLists) gate(c *policy.Case) (a policy.Answer) {
 		v.Evidence.Lists = f.Words()
 	}
 	t := l.o.Config.Block.Threshold
-	if f.Sum >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.Sum, t) { // a welcome never more than doubles the threshold
+	// A DNSWL listing at most doubles the threshold.
+	if f.Sum >= 0 || v.Prefix != v.Source || v.Cause == block.Trap || v.Evidence.Score >= t+min(-f.Sum, t) {
 		return a
 	}
-	a.Spared = "welcome lists speak for it: " + f.Words()
+	a.ExemptReason = "welcome lists speak for it: " + f.Words()
 	return a
 }
 
-// DeafLong is how long no DNS server may answer before status warns. At boot they come later than the agent.
-const DeafLong = 5 * time.Minute
+// UnreachableWarnDelay is how long all DNS servers must be unreachable before the status shows a warning. At boot they
+// may start later than the agent.
+const UnreachableWarnDelay = 5 * time.Minute
 
-// Status adds the DNS part to the status, with a warning for each suspended list.
+// Status adds the DNS section to the status, with a warning for each suspended list.
 func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	if l.engine == nil {
 		return
@@ -152,10 +156,10 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 	for _, v := range r.Servers {
 		st.Resolvers = append(st.Resolvers, control.DNSServer{Server: v.Server.String(), Down: v.Down, Why: v.Why, Failures: v.Failures, Millis: v.Millis})
 	}
-	if len(r.Servers) > 0 && l.o.Resolver.DeafFor() >= DeafLong {
+	if len(r.Servers) > 0 && l.o.Resolver.DeafFor() >= UnreachableWarnDelay {
 		warnings["resolvers"] = fmt.Sprintf("no DNS server answers (%s: %s): DNS lists are not asked, and allows by name keep what they have", r.Servers[0].Server, r.Servers[0].Why)
 	}
-	if e.Waiting > manyWaiting {
+	if e.Waiting > backlogWarnThreshold {
 		warnings["dns queue"] = fmt.Sprintf("DNS lists answer more slowly than sources come: %d wait, the newest are asked about first. A resolver on this host helps (dns.resolvers)", e.Waiting)
 	}
 	if r.Problem != "" {
@@ -182,9 +186,9 @@ func listStatus(z *dnslist.ZoneStatus) control.DNSList {
 	}
 }
 
-// Why returns what the lists say about a source, for why.
+// Describe returns the DNSBL and PTR results for a source as text for the `why` command.
 func (l *DNSLists) Why(a netip.Addr) string {
-	f, ok := l.recent(a)
+	f, ok := l.recentFinding(a)
 	if !ok {
 		return ""
 	}

@@ -25,32 +25,33 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// hangs is a resolver that never answers.
-type hangs struct{ asked chan struct{} }
+// hangingResolver is a resolver that never responds.
+type hangingResolver struct{ queried chan struct{} }
 
-func (h hangs) Lookup(ctx context.Context, _ string, _ uint16) (resolve.Answer, error) {
+func (h hangingResolver) Lookup(ctx context.Context, _ string, _ uint16) (resolve.Answer, error) {
 	select {
-	case h.asked <- struct{}{}:
+	case h.queried <- struct{}{}:
 	default:
 	}
 	<-ctx.Done()
 	return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
 }
 
-func (h hangs) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
+func (h hangingResolver) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
 	return h.Lookup(ctx, n, t)
 }
 
-func (h hangs) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
+func (h hangingResolver) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
 	<-ctx.Done()
 	return resolve.Names{State: resolve.StateTemporary}
 }
 
-// listed is a resolver that answers at once. what returns the answer for a source.
-type listed struct{ what func(a string) string }
+// fakeDNSBL is a resolver that responds immediately. codeFor returns the DNSBL return code for a query name, or "" if
+// it is not listed.
+type fakeDNSBL struct{ codeFor func(a string) string }
 
-func (l listed) Lookup(_ context.Context, n string, _ uint16) (resolve.Answer, error) {
-	code := l.what(n)
+func (l fakeDNSBL) Lookup(_ context.Context, n string, _ uint16) (resolve.Answer, error) {
+	code := l.codeFor(n)
 	if n == "2.0.0.127.bl.example.net." {
 		code = "127.0.0.2"
 	}
@@ -65,17 +66,17 @@ func (l listed) Lookup(_ context.Context, n string, _ uint16) (resolve.Answer, e
 	return a, nil
 }
 
-func (l listed) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
+func (l fakeDNSBL) Fresh(ctx context.Context, n string, t uint16) (resolve.Answer, error) {
 	return l.Lookup(ctx, n, t)
 }
 
-func (l listed) FCrDNS(context.Context, netip.Addr) resolve.Names {
+func (l fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 	return resolve.Names{State: resolve.StateVerified}
 }
 
-// lists returns an Option that configures the DNS lists in sites, with r to answer their queries. If r is nil, there are
-// no lists.
-func lists(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
+// listsOption returns an Option that configures the DNSBLs in sites, with r as their resolver. If r is nil, no lists
+// are configured.
+func listsOption(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
 	return func(o *wiring.Options) {
 		o.Config.DNS.FindLists = false
 		if r == nil {
@@ -92,16 +93,16 @@ func lists(t testing.TB, r dnslist.Resolver, sites ...string) agenttest.Option {
 	}
 }
 
-// withLists returns an agent with these lists, and runs their queries.
-func withLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
-	d := agenttest.New(t, lists(t, r, sites...))
+// newAgentWithLists returns an agent that is configured with the given DNSBLs and runs their queries.
+func newAgentWithLists(t testing.TB, r dnslist.Resolver, sites ...string) *agenttest.Agent {
+	d := agenttest.New(t, listsOption(t, r, sites...))
 	agenttest.Go(t, func(ctx context.Context) { _ = d.Lists.Run(ctx) })
 	return d
 }
 
-// newSources returns log lines of n sources that were never seen. Without sessions they only connect. With sessions they also
-// try a recipient, and leave.
-func newSources(n, round int, sessions bool) *tail.Batch {
+// newSourcesBatch returns log lines from n new sources. Each source connects and, if sessions is true, also tries one
+// recipient and disconnects.
+func newSourcesBatch(n, round int, sessions bool) *tail.Batch {
 	b := &tail.Batch{Input: "file:test", Read: time.Now()}
 	stamp := b.Read.Format(time.Stamp)
 	for i := range n {
@@ -116,13 +117,13 @@ func newSources(n, round int, sessions bool) *tail.Batch {
 	return b
 }
 
-// TestProcessDoesNotWaitForDNS: the resolver never answers, and ten thousand new sources appear. A few are looked up, and the others are
-// dropped and counted. If Process waits for the DNS, the test hangs.
+// TestProcessDoesNotWaitForDNS processes thousands of new sources while the resolver never responds. Some are queued
+// for lookup, and the rest are dropped and counted. The test hangs if Process waits for DNS.
 func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	t.Parallel()
-	r := hangs{make(chan struct{}, 1)}
-	d := withLists(t, r, "bl.example.net")
-	d.Pipeline.Process(newSources(20_000, 0, false))
+	r := hangingResolver{make(chan struct{}, 1)}
+	d := newAgentWithLists(t, r, "bl.example.net")
+	d.Pipeline.Process(newSourcesBatch(20_000, 0, false))
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(time.Millisecond) {
 		s := d.Lists.Engine().Status()
 		if s.Asked+s.Dropped == 20_000 && s.Waiting <= 10_000 && s.Dropped > 0 {
@@ -135,7 +136,7 @@ func TestProcessDoesNotWaitForDNS(t *testing.T) {
 	if d.Pipeline.Events()[maillog.Postfix][maillog.Connect] != 20_000 {
 		t.Errorf("%d lines were read", d.Pipeline.Events()[maillog.Postfix][maillog.Connect])
 	}
-	<-r.asked // it must have asked at least once
+	<-r.queried // at least one query must have been sent
 }
 
 // processAndWait processes smtpd messages, and waits until the queries for their sources have finished.
@@ -152,23 +153,23 @@ func processAndWait(t *testing.T, d *agenttest.Agent, text ...string) {
 	}
 }
 
-func rejected(a string) string {
+func dnsblRejectLine(a string) string {
 	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%[1]s]: 554 5.7.1 Service unavailable; Client host [%[1]s] blocked using bl.example.net; from=<s@example.com> to=<r@example.org> proto=ESMTP helo=<h>", a)
 }
 
-// TestRejectionsNeedConfirmation: a refusal because of a list only counts if our own query confirms it. It does not matter
-// which comes first.
+// TestRejectionsNeedConfirmation checks that a DNSBL rejection by the MTA counts only if the agent's own query confirms
+// it, whichever comes first.
 func TestRejectionsNeedConfirmation(t *testing.T) {
 	t.Parallel()
-	r := listed{func(n string) string {
+	r := fakeDNSBL{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
 			return "127.0.0.3"
 		}
 		return ""
 	}}
-	d := withLists(t, r, "bl.example.net=127.0.0.[2..11]")
-	many := func(a string, n int) []string { return slices.Repeat([]string{rejected(a)}, n) }
-	processAndWait(t, d, many("198.18.0.1", 4)...) // 35 + 4*20
+	d := newAgentWithLists(t, r, "bl.example.net=127.0.0.[2..11]")
+	many := func(a string, n int) []string { return slices.Repeat([]string{dnsblRejectLine(a)}, n) }
+	processAndWait(t, d, many("198.18.0.1", 4)...) // 35 points for the listing and 20 for each rejection
 	if !d.Drops("198.18.0.1") {
 		t.Error("a confirmed rejection does not block")
 	}
@@ -180,25 +181,24 @@ func TestRejectionsNeedConfirmation(t *testing.T) {
 	}
 	processAndWait(t, d, "connect from unknown[198.18.0.4]")
 	if d.Drops("198.18.0.4") {
-		t.Error("35 points block")
+		t.Error("blocked with only 35 points")
 	}
 	processAndWait(t, d, many("198.18.0.4", 3)...)
 	if d.Drops("198.18.0.4") {
-		t.Error("35 points and three rejections block")
+		t.Error("blocked with only 35 points and three rejections")
 	}
 	processAndWait(t, d, many("198.18.0.4", 1)...)
 	if !d.Drops("198.18.0.4") {
-		t.Error("35 points and four rejections do not block")
+		t.Error("not blocked with 35 points and four rejections")
 	}
 }
 
-// TestOldLinesCauseNoQueries: sources of old lines are not looked up.
 func TestOldLinesCauseNoQueries(t *testing.T) {
 	t.Parallel()
-	d := withLists(t, hangs{make(chan struct{}, 1)}, "bl.example.net")
+	d := newAgentWithLists(t, hangingResolver{make(chan struct{}, 1)}, "bl.example.net")
 	b := &tail.Batch{Input: "file:test", Read: time.Now()}
 	for _, ago := range []time.Duration{3 * time.Hour, 2 * time.Hour} {
-		for _, s := range []string{"connect from unknown[198.18.0.1]", rejected("198.18.0.1")} {
+		for _, s := range []string{"connect from unknown[198.18.0.1]", dnsblRejectLine("198.18.0.1")} {
 			b.Lines = append(b.Lines, []byte(b.Read.Add(-ago).Format(time.RFC3339)+" mx postfix/smtpd[7]: "+s))
 		}
 	}
@@ -208,16 +208,16 @@ func TestOldLinesCauseNoQueries(t *testing.T) {
 	}
 }
 
-// TestDNSWLRaisesThreshold: a source that a list recommends is only blocked for twice as many points.
+// TestDNSWLRaisesThreshold checks that a source listed on a DNSWL needs twice as many points to be blocked.
 func TestDNSWLRaisesThreshold(t *testing.T) {
 	t.Parallel()
-	r := listed{func(n string) string {
+	r := fakeDNSBL{func(n string) string {
 		if n == "1.0.18.198.bl.example.net." {
 			return "127.0.9.3"
 		}
 		return ""
 	}}
-	d := withLists(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
+	d := newAgentWithLists(t, r, "bl.example.net=127.0.[0..15].[2..3]*-3")
 	offend := func(a string, n int) {
 		processAndWait(t, d, "connect from unknown["+a+"]")
 		processAndWait(t, d, slices.Repeat([]string{agenttest.UnknownRecipient(a)}, n)...)
@@ -225,15 +225,15 @@ func TestDNSWLRaisesThreshold(t *testing.T) {
 	offend("198.18.0.1", 30)
 	offend("198.18.0.2", 30)
 	if d.Drops("198.18.0.1") || !d.Drops("198.18.0.2") {
-		t.Errorf("welcome: %t, unknown: %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
+		t.Errorf("blocked: source on the DNSWL %t, unknown source %t", d.Drops("198.18.0.1"), d.Drops("198.18.0.2"))
 	}
 	offend("198.18.0.1", 20)
 	if !d.Drops("198.18.0.1") {
-		t.Error("a welcome makes immune")
+		t.Error("the source on the DNSWL is not blocked above twice the threshold")
 	}
 }
 
-// cpuTime returns the processor time of this thread or of the whole process.
+// cpuTime returns the CPU time of this thread or of the whole process, depending on clock.
 func cpuTime(b *testing.B, clock int32) time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(clock, &t); err != nil {
@@ -242,9 +242,10 @@ func cpuTime(b *testing.B, clock int32) time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// BenchmarkTake reads lines of 10,000 sources. They are new or known, and the lines are only connects, the cheapest lines, or
-// whole sessions. It runs without lists, and with three lists that do not answer. ratio is how much more processor time reading
-// takes with lists. Only the time of its own thread counts, because reading does not wait for the engine.
+// BenchmarkTake measures the processing of log lines from 10,000 new or previously seen sources. The lines are either
+// connects, which are the cheapest, or whole sessions. Each case runs without DNSBLs and with three that never respond,
+// and the ratio metric compares their CPU time. Only the processing thread is measured, because it does not wait for
+// the query engine.
 func BenchmarkTake(b *testing.B) {
 	spent := func() time.Duration { return cpuTime(b, unix.CLOCK_THREAD_CPUTIME_ID) }
 	for _, c := range []struct {
@@ -257,17 +258,17 @@ func BenchmarkTake(b *testing.B) {
 			var took [2]time.Duration
 			lines := 0
 			for i := 0; b.Loop(); i++ {
-				batch := newSources(10_000, i%100, c.sessions)
+				batch := newSourcesBatch(10_000, i%100, c.sessions)
 				lines += len(batch.Lines)
-				for k, r := range []dnslist.Resolver{nil, hangs{make(chan struct{}, 1)}} {
-					d := withLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
-					d.Pipeline.Process(newSources(10_000, 101, c.sessions)) // the state of an agent that has run for a while
+				for k, r := range []dnslist.Resolver{nil, hangingResolver{make(chan struct{}, 1)}} {
+					d := newAgentWithLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
+					d.Pipeline.Process(newSourcesBatch(10_000, 101, c.sessions)) // warm up the agent's state
 					if c.seen {
 						d.Pipeline.Process(batch)
 					}
-					began := spent()
+					start := spent()
 					d.Pipeline.Process(batch)
-					took[k] += spent() - began
+					took[k] += spent() - start
 				}
 			}
 			b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
@@ -277,7 +278,8 @@ func BenchmarkTake(b *testing.B) {
 	}
 }
 
-// TestStatusWarnsOfUnreachableResolver: status warns when no DNS server answers, and stops when one does.
+// TestStatusWarnsOfUnreachableResolver checks that the status shows a warning while no DNS server responds, and clears
+// it when one does.
 func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 	t.Parallel()
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -292,7 +294,7 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	d := agenttest.New(t, agenttest.Resolver(r), lists(t, listed{func(string) string { return "" }}, "bl.example.net"))
+	d := agenttest.New(t, agenttest.Resolver(r), listsOption(t, fakeDNSBL{func(string) string { return "" }}, "bl.example.net"))
 	warns := func() bool {
 		var s control.Status
 		warnings := map[string]string{}
@@ -300,17 +302,17 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 		return strings.Contains(warnings["resolvers"], "no DNS server answers")
 	}
 	if warns() {
-		t.Error("warned before anything was asked")
+		t.Error("warning before the first query")
 	}
 	for i := 0; !r.Deaf(); i++ {
 		_, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {
-		t.Error("warned after a moment")
+		t.Error("warning before the delay has passed")
 	}
-	passed.Store(int64(pipeline.DeafLong))
+	passed.Store(int64(pipeline.UnreachableWarnDelay))
 	if !warns() {
-		t.Error("no warning")
+		t.Error("no warning after the delay")
 	}
 	go func() {
 		_ = dns.ActivateAndServe(nil, c, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
@@ -319,6 +321,6 @@ func TestStatusWarnsOfUnreachableResolver(t *testing.T) {
 		_, _ = r.Lookup(t.Context(), fmt.Sprintf("m%d.example.org.", i), dns.TypeA)
 	}
 	if warns() {
-		t.Error("the warning stays")
+		t.Error("the warning remains after the server has responded")
 	}
 }

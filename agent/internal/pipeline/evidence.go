@@ -10,9 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/policy"
 )
 
-// This file converts the evidence for a block to its form in the API.
+// This file retrieves the evidence for blocks in its API representation.
 
-// Reasons adds to automatic blocks the rules that led to them.
+// FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
 func (p *Pipeline) Reasons(rows []control.Listed) {
 	for i := range rows {
 		e := &rows[i]
@@ -21,13 +21,13 @@ func (p *Pipeline) Reasons(rows []control.Listed) {
 		}
 		if g := p.Grounds(&e.Entry, e.Prefix.Addr()); g != nil {
 			e.Reason = g.Reason
-		} else if ev := p.EvidenceFor(&e.Entry); ev != nil { // 0.2.0 made the block
+		} else if ev := p.EvidenceFor(&e.Entry); ev != nil { // the block was made by release 0.2.0
 			e.Reason = ev.Reason
 		}
 	}
 }
 
-// EvidenceFor returns the evidence for a block that the score of this node made, or nil.
+// EvidenceForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
 func (p *Pipeline) EvidenceFor(e *block.Entry) *control.Evidence {
 	if !e.Automatic() || e.Origin != p.o.Node || e.Local || e.List != 0 {
 		return nil
@@ -42,12 +42,13 @@ func (p *Pipeline) StoredEvidence(prefix netip.Prefix) *control.Evidence {
 	}
 	e := new(control.Evidence)
 	if json.Unmarshal(b, e) != nil {
-		return nil // the file was edited; the entry itself still explains the block
+		return nil // the record is corrupt, but the block entry still holds a summary
 	}
 	return e
 }
 
-// EvidenceAbout returns what led to the block of a source, or what is known of it now.
+// EvidenceForAddr returns the stored evidence for the block of a source if there is any, and otherwise its current
+// evidence.
 func (p *Pipeline) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidence) {
 	source, now := p.o.Config.SourceOf(a), time.Now()
 	if blocked {
@@ -61,7 +62,7 @@ func (p *Pipeline) EvidenceAbout(a netip.Addr, blocked bool) (e *control.Evidenc
 	return e
 }
 
-// Grounds returns the evidence summary that travels with a block, or nil if it has none.
+// ExplainBlock returns the evidence summary that is replicated with a block, or nil if the entry has none.
 func (p *Pipeline) Grounds(e *block.Entry, a netip.Addr) *control.Grounds {
 	return policy.GroundsOf(e, a, p.o.Lists.engine, p.o.MTARejects)
 }

@@ -9,27 +9,27 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// FirstRetry is the time after which a failed reverse lookup is first repeated.
-var FirstRetry = unsureAfter[0]
+// FirstRetry is the delay before the first retry of a failed PTR lookup.
+var FirstRetry = retryDelays[0]
 
 // Pending returns the verdicts that wait for a reverse lookup.
-func (p *Pipeline) Pending() map[netip.Prefix]Held {
+func (p *Pipeline) Pending() map[netip.Prefix]PendingVerdict {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return maps.Clone(p.pending.held)
+	return maps.Clone(p.pending.verdicts)
 }
 
 // Retries returns the number of blocked sources whose reverse lookup will be repeated.
 func (p *Pipeline) Retries() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.pending.unsure)
+	return len(p.pending.retries)
 }
 
 // RetryLookups repeats the reverse lookups that are due at now.
 func (p *Pipeline) RetryLookups(ctx context.Context, now time.Time) {
-	for _, a := range p.pending.dueAgain(now) {
-		p.pending.askAgain(ctx, a)
+	for _, a := range p.pending.dueRetries(now) {
+		p.pending.retryLookup(ctx, a)
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// NewInstallation returns the limit on the blocks of a host whose knowledge begins at installed, or nil if it has ended. installed is zero
-// if it is not known.
+// NewInstallation returns the limits that apply to blocks on a host installed at the given time. It returns nil if the
+// initial period has ended, or if installed is zero because the time is unknown.
 func NewInstallation(installed, now time.Time) *control.NewInstallation {
 	until := installed.Add(score.NewInstallPeriod)
 	if installed.IsZero() || !now.Before(until) {
@@ -19,18 +19,19 @@ func NewInstallation(installed, now time.Time) *control.NewInstallation {
 	return &control.NewInstallation{ForSeconds: score.NewInstallFor.Seconds(), Until: until.UTC().Truncate(time.Second)}
 }
 
-// InstallTime reads from a state file when the agent's knowledge begins. It is zero if the file does not record that.
+// InstallTime reads from a state file the time at which the agent's history starts. It returns the zero time if the
+// file does not record it.
 func InstallTime(path string) (time.Time, error) {
 	r, err := store.OpenReader(path)
 	if err != nil {
 		return time.Time{}, err
 	}
 	defer r.Close()
-	b, err := r.Extra(beganKey)
-	return parseBegan(b), err
+	b, err := r.Extra(installTimeKey)
+	return parseInstallTime(b), err
 }
 
-func parseBegan(b []byte) time.Time {
+func parseInstallTime(b []byte) time.Time {
 	if len(b) != 8 {
 		return time.Time{}
 	}

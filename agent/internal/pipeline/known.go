@@ -6,8 +6,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// noteKnownLocked takes in an event that may make its source known. The scorer must have seen it.
-func (p *Pipeline) noteKnownLocked(e *maillog.Event, now time.Time) {
+// observeKnownLocked passes an event to the tracker of known senders. The scorer must have observed the event first.
+func (p *Pipeline) observeKnownLocked(e *maillog.Event, now time.Time) {
 	switch e.Kind {
 	case maillog.Delivered, maillog.AuthSuccess:
 		if !p.scorer.SpeaksFirst() {

@@ -19,7 +19,6 @@ func batchAt(at time.Time, messages ...string) *tail.Batch {
 	return b
 }
 
-// TestKnownSendersSurviveRestart: the log lines of some days make senders known, and a restarted agent knows them too.
 func TestKnownSendersSurviveRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)

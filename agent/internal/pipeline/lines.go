@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Run processes batches of lines until ctx ends. The watchdog sends on probe to check that the loop is running.
+// Run processes batches of lines until ctx is done. The watchdog sends on probe to check that the loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-chan struct{}) {
 	for {
 		select {
@@ -29,7 +29,7 @@ func (p *Pipeline) Run(ctx context.Context, lines <-chan tail.Batch, probe <-cha
 // linesPerLock is the number of lines that are processed before waiting requests can take the lock.
 const linesPerLock = 64
 
-// Process handles a batch of lines. The position in the log is saved in the same transaction as their results.
+// Process handles a batch of log lines. The log checkpoint is saved in the same transaction as their results.
 func (p *Pipeline) Process(b *tail.Batch) {
 	p.batchMu.Lock()
 	defer p.batchMu.Unlock()
@@ -44,8 +44,8 @@ func (p *Pipeline) Process(b *tail.Batch) {
 	defer p.mu.Unlock()
 	p.o.State.Mark(b.Input, b.Mark)
 	p.o.Inputs.Read(b, last)
-	if p.o.Lists.seen != nil {
-		p.o.Lists.seen.Flush()
+	if p.o.Lists.collector != nil {
+		p.o.Lists.collector.Flush()
 	}
 }
 
@@ -61,7 +61,7 @@ func (p *Pipeline) processChunk(b *tail.Batch, lines [][]byte, at Clock) (last t
 			last = e.Time
 			recognized++
 		} else if p.parser.Helps() {
-			recognized++ // no event, but the input is a log of this host's mail
+			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
 	p.o.SelfCheck.Lines(b.Input, len(lines), recognized)
@@ -79,7 +79,7 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 	p.countLocked(line, e, at.Now)
 	if !p.queryListsLocked(e, at.Now) {
 		if v, ok := p.scorer.Observe(e, at.Now); ok && !at.Stale(e.Time) {
-			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy, and blocks
+			p.EvaluateLocked(&v, e.Source, at.Now) // applies the policy and may block the source
 		}
 		p.trackSourceLocked(e, at.Now)
 		p.notifyEventLocked(e, at)
@@ -88,11 +88,11 @@ func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Eve
 	return true
 }
 
-// countLocked records an event before it is scored: in the counters, the self-check, the sample lines and the mail
-// server's DNSBL rejections.
+// countLocked records an event before it is scored. It updates the counters, the self-check, the sample lines and the
+// tracker of the MTA's DNSBL rejections.
 func (p *Pipeline) countLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.events[e.MTA][e.Kind] += uint64(e.Count)
-	p.unnamed.Note(e)
+	p.loginNames.Note(e)
 	p.o.SelfCheck.Session(e, now)
 	if p.o.Config.Weights[e.Kind] > 0 {
 		p.samples.Add(p.o.Config.SourceOf(e.Source), line)
@@ -100,9 +100,9 @@ func (p *Pipeline) countLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.o.MTARejects.Note(e, e.MTA == maillog.Postfix || e.MTA == maillog.OpenSMTPD, e.Time, now)
 }
 
-// trackSourceLocked passes a scored event to the known senders, the probations and the other nodes.
+// trackSourceLocked passes a scored event to the known senders, the probation tracker and the cluster.
 func (p *Pipeline) trackSourceLocked(e *maillog.Event, now time.Time) {
-	p.noteKnownLocked(e, now)
+	p.observeKnownLocked(e, now)
 	p.o.Probation.Event(e, p.o.Config.Weights[e.Kind] > 0, now)
 	if source, ok := p.o.Cluster.Share(e, p.scorer, now); ok {
 		p.applyRemoteLocked(source, now)
@@ -120,9 +120,9 @@ func (p *Pipeline) logNoticesLocked() {
 // parserKey is the state file key of the parser's open sessions and messages.
 const parserKey = "parser"
 
-// newParserLocked creates the parser, which continues with saved if that is not nil.
+// newParserLocked creates the parser, and restores its state from saved if that is not nil.
 func (p *Pipeline) newParserLocked(saved []byte) {
-	p.parser = maillog.New(p.parsing)
+	p.parser = maillog.New(p.parserOptions)
 	if saved != nil {
 		if err := p.parser.Restore(saved); err != nil {
 			p.o.Log.Warn("restore what the parser knew", "error", err)
@@ -130,14 +130,14 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 	}
 }
 
-// validTraps returns the spamtraps of cfg without our own domains, and warns about those.
+// validTraps returns the spamtraps of cfg without the local domains, and warns if it removed any.
 func (p *Pipeline) validTraps(cfg *config.Config) *maillog.Traps {
-	traps, ours, err := allowlist.SoundTraps(cfg)
+	traps, localDomains, err := allowlist.SoundTraps(cfg)
 	if err != nil {
 		p.o.Log.Info("Postfix did not tell its domains: traps are compared with own_domains only", "error", err)
 	}
-	if len(ours) > 0 {
-		p.o.Warnings.Warn("traps", allowlist.TrapWarning(ours), nil)
+	if len(localDomains) > 0 {
+		p.o.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
 	}
 	return traps
 }
@@ -149,7 +149,7 @@ func (p *Pipeline) SetTraps(cfg *config.Config) {
 	defer p.batchMu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parsing.Traps, p.parsing.Domains = traps, cfg.OwnDomains
+	p.parserOptions.Traps, p.parserOptions.Domains = traps, cfg.OwnDomains
 	p.newParserLocked(p.parser.Pending())
 }
 

@@ -8,7 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// TestPanicSkipsOnlyOneLine: a line that causes a panic is skipped and counted, and status shows it. The next line counts.
+// TestPanicSkipsOnlyOneLine checks that a line that causes a panic is skipped and counted, and that later lines are
+// still processed.
 func TestPanicSkipsOnlyOneLine(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)

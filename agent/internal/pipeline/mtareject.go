@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// OnMTAReject passes a source to the judge that the mail server refuses by a DNS list, if the list confirms it.
+// OnMTAReject applies the policy to a source that the MTA rejects because of a DNSBL, after the listing has been
+// confirmed.
 func (p *Pipeline) OnMTAReject(r mtareject.Refusal) {
 	defer p.o.Panics.Recover("DNS answer", nil)
 	now := time.Now()
@@ -24,7 +25,7 @@ func (p *Pipeline) OnMTAReject(r mtareject.Refusal) {
 	p.EvaluateLocked(&v, r.Source, now)
 }
 
-// MTARejectStatus adds the lists by which the mail server refuses.
+// MTARejectStatus adds the DNSBLs that the MTA uses for rejections to the status.
 func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string) {
 	if p.o.MTARejects == nil {
 		return

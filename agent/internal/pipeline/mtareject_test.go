@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
 
-// TestMTARejectBlockSurvivesRestart: a block on the word of a DNS list still counts when the agent has restarted and has asked nobody yet. With other
-// lists in the config it does not.
+// TestMTARejectBlockSurvivesRestart checks that a block for a DNSBL rejection still applies after a restart, before any
+// query is made. It no longer applies once the config stops using the MTA's lists.
 func TestMTARejectBlockSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
@@ -32,15 +32,16 @@ func TestMTARejectBlockSurvivesRestart(t *testing.T) {
 	d.Commit(t)
 	next := d.Restart(t)
 	if !next.Table.Decide(p, now).Drop {
-		t.Error("a restart lets it in")
+		t.Error("the block was lost in the restart")
 	}
 	next = d.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.FindLists = false }))
 	if next.Table.Decide(p, now).Drop {
-		t.Error("it is still blocked, although the config names its own lists")
+		t.Error("still blocked, although the MTA's lists are no longer used")
 	}
 }
 
-// TestWhyNamesDNSBLOfMTAReject: why and list name the list. The evidence for another block of the same source stays.
+// TestWhyNamesDNSBLOfMTAReject checks that `why` names the DNSBL, and that the evidence for another block of the same
+// source is kept.
 func TestWhyNamesDNSBLOfMTAReject(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)

@@ -15,20 +15,21 @@ type Observer interface {
 	// OnLine receives each log line that parser has just parsed. e is nil if the line is not an event. Lines of the
 	// backfill come from another goroutine than their events.
 	OnLine(parser *maillog.Parser, e *maillog.Event, at Clock)
-	// OnEvent receives each scored event, and returns sources that take part in distributed password guessing.
+	// OnEvent receives each scored event, and returns any sources that take part in a distributed brute-force attack.
 	OnEvent(e *maillog.Event, at Clock) []Guesser
-	// OnBlock receives each block that a verdict has led to.
+	// OnBlock is called for each block that results from a verdict.
 	OnBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time)
-	// OnExempt reports that the policy has rejected a verdict, at most once an hour for each source.
+	// OnExempt is called when the policy exempts a source from a block, at most once an hour per source.
 	OnExempt()
 	// OnReset receives prefixes whose scores were reset by an unblock.
 	OnReset(list []netip.Prefix)
-	// OnRemote receives the blocks and self-service unblocks of other nodes. It reports whether it has added an
+	// OnRemote receives the blocks and self-service delistings of peers. It reports whether the observer has added an
 	// allowlist rule that exempts the source from such a block on this host.
 	OnRemote(e *block.Entry) (exempt bool)
 }
 
-// A Clock tells an observer when a line is processed, and whether it is recent enough to act on.
+// A Clock gives an observer the time at which a line is processed, and lets it check whether the line is recent enough
+// to act on.
 type Clock struct {
 	Now      time.Time
 	Backfill bool // the line is from a rotated log that is read at the first start
@@ -39,7 +40,7 @@ type Clock struct {
 // Stale reports whether t is so long before the agent's first start that it must cause no block and no alert. It
 // compares ages, because the wall clock may have been wrong at the start, while Now.Sub(firstStart) is monotonic.
 func (c Clock) Stale(t time.Time) bool {
-	return c.Backfill || !c.firstStart.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStart)+ongoing
+	return c.Backfill || !c.firstStart.IsZero() && !t.IsZero() && c.Now.Sub(t) > c.Now.Sub(c.firstStart)+ongoingAttackWindow
 }
 
 func (p *Pipeline) clock(now time.Time) Clock {
@@ -49,11 +50,11 @@ func (p *Pipeline) clock(now time.Time) Clock {
 	return Clock{Now: now}
 }
 
-// A Guesser is a source that failed to log in to an account whose password is guessed from many addresses.
+// A BruteForcer is a source that failed to log in to an account under a distributed brute-force attack.
 type Guesser struct {
 	Addr    netip.Addr
-	Sources int       // how many addresses guess that password
-	Until   time.Time // the end of the block
+	Sources int       // number of addresses attacking the account
+	Until   time.Time // expiry of the block
 }
 
 // Subscribe adds an observer.
@@ -72,7 +73,7 @@ func (p *Pipeline) notify(observers []Observer, f func(Observer)) {
 	}
 }
 
-// notifyEventLocked passes an event to the observers, and blocks the password guessers that they find.
+// notifyEventLocked passes an event to the observers, and blocks the brute-force sources that they return.
 func (p *Pipeline) notifyEventLocked(e *maillog.Event, at Clock) {
 	var guessers []Guesser
 	p.notifyLocked(func(o Observer) { guessers = append(guessers, o.OnEvent(e, at)...) })

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestClockStaleAtFirstStart: at the first start, only what is older than the agent by ten minutes leads to no block, whenever the line is read.
+// TestClockStaleAtFirstStart checks that only events from more than ten minutes before the agent's first start are
+// stale, whenever they are read.
 func TestClockStaleAtFirstStart(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -17,6 +18,6 @@ func TestClockStaleAtFirstStart(t *testing.T) {
 		}
 	}
 	if at.Stale(time.Time{}) {
-		t.Error("a line without a time is old")
+		t.Error("a line without a timestamp counts as stale")
 	}
 }

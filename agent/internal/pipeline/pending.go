@@ -16,106 +16,108 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file is about verdicts that wait for the reverse names of their source, because the source may be allowed by domain. The
-// names are looked up when a source first appears, so a verdict seldom has to wait. If it does, log lines are processed in the
-// meantime. If the names cannot be found in time, the source is blocked, and its names are looked up again later. A log line
-// cannot bring that about, because a blocked source appears in no log.
+// This file delays verdicts until the PTR names of their source are known, because the source may match a domain on the
+// allowlist. The names are looked up when a source first appears, so a verdict rarely has to wait, and log processing
+// continues while it does. If the lookup times out, the source is blocked and the lookup is retried later. The retry
+// needs a timer, because a blocked source produces no more log lines.
 
 const (
-	namePatience = time.Second
-	MaxHeld      = 256    // verdicts that can wait at a time; others do not wait
-	maxUnsure    = 10_000 // blocked sources whose names are looked up again
-	unsureEvery  = 2 * time.Second
-	unsureAtOnce = 16
+	ptrLookupTimeout  = time.Second
+	MaxPending        = 256    // verdicts that can wait at once; further ones proceed immediately
+	maxRetrySources   = 10_000 // blocked sources whose PTR lookup awaits a retry
+	retryPollInterval = 2 * time.Second
+	maxRetriesPerTick = 16
 )
 
-// unsureAfter is how long to wait before each new lookup of names that could not be found.
-var unsureAfter = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Minute, time.Hour, 6 * time.Hour}
+// retryDelays holds the delay before each retry of a failed PTR lookup.
+var retryDelays = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Minute, time.Hour, 6 * time.Hour}
 
-// Held is a verdict that waits. It is stored, because the lines that led to it will not be read again.
-type Held struct {
+// A PendingVerdict is a verdict that waits for a PTR lookup. It is persisted, because the log lines that led to it will
+// not be read again.
+type PendingVerdict struct {
 	Verdict score.Verdict `json:"verdict"`
 	Source  netip.Addr    `json:"source"`
 }
 
-// pending holds the verdicts that wait for names, and blocked sources whose names must be looked up again. The pipeline's lock guards the fields below toAsk,
-// because a verdict must leave held in the same batch of the state file that has its block.
-type pending struct {
+// A lookupQueue holds the verdicts that wait for a PTR lookup, and the blocked sources whose lookup must be retried.
+// The pipeline's lock guards the fields after requests, because a verdict must be removed in the same state file
+// transaction that stores its block.
+type lookupQueue struct {
 	p        *Pipeline
 	names    *allowlist.Names
-	resolver *resolve.Resolver // if nil, no verdict waits
+	resolver *resolve.Resolver // if nil, verdicts never wait
 	log      *slog.Logger
-	toAsk    chan Held
+	requests chan PendingVerdict
 
-	held   map[netip.Prefix]Held // waiting verdicts, by the prefix that they would block
-	news   bool                  // held has changed since it was last stored
-	unsure map[netip.Addr]unsure // blocked sources whose names must be looked up again
+	verdicts map[netip.Prefix]PendingVerdict // waiting verdicts, by the prefix to block
+	dirty    bool                            // verdicts has unsaved changes
+	retries  map[netip.Addr]retryState       // blocked sources whose PTR lookup must be retried
 }
 
-func newPending(p *Pipeline) *pending {
-	n := &pending{
+func newLookupQueue(p *Pipeline) *lookupQueue {
+	q := &lookupQueue{
 		p: p, names: p.o.Names, resolver: p.o.Resolver, log: p.o.Log,
-		toAsk: make(chan Held, MaxHeld), held: map[netip.Prefix]Held{}, unsure: map[netip.Addr]unsure{},
+		requests: make(chan PendingVerdict, MaxPending), verdicts: map[netip.Prefix]PendingVerdict{}, retries: map[netip.Addr]retryState{},
 	}
-	p.o.State.Register(HeldKey, n.saveLocked)
-	return n
+	p.o.State.Register(PendingKey, q.saveLocked)
+	return q
 }
 
-type unsure struct {
-	next  time.Time
-	tries int
+type retryState struct {
+	nextAttempt time.Time
+	attempts    int
 }
 
-const HeldKey = "held"
+const PendingKey = "held"
 
-// learn passes the reverse names that a lookup has found to the senders.
-func (n *pending) learn(f *dnslist.Finding) {
-	if rule, news := n.names.Learn(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); news {
-		n.log.Debug("a source belongs to an allowed domain", "source", f.Source, "rule", rule)
+// learnNames passes the PTR names from a lookup to the DNS-based allowlist.
+func (q *lookupQueue) learnNames(f *dnslist.Finding) {
+	if rule, isNew := q.names.Learn(f.Source, &resolve.Names{State: f.RDNS, Verified: f.Names}); isNew {
+		q.log.Debug("a source belongs to an allowed domain", "source", f.Source, "rule", rule)
 	}
 }
 
-// waitLocked makes a verdict wait if the names of its source matter and are not known yet. settle continues with it. It returns
-// false if the verdict need not wait.
-func (n *pending) waitLocked(v *score.Verdict, source netip.Addr) bool {
-	if !n.names.ByName() || n.resolver == nil {
+// enqueueLocked reports whether a verdict must wait, which is the case if the allowlist needs the PTR names of its
+// source and they are not yet known. resolveVerdict later resumes the verdict.
+func (q *lookupQueue) enqueueLocked(v *score.Verdict, source netip.Addr) bool {
+	if !q.names.ByName() || q.resolver == nil {
 		return false
 	}
-	if _, ok := n.names.Allowed(source); ok {
+	if _, ok := q.names.Allowed(source); ok {
 		return false
 	}
-	// All addresses of a /64 are one source. Its names are those of the address that was seen first.
-	if f, ok := n.p.o.Lists.recent(source); ok && f.Source == source {
+	// All addresses of a /64 are one source, and the cached names belong to the address that was seen first.
+	if f, ok := q.p.o.Lists.recentFinding(source); ok && f.Source == source {
 		switch f.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
-			n.learn(&f) // the senders may not have it yet
+			q.learnNames(&f) // the allowlist may not have received this result yet
 			return false
 		}
 	}
-	if _, waits := n.held[v.Prefix]; waits {
+	if _, waits := q.verdicts[v.Prefix]; waits {
 		return true
 	}
-	h := Held{*v, source}
-	if len(n.held) < MaxHeld && !n.resolver.Deaf() {
+	h := PendingVerdict{*v, source}
+	if len(q.verdicts) < MaxPending && !q.resolver.Deaf() {
 		select {
-		case n.toAsk <- h:
-			n.held[v.Prefix], n.news = h, true
+		case q.requests <- h:
+			q.verdicts[v.Prefix], q.dirty = h, true
 			return true
 		default:
 		}
 	}
-	n.lookUpAgainLocked(source, 0, time.Now())
+	q.scheduleRetryLocked(source, 0, time.Now())
 	return false
 }
 
-// saveLocked returns the waiting verdicts for the state file, if they have changed.
-func (n *pending) saveLocked() ([]byte, bool) {
-	if !n.news {
+// saveLocked encodes the waiting verdicts for the state file. It returns false if they have not changed.
+func (q *lookupQueue) saveLocked() ([]byte, bool) {
+	if !q.dirty {
 		return nil, false
 	}
-	n.news = false
-	list := make([]Held, 0, len(n.held))
-	for _, h := range n.held {
+	q.dirty = false
+	list := make([]PendingVerdict, 0, len(q.verdicts))
+	for _, h := range q.verdicts {
 		list = append(list, h)
 	}
 	b, err := json.Marshal(list)
@@ -125,40 +127,40 @@ func (n *pending) saveLocked() ([]byte, bool) {
 	return b, true
 }
 
-// resume continues with the verdicts that waited when the agent was killed.
-func (n *pending) resume() {
-	var list []Held
-	saved := n.p.o.State.Saved(HeldKey)
+// resume evaluates the verdicts that were waiting when the previous agent process was killed.
+func (q *lookupQueue) resume() {
+	var list []PendingVerdict
+	saved := q.p.o.State.Saved(PendingKey)
 	if len(saved) > 0 {
 		if err := json.Unmarshal(saved, &list); err != nil {
-			n.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
+			q.log.Warn("verdicts that waited for a name cannot be read from the state file; the sources are watched on", "error", err)
 		}
 	}
 	now := time.Now()
-	n.p.mu.Lock()
-	defer n.p.mu.Unlock()
-	for i := range list[:min(len(list), MaxHeld)] {
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
+	for i := range list[:min(len(list), MaxPending)] {
 		h := &list[i]
 		if h.Source.IsValid() && h.Verdict.Prefix.IsValid() && h.Verdict.Source.IsValid() && h.Verdict.Cause != block.Manual && h.Verdict.Until.After(now) {
-			n.p.EvaluateLocked(&h.Verdict, h.Source, now)
+			q.p.EvaluateLocked(&h.Verdict, h.Source, now)
 		}
 	}
-	n.news = len(saved) > 0
+	q.dirty = len(saved) > 0
 }
 
-// run looks up the names that verdicts wait for, and names of blocked sources that could not be found in time.
-func (n *pending) run(ctx context.Context) {
+// run performs the PTR lookups for waiting verdicts, and retries failed lookups for blocked sources, until ctx is done.
+func (q *lookupQueue) run(ctx context.Context) {
 	var all sync.WaitGroup
-	again := time.NewTicker(unsureEvery)
-	defer again.Stop()
+	ticker := time.NewTicker(retryPollInterval)
+	defer ticker.Stop()
 	for {
 		select {
-		case h := <-n.toAsk:
-			all.Go(func() { n.settle(ctx, h) })
+		case h := <-q.requests:
+			all.Go(func() { q.resolveVerdict(ctx, h) })
 			continue
-		case <-again.C:
-			for _, a := range n.dueAgain(time.Now()) {
-				all.Go(func() { n.askAgain(ctx, a) })
+		case <-ticker.C:
+			for _, a := range q.dueRetries(time.Now()) {
+				all.Go(func() { q.retryLookup(ctx, a) })
 			}
 			continue
 		case <-ctx.Done():
@@ -166,104 +168,105 @@ func (n *pending) run(ctx context.Context) {
 		break
 	}
 	all.Wait()
-	for { // verdicts that still wait when the agent stops get their block now
+	for { // on shutdown, decide the remaining verdicts without waiting
 		select {
-		case h := <-n.toAsk:
-			n.settle(ctx, h)
+		case h := <-q.requests:
+			q.resolveVerdict(ctx, h)
 		default:
 			return
 		}
 	}
 }
 
-// settle waits a moment for the names of a source, and then continues with the verdict.
-func (n *pending) settle(ctx context.Context, h Held) {
-	ask, cancel := context.WithTimeout(ctx, namePatience)
-	names := n.resolver.FCrDNS(ask, h.Source)
+// resolveVerdict looks up the PTR names of a source with a short timeout, and then resumes its verdict.
+func (q *lookupQueue) resolveVerdict(ctx context.Context, h PendingVerdict) {
+	lookupCtx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
+	names := q.resolver.FCrDNS(lookupCtx, h.Source)
 	cancel()
-	n.names.Learn(h.Source, &names)
+	q.names.Learn(h.Source, &names)
 	now := time.Now()
-	n.p.mu.Lock()
-	defer n.p.mu.Unlock()
-	delete(n.held, h.Verdict.Prefix)
-	n.news = true
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
+	delete(q.verdicts, h.Verdict.Prefix)
+	q.dirty = true
 	c := policy.Case{Verdict: &h.Verdict, Source: h.Source, Now: now}
-	n.p.recordLocked(&c, n.p.policy.Resume(&c, policy.Asked))
+	q.p.recordOutcomeLocked(&c, q.p.policy.Resume(&c, policy.GateReverseDNS))
 	if names.State == resolve.StateTemporary {
-		n.lookUpAgainLocked(h.Source, 0, now)
+		q.scheduleRetryLocked(h.Source, 0, now)
 	}
 }
 
-// lookUpAgainLocked has the names of a source looked up again later.
-func (n *pending) lookUpAgainLocked(a netip.Addr, tries int, now time.Time) {
-	if _, known := n.unsure[a]; tries >= len(unsureAfter) || !known && len(n.unsure) >= maxUnsure {
-		delete(n.unsure, a)
+// scheduleRetryLocked schedules another PTR lookup for a source, unless its retries are used up or the queue is full.
+func (q *lookupQueue) scheduleRetryLocked(a netip.Addr, tries int, now time.Time) {
+	if _, known := q.retries[a]; tries >= len(retryDelays) || !known && len(q.retries) >= maxRetrySources {
+		delete(q.retries, a)
 		return
 	}
-	n.unsure[a] = unsure{now.Add(unsureAfter[tries]), tries}
+	q.retries[a] = retryState{now.Add(retryDelays[tries]), tries}
 }
 
-// dueAgain returns some sources whose names should be looked up again now.
-func (n *pending) dueAgain(now time.Time) (list []netip.Addr) {
-	n.p.mu.Lock()
-	defer n.p.mu.Unlock()
-	for a, u := range n.unsure {
-		if len(list) == unsureAtOnce {
+// dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried.
+func (q *lookupQueue) dueRetries(now time.Time) (list []netip.Addr) {
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
+	for a, u := range q.retries {
+		if len(list) == maxRetriesPerTick {
 			break
 		}
-		if now.Before(u.next) && u.next.Sub(now) <= unsureAfter[len(unsureAfter)-1] {
+		if now.Before(u.nextAttempt) && u.nextAttempt.Sub(now) <= retryDelays[len(retryDelays)-1] {
 			continue
 		}
-		if !n.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop {
-			delete(n.unsure, a)
+		if !q.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop {
+			delete(q.retries, a)
 			continue
 		}
 		list = append(list, a)
-		n.unsure[a] = unsure{now.Add(time.Minute), u.tries} // not again while the lookup runs
+		q.retries[a] = retryState{now.Add(time.Minute), u.attempts} // prevents a second lookup while this one runs
 	}
 	return list
 }
 
-func (n *pending) askAgain(ctx context.Context, a netip.Addr) {
-	ask, cancel := context.WithTimeout(ctx, 2*namePatience)
-	names := n.resolver.FCrDNS(ask, a)
+func (q *lookupQueue) retryLookup(ctx context.Context, a netip.Addr) {
+	lookupCtx, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
+	names := q.resolver.FCrDNS(lookupCtx, a)
 	cancel()
-	rule, news := n.names.Learn(a, &names)
+	rule, isNew := q.names.Learn(a, &names)
 	now := time.Now()
-	was := n.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
-	n.p.mu.Lock()
-	defer n.p.mu.Unlock()
+	was := q.p.o.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
 	if names.State == resolve.StateTemporary {
-		n.lookUpAgainLocked(a, n.unsure[a].tries+1, now)
+		q.scheduleRetryLocked(a, q.retries[a].attempts+1, now)
 		return
 	}
-	delete(n.unsure, a)
-	if news && was.Rule == block.RuleBlock {
-		n.log.Info("was blocked before its name could be found out: it is let in, an allowed sender", "source", a, "by", rule)
+	delete(q.retries, a)
+	if isNew && was.Rule == block.RuleBlock {
+		q.log.Info("was blocked before its name could be found out: it is let in, an allowed sender", "source", a, "by", rule)
 	}
 }
 
-// maxDoubted is how many blocked sources are looked up when somebody allows a domain, beginning with the newest. That takes two
-// minutes.
-const maxDoubted = 1000
+// maxRecheckedBlocks is the number of blocked sources, newest first, that are looked up when an operator adds a domain
+// to the allowlist. These lookups take two minutes.
+const maxRecheckedBlocks = 1000
 
-// lookUpBlocked has the names of blocked sources looked up, because somebody who allows a domain may do so for one of them.
-func (n *pending) lookUpBlocked(now time.Time) {
-	if !n.names.ByName() {
+// lookUpBlocked schedules PTR lookups for blocked sources, because an operator may have allowlisted a domain in order
+// to unblock one of them.
+func (q *lookupQueue) lookUpBlocked(now time.Time) {
+	if !q.names.ByName() {
 		return
 	}
-	blocks, _ := n.p.o.Table.List(block.Query{Limit: maxDoubted}, now)
-	n.p.mu.Lock()
-	defer n.p.mu.Unlock()
+	blocks, _ := q.p.o.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)
+	q.p.mu.Lock()
+	defer q.p.mu.Unlock()
 	for i := range blocks {
 		a := blocks[i].Prefix.Addr()
-		if _, known := n.unsure[a]; blocks[i].Prefix.IsSingleIP() && blocks[i].Automatic() && (known || len(n.unsure) < maxUnsure) {
-			n.unsure[a] = unsure{next: now}
+		if _, known := q.retries[a]; blocks[i].Prefix.IsSingleIP() && blocks[i].Automatic() && (known || len(q.retries) < maxRetrySources) {
+			q.retries[a] = retryState{nextAttempt: now}
 		}
 	}
 }
 
-// RunLookups performs the reverse DNS lookups for pending verdicts and blocked sources until ctx ends.
+// RunLookups performs the reverse DNS lookups for pending verdicts and blocked sources until ctx is done.
 func (p *Pipeline) RunLookups(ctx context.Context) { p.pending.run(ctx) }
 
 // LookUpBlocked schedules reverse DNS lookups for the newest blocks, after a domain was added to the allowlist.
@@ -273,5 +276,5 @@ func (p *Pipeline) LookUpBlocked(now time.Time) { p.pending.lookUpBlocked(now) }
 func (p *Pipeline) LookUpLater(a netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pending.lookUpAgainLocked(a, 0, time.Now())
+	p.pending.scheduleRetryLocked(a, 0, time.Now())
 }

@@ -18,9 +18,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// TestAllowByDomain: four hosts try 500 unknown recipients each. One has a confirmed name in an allowed domain. It is not
-// blocked, and `why` gives the reason. The others only claim such a name, or have none, and are blocked.
-func TestAllowByDomain(t *testing.T) {
+// TestAllowlistedDomainRequiresFCrDNS makes four hosts try 500 unknown recipients each. The one with a
+// forward-confirmed name in an allowlisted domain is not blocked, and `why` gives the reason. The others have an
+// unconfirmed name, another name or none, and are blocked.
+func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
@@ -38,7 +39,7 @@ func TestAllowByDomain(t *testing.T) {
 		agenttest.Eventually(t, a+" is blocked", func() bool { return d.Drops(a) })
 	}
 	p := netip.MustParsePrefix("198.18.0.1/32")
-	agenttest.Eventually(t, "the allowed one is known to the table", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
+	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool { return d.Table.Decide(p, time.Now()).Rule == "sender_allow" })
 	w, err := d.Server.Why(p)
 	if err != nil || w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by domain:yahoo.test") {
 		t.Errorf("%v %+v", err, w.Words)
@@ -47,7 +48,7 @@ func TestAllowByDomain(t *testing.T) {
 		t.Errorf("%+v", w.History)
 	}
 
-	// The allow survives a restart without any query.
+	// The allowlist match survives a restart without any DNS query.
 	stop()
 	d.Commit(t)
 	if rule, ok := d.Restart(t).Names.Allowed(p.Addr()); !ok || rule != "domain:yahoo.test" {
@@ -55,39 +56,38 @@ func TestAllowByDomain(t *testing.T) {
 	}
 }
 
-// TestVerdictWaitsForReverseLookup: while the DNS does not answer, lines are processed and the verdict waits, also in the state file. Then the
-// source is blocked and looked up again. When its name is known, it is let in.
+// TestVerdictWaitsForReverseLookup checks that a verdict waits, and is persisted, while DNS does not respond. After the
+// timeout the source is blocked and the lookup is retried. Once its name resolves, the source is unblocked.
 func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	t.Parallel()
 	n, r, ahead := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	rev := resolvetest.Reverse(t, "198.18.0.1")
 	n.Hush(rev)
-	d.GuessRecipients("198.18.0.1", 100) // no lookup runs yet, so reading would hang here if it waited for one
+	d.GuessRecipients("198.18.0.1", 100) // no lookups run yet, so this would hang if processing waited for one
 	if d.Drops("198.18.0.1") || len(d.Pipeline.Pending()) != 1 {
 		t.Fatal("the verdict does not wait")
 	}
 	d.Commit(t)
-	// The agent is killed. The next one continues with the verdict.
+	// Simulate a kill. The next agent must resume the verdict.
 	next := d.Restart(t)
 	if len(next.Pipeline.Pending()) != 1 || next.Pipeline.Pending()[netip.MustParsePrefix("198.18.0.1/32")].Verdict.Evidence.Score < 100 {
 		t.Fatalf("after a restart: %+v", next.Pipeline.Pending())
 	}
 	next.RunLookups(t)
-	agenttest.Eventually(t, "it is blocked in the end", func() bool { return next.Drops("198.18.0.1") })
-	agenttest.Eventually(t, "it is to be asked for again", func() bool { return next.Pipeline.Retries() == 1 })
+	agenttest.Eventually(t, "the source is blocked after the timeout", func() bool { return next.Drops("198.18.0.1") })
+	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.Pipeline.Retries() == 1 })
 
 	n.Set(rev, "PTR", "mta1.yahoo.test.")
 	n.Set("mta1.yahoo.test.", "A", "198.18.0.1")
-	ahead.Store(int64(time.Minute)) // the resolver no longer remembers the failure
+	ahead.Store(int64(time.Minute)) // expire the cached failure in the resolver
 	next.Pipeline.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
-	agenttest.Eventually(t, "it is let in", func() bool { return !next.Drops("198.18.0.1") })
+	agenttest.Eventually(t, "the source is unblocked", func() bool { return !next.Drops("198.18.0.1") })
 	if next.Pipeline.Retries() != 0 {
-		t.Error("it is asked for for ever")
+		t.Error("a retry is still scheduled after a successful lookup")
 	}
 }
 
-// TestVerdictDoesNotWaitForUnreachableResolver: while no server answers at all, verdicts do not wait for names.
 func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -99,34 +99,34 @@ func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 		n.Hush(name)
 	}
 	if r.Deaf() {
-		t.Error("deaf before anything was asked")
+		t.Error("the resolver is unreachable before the first query")
 	}
 	for _, name := range []string{"a.test.", "b.test.", "c.test."} {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		if _, err := r.Lookup(ctx, name, dns.TypeA); err == nil {
-			t.Error("an answer")
+			t.Error("the lookup succeeded, want a timeout")
 		}
 		cancel()
 	}
 	if !r.Deaf() {
-		t.Error("not deaf")
+		t.Error("the resolver is not marked unreachable")
 	}
 	d.GuessRecipients("198.18.0.1", 50)
 	if !d.Drops("198.18.0.1") || d.Pipeline.Retries() != 1 {
-		t.Error("it waits")
+		t.Error("want an immediate block and one scheduled retry")
 	}
 	if _, err := r.Lookup(t.Context(), "d.test.", dns.TypeA); err != nil || r.Deaf() {
-		t.Errorf("deaf after an answer: %v", err)
+		t.Errorf("the resolver is still unreachable after a response: %v", err)
 	}
 }
 
-// TestPendingVerdictsAreLimited: if there are many verdicts at once, they wait at the same time, and only a limited number waits.
+// TestPendingVerdictsAreLimited checks that many verdicts can wait concurrently, but no more than MaxPending.
 func TestPendingVerdictsAreLimited(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"))
 	var list []string
-	for i := range 2 * pipeline.MaxHeld {
+	for i := range 2 * pipeline.MaxPending {
 		a := fmt.Sprintf("198.%d.%d.1", 18+i/200, i%200)
 		n.Hush(resolvetest.Reverse(t, a))
 		list = append(list, a)
@@ -134,22 +134,23 @@ func TestPendingVerdictsAreLimited(t *testing.T) {
 	for _, a := range list {
 		d.GuessRecipients(a, 50)
 	}
-	if len(d.Pipeline.Pending()) != pipeline.MaxHeld || !d.Drops(list[len(list)-1]) {
-		t.Fatalf("%d wait", len(d.Pipeline.Pending()))
+	if len(d.Pipeline.Pending()) != pipeline.MaxPending || !d.Drops(list[len(list)-1]) {
+		t.Fatalf("%d verdicts are pending", len(d.Pipeline.Pending()))
 	}
 	stop := d.RunLookups(t)
-	stop() // an agent that stops leaves no waiting verdicts
+	stop() // stopping the agent decides all pending verdicts
 	for _, a := range list {
 		if !d.Drops(a) {
 			t.Fatalf("%s is not blocked", a)
 		}
 	}
 	if len(d.Pipeline.Pending()) != 0 {
-		t.Errorf("%d wait still", len(d.Pipeline.Pending()))
+		t.Errorf("%d verdicts are still pending", len(d.Pipeline.Pending()))
 	}
 }
 
-// TestAllowlistLookupAddsNoPoints: names that are looked up to spare a source never count against it.
+// TestAllowlistLookupAddsNoPoints checks that a PTR lookup made only for the allowlist never raises the score of a
+// source.
 func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
@@ -158,20 +159,21 @@ func TestAllowlistLookupAddsNoPoints(t *testing.T) {
 	for range 30 {
 		d.SMTPD("connect from unknown[198.18.0.9]")
 	}
-	agenttest.Eventually(t, "it is asked for", func() bool { s := d.Lists.Engine().Status(); return s.Done == 1 })
+	agenttest.Eventually(t, "the PTR lookup has finished", func() bool { s := d.Lists.Engine().Status(); return s.Done == 1 })
 	asked := n.Asked(resolvetest.Reverse(t, "198.18.0.9"))
 	if asked != 1 {
-		t.Errorf("asked %d times", asked)
+		t.Errorf("%d PTR queries, want 1", asked)
 	}
 	if acc, ok := d.Pipeline.Lookup(netip.MustParseAddr("198.18.0.9"), time.Now()); ok && acc.Evidence.Score > 0 {
 		t.Errorf("%+v", acc)
 	}
 }
 
-// FuzzHeld: with any waiting verdicts in the state file, the result is either a normal automatic block or none.
+// FuzzHeld checks that arbitrary pending verdicts in the state file result in either an ordinary automatic block or no
+// block.
 func FuzzHeld(f *testing.F) {
 	v := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Source: netip.MustParsePrefix("198.18.0.1/32"), Cause: block.Dictionary, Scope: block.ScopeMX, Since: time.Now(), Until: time.Now().Add(72 * time.Hour)}
-	b, err := json.Marshal([]pipeline.Held{{Verdict: v, Source: v.Prefix.Addr()}})
+	b, err := json.Marshal([]pipeline.PendingVerdict{{Verdict: v, Source: v.Prefix.Addr()}})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -185,14 +187,14 @@ func FuzzHeld(f *testing.F) {
 	f.Add([]byte(`[{},{"verdict":{"Prefix":"::/0","Source":"::/0","Until":"9999-12-31T23:59:59Z"},"source":"::1"}]`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := agenttest.New(t)
-		d.State.Put(pipeline.HeldKey, b)
+		d.State.Put(pipeline.PendingKey, b)
 		d.Commit(t)
 		d = d.Restart(t)
 		list, _ := d.Table.List(block.Query{All: true}, time.Now())
 		for _, e := range list {
 			p := e.Prefix
 			if e.Kind != block.Block || e.Cause == block.Manual || time.Until(e.Until) > 169*time.Hour || p.Bits() < map[bool]int{true: 24, false: 48}[p.Addr().Is4()] || p.Addr().IsLoopback() {
-				t.Fatalf("%q makes %+v", b, e.Entry)
+				t.Fatalf("%q resulted in the entry %+v", b, e.Entry)
 			}
 		}
 	})

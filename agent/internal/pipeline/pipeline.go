@@ -49,13 +49,13 @@ type Options struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	State    *store.Writer
-	Loaded   *Loaded // the result of Load
+	Loaded   *Loaded // state that Load read from the state file
 
 	Inputs     *inputs.Logs
 	Known      *known.Sources
 	Lists      *DNSLists
 	MTARejects *mtareject.Tracker // nil if dns.lists is set
-	Resolver   *resolve.Resolver  // if nil, no verdict waits for a lookup
+	Resolver   *resolve.Resolver  // if nil, verdicts never wait for a PTR lookup
 	Names      *allowlist.Names
 	Registry   *allowlist.Registry
 	Table      *block.Table
@@ -65,40 +65,40 @@ type Options struct {
 	Cluster    *cluster.Cluster
 
 	OnLines      func() // called for each batch of lines
-	RulesChanged func() // asks for a refresh of the allowlist
+	RulesChanged func() // requests a refresh of the allowlist
 }
 
 // A Pipeline turns log lines into blocks. It is safe for concurrent use.
 type Pipeline struct {
 	o       Options
-	pending *pending
+	pending *lookupQueue
 
 	batchMu sync.Mutex // held while a batch of lines is processed, and while the state writer collects the results
 
-	mu          sync.Mutex // guards the fields below
-	parser      *maillog.Parser
-	parsing     maillog.Options // of parser
-	scorer      *score.Scorer
-	policy      *policy.Policy
-	observers   []Observer
-	samples     score.Samples
-	unnamed     inputs.LoginNames
-	began       []byte         // the value of beganKey that was saved last
-	own         []netip.Addr   // own addresses and gateways
-	cleared     []netip.Prefix // wide prefixes that other nodes unblocked, and whose scores must be reset
-	remoteAt    int64          // the second that remoteCount counts
-	remoteCount int
-	events      EventCounts
-	made        [block.Manual + 1]uint64 // blocks made, by cause
+	mu               sync.Mutex // guards the fields below
+	parser           *maillog.Parser
+	parserOptions    maillog.Options // options with which parser was created
+	scorer           *score.Scorer
+	policy           *policy.Policy
+	observers        []Observer
+	samples          score.Samples
+	loginNames       inputs.LoginNames
+	savedInstallTime []byte         // the last saved value of installTimeKey
+	ownAddrs         []netip.Addr   // this host's addresses and gateways
+	pendingResets    []netip.Prefix // wide prefixes unblocked by peers, awaiting a score reset
+	remoteSecond     int64          // the Unix second to which remoteCount applies
+	remoteCount      int
+	events           EventCounts
+	blockCounts      [block.Manual + 1]uint64 // number of blocks made, by cause
 }
 
 // New returns a Pipeline that continues with the loaded state. The inputs must be open.
 func New(o Options) *Pipeline {
-	p := &Pipeline{o: o, scorer: o.Loaded.scorer, began: o.Loaded.began}
-	p.pending = newPending(p)
+	p := &Pipeline{o: o, scorer: o.Loaded.scorer, savedInstallTime: o.Loaded.savedInstallTime}
+	p.pending = newLookupQueue(p)
 	p.policy = p.newPolicy()
 	// All inputs share one parser, because a login or a rejection may appear in several logs and must count once.
-	p.parsing = maillog.Options{
+	p.parserOptions = maillog.Options{
 		Seed: o.State.Seed(), Several: o.Inputs.Several(), Formats: o.Config.Formats, Traps: p.validTraps(o.Config),
 		Recipients: true, Outgoing: true, Domains: o.Config.OwnDomains, Reporter: o.Config.Report.From,
 	}
@@ -106,8 +106,8 @@ func New(o Options) *Pipeline {
 	return p
 }
 
-// Resume continues the work that the previous agent left: probations, and verdicts that waited for a lookup. Call it
-// once, after the observers have subscribed.
+// Resume continues the probations and pending verdicts of the previous agent process. Call it once, after the observers
+// have subscribed.
 func (p *Pipeline) Resume() {
 	p.resumeProbations()
 	p.pending.resume()
@@ -120,10 +120,10 @@ func (p *Pipeline) WithScores(f func(*score.Scorer)) {
 	f(p.scorer)
 }
 
-// SetOwn sets the addresses and gateways of this host, and the addresses of our other MX hosts.
+// SetOwn sets the addresses and gateways of this host, and the addresses of the MX hosts of the local domains.
 func (p *Pipeline) SetOwn(own, mxs []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.own = own
+	p.ownAddrs = own
 	p.scorer.SetOwnMX(mxs)
 }

@@ -13,17 +13,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file passes verdicts to the judge, and records the results.
+// This file passes verdicts to the policy and records the outcomes.
 
 // newPolicy creates the policy of the live agent. Its gates are called with p.mu held.
 func (p *Pipeline) newPolicy() *policy.Policy {
 	known := func(a netip.Addr, now time.Time) bool { return p.o.Known.Of(a, p.o.Table.Steady(now)).Known() }
-	return &policy.Policy{Table: p.o.Table, Score: p.scorer, Hits: p.hits, Known: known, Gates: policy.Gates(
-		p.o.Lists.gate,
-		policy.SpareNeighbours(p.holdsOwnLocked, p.o.Config.SourceOf),
+	return &policy.Policy{Table: p.o.Table, Score: p.scorer, Hits: p.countScoredEvents, Known: known, Gates: policy.Gates(
+		p.o.Lists.checkVerdict,
+		policy.SpareNeighbours(p.containsOwnAddrLocked, p.o.Config.SourceOf),
 		policy.SpareOthers(p.scorer),
-		func(c *policy.Case) policy.Answer {
-			return policy.Answer{Wait: p.pending.waitLocked(c.Verdict, c.Source)}
+		func(c *policy.Case) policy.Result {
+			return policy.Result{Wait: p.pending.enqueueLocked(c.Verdict, c.Source)}
 		},
 		policy.SpareNames(p.o.Names.Allowed),
 	)}
@@ -33,79 +33,80 @@ func (p *Pipeline) newPolicy() *policy.Policy {
 // it only from a function that they passed to WithScores.
 func (p *Pipeline) EvaluateLocked(v *score.Verdict, source netip.Addr, now time.Time) {
 	c := policy.Case{Verdict: v, Source: source, Now: now}
-	p.recordLocked(&c, p.policy.Enter(&c))
+	p.recordOutcomeLocked(&c, p.policy.Enter(&c))
 }
 
-// recordLocked logs and stores the result of a case.
-func (p *Pipeline) recordLocked(c *policy.Case, o policy.Outcome) {
+// recordOutcomeLocked logs and stores the outcome of evaluating a verdict.
+func (p *Pipeline) recordOutcomeLocked(c *policy.Case, o policy.Outcome) {
 	v, now := c.Verdict, c.Now
 	switch {
 	case o.Wait:
 	case o.Gate != "":
-		p.sparedLocked(c, &o)
+		p.recordExemptionLocked(c, &o)
 	case o.Err != nil:
 		if p.o.Warnings.Due("apply", time.Minute, now) {
 			p.o.Log.Error("a source could not be blocked", "prefix", v.Prefix, "cause", v.Cause, "error", o.Err)
 		}
-	case o.Result.Entry.Cause == block.Manual: // a person has blocked it already
+	case o.Result.Entry.Cause == block.Manual: // an operator has already blocked the source
 	default:
-		p.blockedLocked(v, &o.Result, now)
+		p.recordBlockLocked(v, &o.Result, now)
 		res, source := o.Result, c.Source
 		p.notifyLocked(func(obs Observer) { obs.OnBlock(v, source, &res, now) })
 	}
 }
 
-// sparedLocked logs once an hour that a gate spared a source.
-func (p *Pipeline) sparedLocked(c *policy.Case, o *policy.Outcome) {
+// recordExemptionLocked records that a gate exempted a source. It logs this at most once an hour per source.
+func (p *Pipeline) recordExemptionLocked(c *policy.Case, o *policy.Outcome) {
 	v := c.Verdict
-	if o.Gate == policy.Names {
+	if o.Gate == policy.GateNames {
 		p.o.Registry.Used(o.Spared, v.Prefix, c.Now)
-	} else if o.Gate == policy.Never {
+	} else if o.Gate == policy.GateNever {
 		p.o.Registry.Count(v.Prefix, c.Now)
 	}
 	if !p.o.Warnings.Due("source spared "+v.Prefix.String(), time.Hour, c.Now) {
 		return
 	}
 	p.notifyLocked(Observer.OnExempt)
-	words := v.Evidence.Words()
-	p.o.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.Spared, "cause", v.Cause, "evidence", words)
+	description := v.Evidence.Words()
+	p.o.Log.Info("not blocked", "prefix", v.Prefix, "gate", o.Gate, "because", o.Spared, "cause", v.Cause, "evidence", description)
 	by := o.Gate + " (" + o.Spared + ")"
-	if o.Gate == policy.Names {
+	if o.Gate == policy.GateNames {
 		by = "allowed by " + o.Spared
 	}
-	p.o.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, words, by)})
+	p.o.State.Audit(store.Audit{Time: c.Now.UTC(), Who: "agent", Action: "spare", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s; %s", v.Cause, description, by)})
 }
 
-// blockedLocked records a new block: in the state file, in the log, for the other nodes, and for the open sessions that it
-// ends.
-func (p *Pipeline) blockedLocked(v *score.Verdict, res *block.Result, now time.Time) {
+// recordBlockLocked stores and logs a new block, replicates it to the peers, and has the source's open connections
+// closed.
+func (p *Pipeline) recordBlockLocked(v *score.Verdict, res *block.Result, now time.Time) {
 	if res.Unenforced != "" && p.o.Warnings.Due("unenforced", time.Minute, now) {
 		p.o.Log.Error("the kernel did not take a block", "prefix", v.Prefix, "error", res.Unenforced)
 	}
-	words := v.Evidence.Words()
+	description := v.Evidence.Words()
 	ev := policy.Evidence(v.Prefix, &v.Evidence, p.samples.Get(p.o.Config.SourceOf(v.Source.Addr())))
-	if b, err := json.Marshal(ev); err == nil && v.List == 0 { // a list alone says it all, and another block may stand on the evidence there
+	// A block based only on a DNSBL needs no stored evidence, and must not overwrite that of another block.
+	if b, err := json.Marshal(ev); err == nil && v.List == 0 {
 		p.o.State.PutEvidence(v.Prefix, b)
 	}
-	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, words)})
+	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "block", Prefix: v.Prefix, Detail: fmt.Sprintf("%s: %s", v.Cause, description)})
 	if !res.Already {
-		p.made[v.Cause]++
+		p.blockCounts[v.Cause]++
 	}
-	p.o.Warnings.LogBlock(res.Entry, words, ev.Reason, now)
+	p.o.Warnings.LogBlock(res.Entry, description, ev.Reason, now)
 	p.o.State.ScheduleCommit()
 	p.o.Ports.Blocked(v.Prefix)
 	p.o.Probation.Consider(&res.Entry, now)
 	p.o.Cluster.PublishSoon()
-	p.o.Registry.Count(v.Prefix, now) // an allow may let the source pass all the same
+	p.o.Registry.Count(v.Prefix, now) // an allowlist entry may override the block
 }
 
-// holdsOwnLocked reports whether a prefix contains an own address or a gateway.
-func (p *Pipeline) holdsOwnLocked(prefix netip.Prefix) bool {
-	return slices.ContainsFunc(p.own, prefix.Contains)
+// containsOwnAddrLocked reports whether a prefix contains an address or a gateway of this host.
+func (p *Pipeline) containsOwnAddrLocked(prefix netip.Prefix) bool {
+	return slices.ContainsFunc(p.ownAddrs, prefix.Contains)
 }
 
-// hits counts the events that add points.
-func (p *Pipeline) hits(c *score.Counts) (n uint32) {
+// countScoredEvents returns the number of events in c whose kind has a positive weight.
+func (p *Pipeline) countScoredEvents(c *score.Counts) (n uint32) {
 	for k, x := range c {
 		if p.o.Config.Weights[k] > 0 {
 			n += x
@@ -114,7 +115,7 @@ func (p *Pipeline) hits(c *score.Counts) (n uint32) {
 	return n
 }
 
-// resetLocked forgets what speaks against all sources in some prefixes, as an unblock needs it.
+// resetLocked clears the offences of all sources in the given prefixes after an unblock, and notifies the observers.
 func (p *Pipeline) resetLocked(list []netip.Prefix) {
 	p.scorer.ResetMany(list)
 	whole := make([]netip.Prefix, len(list))
@@ -126,7 +127,7 @@ func (p *Pipeline) resetLocked(list []netip.Prefix) {
 	p.notifyLocked(func(o Observer) { o.OnReset(whole) })
 }
 
-// Reset resets the scores in prefixes that an operator has unblocked, and records that for the state file.
+// Reset resets the scores in prefixes that an operator has unblocked, and records the reset in the state file.
 func (p *Pipeline) Reset(list []netip.Prefix) {
 	if len(list) == 0 {
 		return

@@ -9,8 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// ByGoodMail is what the history says of a block that good mail has ended.
-const ByGoodMail = "a known sender, whose mail was accepted on parole"
+// ProbationPassedReason is the reason recorded when accepted mail during probation ends a block.
+const ProbationPassedReason = "a known sender, whose mail was accepted on parole"
 
 // EndProbationLocked ends the block of a known sender, on all nodes. The source keeps half of its score and can be
 // blocked again at once. It is the Prove callback of package probation, which runs while an event is processed.
@@ -19,16 +19,16 @@ func (p *Pipeline) EndProbationLocked(source netip.Prefix, now time.Time) {
 	if x.By == nil {
 		return
 	}
-	r, err := p.o.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Hits: 1, Until: now, Reason: ByGoodMail}, now)
+	r, err := p.o.Table.Apply(block.Entry{Prefix: source, Kind: block.Clear, Cause: x.By.Cause, Hits: 1, Until: now, Reason: ProbationPassedReason}, now)
 	if err != nil {
 		p.o.Log.Warn("a known sender has proven himself, and stays blocked", "source", source, "error", err)
 		return
 	}
 	p.scorer.Halve(source, now)
-	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ByGoodMail})
+	p.o.State.Audit(store.Audit{Time: now.UTC(), Who: "agent", Action: "unblock", Prefix: source, Detail: ProbationPassedReason})
 	p.o.State.WriteFirst(r.Entry)
 	p.o.Cluster.PublishSoon()
-	p.o.Log.Info("unblocked", "prefix", source, "because", ByGoodMail)
+	p.o.Log.Info("unblocked", "prefix", source, "because", ProbationPassedReason)
 }
 
 // resumeProbations offers all blocks of the table to the probation tracker.
@@ -47,7 +47,7 @@ func (p *Pipeline) resumeProbations() {
 	}
 }
 
-// ProbationBlock returns the entry that blocks source, and reports whether a probation on this host may end it.
+// ProbationBlock returns the entry that blocks source, and reports whether a probation on this host may end that block.
 func (p *Pipeline) ProbationBlock(source netip.Prefix, now time.Time) (*block.Entry, bool) {
 	x := p.o.Table.Decide(source, now)
 	if !x.Drop || x.By == nil || p.o.Table.OverlapsManual(source, now) {

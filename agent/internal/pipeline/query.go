@@ -15,7 +15,7 @@ import (
 // EventCounts holds the number of events by mail server and kind.
 type EventCounts [maillog.NumMTAs][maillog.NumKinds]uint64
 
-// Events returns the number of events since the start.
+// Events returns the number of events since the agent started.
 func (p *Pipeline) Events() EventCounts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -32,11 +32,11 @@ func (c EventCounts) Total() (n uint64) {
 	return n
 }
 
-// BlocksMade returns the number of automatic blocks since the start.
+// BlocksMade returns the number of automatic blocks since the agent started.
 func (p *Pipeline) BlocksMade() (n uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, k := range p.made {
+	for _, k := range p.blockCounts {
 		n += k
 	}
 	return n
@@ -56,7 +56,7 @@ func (p *Pipeline) SampleLines(a netip.Addr) []string {
 	return p.samples.Get(p.o.Config.SourceOf(a))
 }
 
-// Installed returns the time at which the scorer's knowledge begins, or the zero time if that is unknown.
+// InstallTime returns the time at which the scorer's history starts, or the zero time if that is unknown.
 func (p *Pipeline) Installed() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -92,17 +92,17 @@ func (p *Pipeline) Allowlisted(a netip.Addr) bool {
 func (p *Pipeline) OwnAddrs() []netip.Addr {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Clone(p.own)
+	return slices.Clone(p.ownAddrs)
 }
 
-// Status adds the counters, and the warnings of the parser and the scorer.
+// Status adds the event and block counters to s, and the warnings of the parser and the scorer to warnings.
 func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, n := range p.scorer.Notices(time.Now()) {
 		warnings["verdict "+n.Key] = n.Text
 	}
-	for i, text := range p.unnamed.Warnings() {
+	for i, text := range p.loginNames.Warnings() {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text
 	}
 	for _, name := range p.parser.Misfits() {
@@ -121,7 +121,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 			s.EventsByMTA[maillog.MTA(m).String()] = by
 		}
 	}
-	for c, n := range p.made {
+	for c, n := range p.blockCounts {
 		if n > 0 {
 			s.Made[block.Cause(c).String()] = n
 		}

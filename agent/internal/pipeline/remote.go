@@ -11,10 +11,11 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file takes in what other members of the cluster have decided, and tells them of the scores here what they ask.
+// This file applies the block entries and scores that peers replicate to this node, and answers their queries about
+// local scores.
 
-// SharedSourceRules returns never-block rules for sources that many people or much mail of this node depend on, so that blocks of other
-// nodes cannot stop them.
+// SharedSourceRules returns never-block rules for the sources on which many users or much of this node's mail depend,
+// so that blocks from peers do not affect them.
 func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	if p.o.Config.Cluster == nil {
 		return nil
@@ -31,10 +32,12 @@ func (p *Pipeline) SharedSourceRules() (list []block.Never) {
 	return list
 }
 
-// muchMail is how many accepted messages cannot be chance. The number of messages is halved every week.
-const muchMail = 20
+// minMuchMail is the number of accepted messages from which a source is rated replica.MuchMail, because that many
+// cannot be a coincidence. The message count halves every week.
+const minMuchMail = 20
 
-// AcceptedMail returns how much mail of a source this node has accepted lately. A source with offences here gets NoMail.
+// AcceptedMail rates how much mail this node has recently accepted from a source. A source with local offences is rated
+// NoMail.
 func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.Standing {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -42,27 +45,28 @@ func (p *Pipeline) AcceptedMail(prefix netip.Prefix) replica.Standing {
 	switch {
 	case !ok || a.Evidence.Accepted == 0 || a.Evidence.Score >= a.Evidence.Threshold/4:
 		return replica.NoMail
-	case a.Evidence.Accepted >= muchMail:
+	case a.Evidence.Accepted >= minMuchMail:
 		return replica.MuchMail
 	}
 	return replica.SomeMail
 }
 
-// SenderCount returns how many sources have sent accepted mail.
+// SenderCount returns the number of sources with credit for accepted mail.
 func (p *Pipeline) SenderCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.scorer.Senders()
 }
 
-// OnRemoteEntries handles entries of other nodes after they are in the table: log, audit trail, scores and open sessions.
+// OnRemoteEntries handles entries from peers after they were added to the block table. It updates the log, the audit
+// trail and the scores, and has open connections closed.
 func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 	now := time.Now()
 	suspended := p.o.Table.Suspended()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := now.Unix(); s != p.remoteAt {
-		p.remoteAt, p.remoteCount = s, 0
+	if s := now.Unix(); s != p.remoteSecond {
+		p.remoteSecond, p.remoteCount = s, 0
 	}
 	for i := range list {
 		e := &list[i]
@@ -72,7 +76,7 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 		switch e.Kind {
 		case block.Block:
 			if e.List != 0 && !p.o.Table.RefusesBy(e.List) {
-				continue // it does not count here
+				continue // the local MTA does not use this DNSBL, so the block does not apply
 			}
 			if p.notifyRemoteLocked(e) {
 				p.o.RulesChanged()
@@ -82,7 +86,7 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 			p.o.Probation.Consider(e, now)
 			p.o.Registry.Count(e.Prefix, now)
 		case block.Clear:
-			// Old evidence must not block again what a person has unblocked.
+			// Old evidence must not cause a new block of a source that was unblocked.
 			switch {
 			case e.OwnWish():
 				p.scorer.Halve(e.Prefix, now)
@@ -90,10 +94,10 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 					p.notifyRemoteLocked(e)
 				}
 			case p.o.Table.ClearedAt(e.Prefix) >= e.Stamp:
-				p.clearedLocked(e.Prefix)
+				p.scheduleResetLocked(e.Prefix)
 			}
 		case block.OriginClear:
-			if e.Target == p.o.Node { // at once, because the next offence would block it with the old evidence
+			if e.Target == p.o.Node { // reset immediately, or the next offence would block with the old evidence
 				p.resetAllLocked()
 			}
 		}
@@ -101,40 +105,40 @@ func (p *Pipeline) OnRemoteEntries(list []block.Entry) {
 			continue
 		}
 		if p.remoteCount++; p.remoteCount <= cluster.MaxLearned {
-			p.o.State.Audit(learnedAudit(e, now))
+			p.o.State.Audit(remoteAuditRecord(e, now))
 		}
 		if p.remoteCount <= cluster.MaxLearnedLines {
-			p.o.Log.Info("by another node", "node", e.Origin, "action", actionOf(e), "prefix", e.Prefix, "target", e.Target)
+			p.o.Log.Info("by another node", "node", e.Origin, "action", auditAction(e), "prefix", e.Prefix, "target", e.Target)
 		}
 	}
 }
 
-var everything4, everything6 = netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")
+var allIPv4, allIPv6 = netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")
 
-// maxCleared is how many prefixes can wait for resetCleared.
-const maxCleared = 10_000
+// maxPendingResets is the number of prefixes that can wait for FlushResets.
+const maxPendingResets = 10_000
 
-func (p *Pipeline) clearedLocked(prefix netip.Prefix) {
+func (p *Pipeline) scheduleResetLocked(prefix netip.Prefix) {
 	if q := p.o.Config.SourceOf(prefix.Addr()); prefix.Bits() >= q.Bits() {
 		p.resetLocked([]netip.Prefix{prefix})
-	} else if len(p.cleared) < maxCleared {
-		p.cleared = append(p.cleared, prefix)
+	} else if len(p.pendingResets) < maxPendingResets {
+		p.pendingResets = append(p.pendingResets, prefix)
 	} else {
-		p.cleared = []netip.Prefix{everything4, everything6}
+		p.pendingResets = []netip.Prefix{allIPv4, allIPv6}
 	}
 }
 
-// ResetCleared resets the scores in all prefixes that other nodes unblocked. It walks over the scores once for all of them.
+// FlushResets resets the scores in all wide prefixes that peers have unblocked, in a single scan of the score table.
 func (p *Pipeline) ResetCleared() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.cleared) > 0 {
-		p.resetLocked(p.cleared)
-		p.cleared = nil
+	if len(p.pendingResets) > 0 {
+		p.resetLocked(p.pendingResets)
+		p.pendingResets = nil
 	}
 }
 
-func actionOf(e *block.Entry) string {
+func auditAction(e *block.Entry) string {
 	switch e.Kind {
 	case block.Clear:
 		return "unblock"
@@ -144,15 +148,15 @@ func actionOf(e *block.Entry) string {
 	return e.Kind.String()
 }
 
-// ByOwnWish is what the audit trail says of a blocked sender who let himself in.
+// SelfServiceReason is the audit trail text for a block that was ended by self-service delisting.
 const ByOwnWish = "let in by his own wish"
 
-func learnedAudit(e *block.Entry, now time.Time) store.Audit {
-	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: actionOf(e), Prefix: e.Prefix}
+func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
+	a := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
 	switch {
 	case e.Target != "":
 		a.Detail = "all that host " + e.Target + " said"
-	case e.SelfService(): // releases up to 0.3.0 do not mark the others
+	case e.SelfService(): // releases up to 0.3.0 do not distinguish probation from self-service
 		a.Detail = ByOwnWish + ", or since his mail was accepted"
 	case e.OwnWish():
 		a.Detail = "its mail was accepted on probation, or a DNSBL no longer lists it"
@@ -160,7 +164,7 @@ func learnedAudit(e *block.Entry, now time.Time) store.Audit {
 	return a
 }
 
-// applyRemoteLocked judges a source with what the other members have told about it.
+// applyRemoteLocked evaluates a source using the scores that peers have reported for it.
 func (p *Pipeline) applyRemoteLocked(prefix netip.Prefix, now time.Time) {
 	bad, good := p.o.Cluster.Elsewhere(prefix)
 	if v, ok := p.scorer.Elsewhere(prefix.Addr(), bad, good, now); ok {
@@ -184,8 +188,8 @@ func (p *Pipeline) ResetAll() {
 }
 
 func (p *Pipeline) resetAllLocked() {
-	p.resetLocked([]netip.Prefix{everything4, everything6})
-	p.cleared = nil
+	p.resetLocked([]netip.Prefix{allIPv4, allIPv6})
+	p.pendingResets = nil
 }
 
 // notifyRemoteLocked passes an entry of another node to the observers, and reports whether one exempts its source.

@@ -19,14 +19,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Loaded is what Load has read from the state file.
+// Loaded holds the state that Load has read from the state file.
 type Loaded struct {
 	Known       *known.Sources
-	Checkpoints map[string][]byte // how far each log was read
+	Checkpoints map[string][]byte // read position of each log input
 
-	scorer     *score.Scorer
-	began      []byte
-	firstStart bool // see Backfill
+	scorer           *score.Scorer
+	savedInstallTime []byte
+	firstStart       bool // the agent has never run before; see Backfill
 }
 
 // LoadOptions holds the arguments of Load.
@@ -65,10 +65,10 @@ func Load(o LoadOptions) (*Loaded, error) {
 		return nil, err
 	}
 	now := time.Now()
-	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), began: o.State.Saved(beganKey)}
+	l := &Loaded{Known: known.New(o.State.Seed()), Checkpoints: checkpoints, scorer: newScorer(&o), savedInstallTime: o.State.Saved(installTimeKey)}
 	scores := loadScores(l.scorer, records, reject)
-	if len(l.began) == 8 {
-		l.scorer.Installed(parseBegan(l.began))
+	if len(l.savedInstallTime) == 8 {
+		l.scorer.Installed(parseInstallTime(l.savedInstallTime))
 	} else if entries+scores == 0 { // otherwise an older release wrote the state, and its first start is unknown
 		l.scorer.Installed(now)
 	}
@@ -96,7 +96,8 @@ func newScorer(o *LoadOptions) *score.Scorer {
 	return score.New(c)
 }
 
-// loadKnown restores the known senders. Earlier releases stored only the credit of each source, in its score.
+// loadKnown restores the known senders. If none are stored, it derives them from the credit in the scores, which is all
+// that earlier releases saved.
 func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
 	found, err := l.Known.Restore(state.Saved, now)
 	if !found {
@@ -105,20 +106,21 @@ func (l *Loaded) loadKnown(state *store.Writer, now time.Time) error {
 	return err
 }
 
-// beganKey has the time from which on the score knows something, in seconds since 1970 (8 bytes, little endian).
-const beganKey = "began"
+// installTimeKey is the state file key of the time at which the scorer's history starts, in Unix seconds (8 bytes,
+// little endian).
+const installTimeKey = "began"
 
-// scoreRecord is what the state file has about the score of a source.
+// A scoreRecord is one key-value pair of the scorer in the state file.
 type scoreRecord struct {
 	key, val []byte
-	old      bool // in the format of 0.1.0
+	legacy   bool // the record is in the format of 0.1.0
 }
 
-// loadScores fills the scorer, and returns how many records it took.
+// loadScores loads the records into the scorer, and returns the number that were valid.
 func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error)) (n int) {
 	for _, r := range records {
 		load := scorer.Load
-		if r.old {
+		if r.legacy {
 			load = scorer.LoadOld
 		}
 		if err := load(r.key, r.val); err != nil {
@@ -130,8 +132,8 @@ func loadScores(scorer *score.Scorer, records []scoreRecord, reject func(error))
 	return n
 }
 
-// changesLocked adds to a batch what has changed since the last batch.
-func (p *Pipeline) changesLocked(b *store.Batch) {
+// addChangesLocked adds all unsaved changes to a state file batch.
+func (p *Pipeline) addChangesLocked(b *store.Batch) {
 	b.Entries = append(b.Entries, p.o.Table.Drain()...)
 	b.Balances, b.Scores = map[string][]byte{}, map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
@@ -139,9 +141,9 @@ func (p *Pipeline) changesLocked(b *store.Batch) {
 	}
 	p.scorer.Changed(put(b.Balances), put(b.Scores))
 	if at := p.scorer.Began(); !at.IsZero() {
-		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.began) {
-			b.Put(beganKey, v)
-			p.began = v
+		if v := binary.LittleEndian.AppendUint64(nil, uint64(at.Unix())); !bytes.Equal(v, p.savedInstallTime) {
+			b.Put(installTimeKey, v)
+			p.savedInstallTime = v
 		}
 	}
 	now := p.o.Table.Steady(time.Now())
@@ -151,8 +153,8 @@ func (p *Pipeline) changesLocked(b *store.Batch) {
 	}
 }
 
-// liveWeights returns the weights for live log lines. Refusals because of a DNS list weigh 0, because only confirmed ones
-// count.
+// liveWeights returns the weights for live log lines. DNSBL rejections get the weight 0, because they count only after
+// the agent has confirmed them.
 func liveWeights(w [maillog.NumKinds]float64) [maillog.NumKinds]float64 {
 	w[maillog.DNSBLReject] = 0
 	return w
@@ -169,7 +171,7 @@ func (p *Pipeline) BetweenBatches(f func()) {
 func (p *Pipeline) WithChanges(f func(addChanges func(*store.Batch))) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	f(p.changesLocked)
+	f(p.addChangesLocked)
 }
 
 // Unsaved implements store.Source.

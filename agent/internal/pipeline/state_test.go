@@ -41,9 +41,9 @@ func openFixture(t *testing.T, path string) *agenttest.Agent {
 	return d
 }
 
-// TestStateOfRelease030 opens a state file that commit 3087e3ec wrote after it had read four days of a synthetic log and
-// run block, unblock and allow.
-func TestStateOfRelease030(t *testing.T) {
+// TestLoadsStateOfRelease030 opens a state file that commit 3087e3ec wrote after reading four days of a synthetic log
+// and running block, unblock and allow.
+func TestLoadsStateOfRelease030(t *testing.T) {
 	t.Parallel()
 	d := openFixture(t, "testdata/state-0.3.0.db.gz")
 	then := time.Date(2026, 12, 25, 20, 47, 30, 0, time.UTC)
@@ -58,7 +58,7 @@ func TestStateOfRelease030(t *testing.T) {
 		}
 	}
 
-	// A block keeps the points that it was made with, even if its rule has others now.
+	// A block keeps its original points, even if the points of its rule have changed since.
 	for a, want := range map[string]string{
 		"198.18.0.1":    "guesses recipients, 100 points: unknown-recipient 10x +100",
 		"2001:db8:5::9": "guesses recipients, 100 points: unknown-recipient 10x +100",
@@ -70,8 +70,8 @@ func TestStateOfRelease030(t *testing.T) {
 			t.Errorf("%s is not blocked", a)
 			continue
 		}
-		if g, err := score.ReadGrounds(x.By.Grounds); err != nil || g.Words() != want {
-			t.Errorf("%s: reason %q (%v), want %q", a, g.Words(), err, want)
+		if g, err := score.DecodeSummary(x.By.Grounds); err != nil || g.Describe() != want {
+			t.Errorf("%s: reason %q (%v), want %q", a, g.Describe(), err, want)
 		}
 	}
 
@@ -97,9 +97,9 @@ func TestStateOfRelease030(t *testing.T) {
 	}
 }
 
-// TestStateOfRelease010: the agent opens a state file of 0.1.0 without refusing a record, and uses its content.
-// testdata/state-0.1.0.db.gz was written by an agent of that release. It read a made-up log, and got one command of each kind.
-func TestStateOfRelease010(t *testing.T) {
+// TestLoadsStateOfRelease010 checks that the agent accepts and uses every record in a state file of release 0.1.0. An
+// agent of that release wrote the file after reading a synthetic log and running one command of each kind.
+func TestLoadsStateOfRelease010(t *testing.T) {
 	t.Parallel()
 	d := openFixture(t, "testdata/state-0.1.0.db.gz")
 	if at := d.Pipeline.Installed(); !at.IsZero() {
@@ -115,26 +115,26 @@ func TestStateOfRelease010(t *testing.T) {
 
 	account := func(a string) (acc struct {
 		accepted, unknown uint32
-		spared            string
+		exemption         string
 	}) {
 		x, ok := d.Pipeline.Lookup(netip.MustParseAddr(a), then)
 		if !ok {
 			t.Errorf("%s is not known", a)
 		}
-		acc.accepted, acc.unknown, acc.spared = x.Evidence.Accepted, x.Evidence.Counts[maillog.UnknownRecipient], x.Spared
+		acc.accepted, acc.unknown, acc.exemption = x.Evidence.Accepted, x.Evidence.Counts[maillog.UnknownRecipient], x.Spared
 		return acc
 	}
 	if a := account("192.0.2.10"); a.accepted != 4 {
 		t.Errorf("a known sender: %+v", a)
 	}
 	if a := account("198.18.1.1"); a.unknown != 4 {
-		t.Errorf("a suspect: %+v", a)
+		t.Errorf("source with offences: %+v", a)
 	}
-	if a := account("192.0.2.99"); a.spared == "" {
-		t.Errorf("a crowd: %+v", a)
+	if a := account("192.0.2.99"); a.exemption == "" {
+		t.Errorf("shared address: %+v", a)
 	}
 
-	// 0.1.0 did not store on how many days mail was accepted.
+	// Release 0.1.0 did not store the number of days with accepted mail.
 	for a, why := range map[string]string{"192.0.2.10": "mail accepted on 2 days", "198.18.1.1": ""} {
 		if got := d.Known.Of(netip.MustParseAddr(a), then).String(); got != why {
 			t.Errorf("%s is known: %q, want %q", a, got, why)
@@ -145,27 +145,28 @@ func TestStateOfRelease010(t *testing.T) {
 	var e maillog.Event
 	const line = "2026-12-18T06:10:27+00:00 mx1 postfix/qmgr[8]: 4F00000001: from=<s@example.net>, size=900, nrcpt=1 (queue active)"
 	if !d.Pipeline.Parse("file:/srv/mail.log", line, then, &e) || e.Kind != maillog.Delivered || e.Source != netip.MustParseAddr("192.0.2.10") {
-		t.Errorf("what the parser knew is lost: %+v", e)
+		t.Errorf("the parser's state is lost: %+v", e)
 	}
 }
 
-// TestInstallTimeSurvivesRestart: a new state file makes a new installation, and it stays that after a restart.
+// TestInstallTimeSurvivesRestart checks that a new state file sets the install time, and that a restart does not change
+// it.
 func TestInstallTimeSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
-	began := d.Pipeline.Installed()
-	if age := time.Since(began); age < 0 || age > time.Minute {
+	start := d.Pipeline.Installed()
+	if age := time.Since(start); age < 0 || age > time.Minute {
 		t.Fatalf("installed %v ago", age)
 	}
 	d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(0, 10), Mark: []byte("1")})
 	d.Commit(t)
-	if again := d.Restart(t).Pipeline.Installed(); !again.Equal(began) {
-		t.Errorf("installed %v, after the restart %v", began, again)
+	if again := d.Restart(t).Pipeline.Installed(); !again.Equal(start) {
+		t.Errorf("installed %v, after the restart %v", start, again)
 	}
 }
 
-// TestWrongClockExpiresNothing: an agent starts while the clock is a year ahead. That deletes no account and no known sender, also not from
-// the state file. If the clock stands for an hour, it is right, and they are too old.
+// TestWrongClockExpiresNothing checks that starting with the clock a year ahead deletes no account and no known sender,
+// in memory or in the state file. Once the new time has held for an hour, it is trusted and they expire.
 func TestWrongClockExpiresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := netip.MustParseAddr("198.18.0.1")
@@ -178,7 +179,7 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 			"qmgr[8]: 4F00000A01: from=<anna@example.org>, size=2000, nrcpt=1 (queue active)",
 			"smtp[9]: 4F00000A01: to=<friend@example.net>, relay=mx.example.net[198.51.100.3]:25, delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)",
 			"qmgr[8]: 4F00000A01: removed"))
-		look := func(d *agenttest.Agent) (accounts int, known, mail bool) {
+		inspect := func(d *agenttest.Agent) (accounts int, known, mail bool) {
 			now := d.Table.Steady(time.Now())
 			anna := control.Accounts{Accounts: []control.Account{{Login: "anna"}}}
 			d.Accounts.AddMail(&anna, now)
@@ -191,15 +192,15 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 		}
 		save(d)
 		time.Sleep(365 * 24 * time.Hour)
-		for range 2 { // the first one writes what it knows
+		for range 2 { // the second run checks what the first one has saved
 			d = d.Restart(t)
 			for range 30 {
 				time.Sleep(time.Minute / 2)
 				now := d.Table.Steady(time.Now())
 				d.Accounts.Tick(now)
 			}
-			if accounts, known, mail := look(d); accounts != 1 || !known || !mail {
-				t.Errorf("while the clock is wrong: %d accounts, known %v, habits %v", accounts, known, mail)
+			if accounts, known, mail := inspect(d); accounts != 1 || !known || !mail {
+				t.Errorf("while the clock is wrong: %d accounts, known %v, sending profile %v", accounts, known, mail)
 			}
 			save(d)
 		}
@@ -208,8 +209,8 @@ func TestWrongClockExpiresNothing(t *testing.T) {
 			now := d.Table.Steady(time.Now())
 			d.Accounts.Tick(now)
 		}
-		if accounts, known, mail := look(d); accounts != 0 || known || mail {
-			t.Errorf("a year later: %d accounts, known %v, habits %v", accounts, known, mail)
+		if accounts, known, mail := inspect(d); accounts != 0 || known || mail {
+			t.Errorf("a year later: %d accounts, known %v, sending profile %v", accounts, known, mail)
 		}
 	})
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestOwnMXIsNotBlocked: the MXs of our own domains pass on hundreds of guesses. They are not blocked, and `why` gives the reason. Their
-// addresses are still known after a restart, and if the DNS fails. The MX of another domain is blocked.
+// TestOwnMXIsNotBlocked checks that the MX hosts of local domains can relay a dictionary attack without being blocked,
+// and that `why` gives the reason. Their addresses survive a restart and a DNS failure. A host that is not such an MX
+// is blocked.
 func TestOwnMXIsNotBlocked(t *testing.T) {
 	n, r, ahead := resolvetest.Serve(t)
 	n.Set("example.org.", "MX", "10 mx2.example.org.")
@@ -25,19 +26,19 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	n.Set("nomail.example.org.", "A", "198.18.0.9")
 	n.Set("odd.example.org.", "MX", "0 odd.example.org.")
 	n.Set("odd.example.org.", "A", "127.0.0.1")
-	t.Setenv("PATH", t.TempDir()) // no Postfix here
+	t.Setenv("PATH", t.TempDir()) // hide postconf from the agent
 	own := []string{"example.org", "bare.example.org", "nomail.example.org", "odd.example.org", "gone.example.org"}
 	d := agenttest.New(t, agenttest.Resolver(r), agenttest.Allow("domain:yahoo.test"), agenttest.Config(func(c *config.Config) { c.OwnDomains = own }))
 	mxs := d.MXs
 	if !mxs.Refresh(t.Context()) {
-		t.Error("not all could be asked for")
+		t.Error("Refresh reported a failed lookup")
 	}
 	d.Rules.Refresh(t.Context(), false)
 	stop := d.RunLookups(t)
 	for _, a := range []string{"198.18.0.2", "198.18.0.3", "198.18.0.9"} {
 		d.GuessRecipients(a, 300)
 	}
-	agenttest.Eventually(t, "the stranger is blocked", func() bool { return d.Drops("198.18.0.9") })
+	agenttest.Eventually(t, "the host that is not an MX is blocked", func() bool { return d.Drops("198.18.0.9") })
 	stop()
 	for a, rule := range map[string]string{"198.18.0.2": "MX of example.org", "198.18.0.3": "MX of bare.example.org"} {
 		w, err := d.Server.Why(netip.PrefixFrom(netip.MustParseAddr(a), 32))
@@ -64,12 +65,12 @@ func TestOwnMXIsNotBlocked(t *testing.T) {
 	n.Set("bare.example.org.", "A", "198.18.0.4")
 	ahead.Store(int64(2 * time.Hour))
 	if mxs.Refresh(t.Context()) {
-		t.Error("a silent DNS is no answer")
+		t.Error("Refresh reported success although a lookup timed out")
 	}
 	if domains, got := mxs.Ours(); len(domains) != 2 || !slices.Contains(got, netip.MustParseAddr("198.18.0.2")) || !slices.Contains(got, netip.MustParseAddr("198.18.0.4")) {
 		t.Errorf("%v", got)
 	}
 	if d.Pipeline.Events()[maillog.Postfix][maillog.UnknownRecipient] != 900 {
-		t.Errorf("the test shows nothing: %v", d.Pipeline.Events())
+		t.Errorf("want 900 unknown-recipient events, got %v", d.Pipeline.Events())
 	}
 }

@@ -35,7 +35,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// fakeDNS answers from a list of records. Other names do not exist.
+// fakeDNS is a resolver that serves a fixed list of records and returns NXDOMAIN for all other names.
 type fakeDNS struct {
 	records []string
 	down    bool
@@ -60,7 +60,8 @@ func (f *fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (resolve.
 	return ans, nil
 }
 
-// A fixture has the components that this package depends on. Its PATH has no Postfix until postconf is called.
+// A fixture holds the components that this package depends on. Postfix appears to be missing until installPostconf is
+// called.
 type fixture struct {
 	t        *testing.T
 	dir      string
@@ -89,24 +90,24 @@ func (f *fixture) restart() {
 	f.open()
 }
 
-// postconf installs a shell script as postconf. $3 is the first parameter that is queried.
-func (f *fixture) postconf(script string) {
+// installPostconf installs a shell script as postconf. In the script, $3 is the first queried parameter.
+func (f *fixture) installPostconf(script string) {
 	must(f.t, os.WriteFile(filepath.Join(f.dir, "postconf"), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 }
 
-func (f *fixture) config(text string) *config.Config {
+func (f *fixture) parseConfig(text string) *config.Config {
 	cfg, err := config.Parse("mxshield.yaml", []byte(text))
 	must(f.t, err)
 	return cfg
 }
 
-func (f *fixture) registry() *Registry {
+func (f *fixture) newRegistry() *Registry {
 	r := NewRegistry("mx1", f.table, f.state, f.warnings)
 	r.Load()
 	return r
 }
 
-func (f *fixture) names(r *Registry, rules ...string) *Names {
+func (f *fixture) newNames(r *Registry, rules ...string) *Names {
 	var list []dnsallow.Sender
 	for _, rule := range rules {
 		list = append(list, dnsallow.Sender{Rule: rule})
@@ -114,9 +115,9 @@ func (f *fixture) names(r *Registry, rules ...string) *Names {
 	return NewNames(list, r, f.dns, f.state, func() {}, discard)
 }
 
-func (f *fixture) rules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
+func (f *fixture) newRules(cfg *config.Config, changed func(own, mxs []netip.Addr), others ...func() []block.Never) *Rules {
 	return New(Options{
-		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.names(f.registry()), Kick: wake.New(),
+		Config: cfg, Table: f.table, State: f.state, Warnings: f.warnings, Names: f.newNames(f.newRegistry()), Kick: wake.New(),
 		Others: others, Changed: changed,
 	})
 }
@@ -133,7 +134,7 @@ func (f *fixture) ruleFor(prefix string) string {
 	return ""
 }
 
-func describe(rules []block.Never) string {
+func formatRules(rules []block.Never) string {
 	var list []string
 	for _, n := range rules {
 		list = append(list, n.Prefix.String()+" "+n.Rule)
@@ -143,12 +144,12 @@ func describe(rules []block.Never) string {
 
 func TestRefreshPassesRulesToTable(t *testing.T) {
 	f := newFixture(t)
-	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24 32.0.0.0/4`)
-	cfg := f.config("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
+	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24 32.0.0.0/4`)
+	cfg := f.parseConfig("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
 	mx := netip.MustParseAddr("45.9.50.25")
 	var changes int
 	var gotMXs []netip.Addr
-	r := f.rules(cfg, func(_, mxs []netip.Addr) { changes, gotMXs = changes+1, mxs }, func() []block.Never {
+	r := f.newRules(cfg, func(_, mxs []netip.Addr) { changes, gotMXs = changes+1, mxs }, func() []block.Never {
 		rules, _ := RulesOfMXs(map[string][]netip.Addr{"example.org": {mx}})
 		return append(rules, block.Never{Prefix: cfg.Allow[0].Prefix, Rule: "duplicate"})
 	})
@@ -174,27 +175,27 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	r.Configure(nil)
 	r.Look(t.Context())
 	if got := f.ruleFor("45.9.20.0/24"); got != "duplicate" {
-		t.Errorf("rule %q after the allow left the config, want the next rule for the prefix", got)
+		t.Errorf("rule is %q after the entry was removed from the config, want the next rule for the prefix", got)
 	}
 }
 
 func TestMynetworksSurviveRestartAndPostconfFailure(t *testing.T) {
 	f := newFixture(t)
-	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24`)
-	f.rules(config.Default(), ignoreChange).Refresh(t.Context(), true)
+	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.30.0/24`)
+	f.newRules(config.Default(), ignoreChange).Refresh(t.Context(), true)
 
 	f.restart()
-	f.postconf("exit 1")
-	r := f.rules(config.Default(), ignoreChange)
+	f.installPostconf("exit 1")
+	r := f.newRules(config.Default(), ignoreChange)
 	r.Refresh(t.Context(), true)
 	if f.ruleFor("45.9.30.0/24") == "" || f.warnings.All()["mynetworks"] == "" {
-		t.Errorf("want the saved network and a warning, got %s; %v", describe(f.table.Never()), f.warnings.All())
+		t.Errorf("want the saved network and a warning, got %s; %v", formatRules(f.table.Never()), f.warnings.All())
 	}
 
-	f.postconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
+	f.installPostconf(`[ "$3" != mynetworks ] || echo 45.9.31.0/24`)
 	r.Look(t.Context())
 	if f.ruleFor("45.9.30.0/24") != "" || f.ruleFor("45.9.31.0/24") == "" || f.warnings.All()["mynetworks"] != "" {
-		t.Errorf("want only the new network and no warning, got %s; %v", describe(f.table.Never()), f.warnings.All())
+		t.Errorf("want only the new network and no warning, got %s; %v", formatRules(f.table.Never()), f.warnings.All())
 	}
 }
 
@@ -204,37 +205,37 @@ func TestOwnMXsKeepAddressesWhenDNSFails(t *testing.T) {
 		"mx.example.org. A 45.9.50.25", "mx.example.org. A 127.0.0.1",
 		"implicit.example. A 45.9.50.26", "null.example. MX 0 .", "null.example. A 45.9.50.27",
 	)
-	f.postconf("echo example.net")
+	f.installPostconf("echo example.net")
 	named := []string{"example.org", "implicit.example", "null.example", "missing.example"}
 	const want = "45.9.50.25/32 MX of example.net and 1 more; 45.9.50.26/32 MX of implicit.example"
 	changes := 0
 	o := NewOwnMXs(named, f.dns, f.state, func() { changes++ }, discard)
 	for range 2 {
-		if whole := o.Refresh(t.Context()); !whole || describe(o.Rules()) != want || changes != 1 {
-			t.Fatalf("complete: %v, %d changes, rules: %s", whole, changes, describe(o.Rules()))
+		if complete := o.Refresh(t.Context()); !complete || formatRules(o.Rules()) != want || changes != 1 {
+			t.Fatalf("complete: %v, %d changes, rules: %s", complete, changes, formatRules(o.Rules()))
 		}
 	}
 
 	f.restart()
 	f.dns.down = true
 	o = NewOwnMXs(named, f.dns, f.state, func() {}, discard)
-	if whole := o.Refresh(t.Context()); whole || describe(o.Rules()) != want {
-		t.Errorf("without DNS: complete: %v, rules: %s", whole, describe(o.Rules()))
+	if complete := o.Refresh(t.Context()); complete || formatRules(o.Rules()) != want {
+		t.Errorf("without DNS: complete: %v, rules: %s", complete, formatRules(o.Rules()))
 	}
 
 	f.dns.down = false
 	o.Configure(nil)
-	if o.Refresh(t.Context()); describe(o.Rules()) != "45.9.50.25/32 MX of example.net" {
-		t.Errorf("after the domains left the config: %s", describe(o.Rules()))
+	if o.Refresh(t.Context()); formatRules(o.Rules()) != "45.9.50.25/32 MX of example.net" {
+		t.Errorf("rules after the domains were removed from the config: %s", formatRules(o.Rules()))
 	}
 }
 
-func TestNamesResolveAndWarn(t *testing.T) {
+func TestDNSEntriesResolveAndWarnOnFailure(t *testing.T) {
 	f := newFixture(t, `example.org. TXT "v=spf1 ip4:45.9.60.0/24 -all"`)
-	n := f.names(f.registry(), "spf:example.org", "spf:missing.example")
+	n := f.newNames(f.newRegistry(), "spf:example.org", "spf:missing.example")
 	tasktest.Start(t, n.Run)
 	tasktest.Await(t, "both lookups", func() bool { return len(n.Rules()) > 0 && n.warning() != "" })
-	if got := describe(n.Rules()); got != "45.9.60.0/24 spf:example.org" {
+	if got := formatRules(n.Rules()); got != "45.9.60.0/24 spf:example.org" {
 		t.Errorf("rules: %s", got)
 	}
 	if w := n.warning(); !strings.Contains(w, "spf:missing.example") {
@@ -242,39 +243,39 @@ func TestNamesResolveAndWarn(t *testing.T) {
 	}
 }
 
-func TestManualNameSurvivesRestartAndExpires(t *testing.T) {
+func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	const rule = "domain:example.org"
 	f, now := newFixture(t), time.Now()
-	r := f.registry()
+	r := f.newRegistry()
 	r.Edit(rule, func(n *Note) {
 		n.By, n.Name = "root", &NameOrder{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
 	})
 	r.Keep(now, true)
 
 	f.restart()
-	r = f.registry()
-	n := f.names(r)
+	r = f.newRegistry()
+	n := f.newNames(r)
 	if k := n.Known(); len(k) != 1 || k[0].Rule != rule || k[0].By != "root" || k[0].Reason != "partner" {
 		t.Fatalf("after a restart: %+v", k)
 	}
 	later := now.Add(2 * time.Hour)
 	n.Follow(later)
 	if r.Tidy(n, later); len(n.Known()) != 0 || r.Len() != 1 {
-		t.Errorf("after the expiry: %+v, %d notes; want no rule, and the note kept", n.Known(), r.Len())
+		t.Errorf("after expiry: %+v, %d metadata records; want no rule and one record", n.Known(), r.Len())
 	}
-	r.Tidy(n, later.Add(endedNames))
+	r.Tidy(n, later.Add(expiredNameRetention))
 	r.Keep(now, true)
 
 	f.restart()
-	if got := f.registry().Len(); got != 0 {
-		t.Errorf("%d notes a week after the expiry", got)
+	if got := f.newRegistry().Len(); got != 0 {
+		t.Errorf("%d metadata records remain a week after expiry", got)
 	}
 }
 
 func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	f, now := newFixture(t), time.Now()
-	f.rules(f.config("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
-	r := f.registry()
+	f.newRules(f.parseConfig("allow: [45.9.20.0/24]\n"), ignoreChange).Refresh(t.Context(), false)
+	r := f.newRegistry()
 	for _, c := range []struct {
 		source string
 		after  time.Duration
@@ -283,7 +284,7 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 		{"45.9.20.1/32", 0, 1},
 		{"45.9.20.1/32", time.Minute, 1},
 		{"45.9.20.2/32", time.Minute, 2},
-		{"45.9.21.1/32", time.Minute, 2}, // not allowed
+		{"45.9.21.1/32", time.Minute, 2}, // not on the allowlist
 		{"45.9.20.1/32", 2 * time.Hour, 3},
 	} {
 		r.Count(netip.MustParsePrefix(c.source), now.Add(c.after))
@@ -293,8 +294,8 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	}
 }
 
-func TestDescribeNamesOnlyLocalAuthors(t *testing.T) {
-	r, p := newFixture(t).registry(), netip.MustParsePrefix("45.9.20.0/24")
+func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
+	r, p := newFixture(t).newRegistry(), netip.MustParsePrefix("45.9.20.0/24")
 	r.Edit(p.String(), func(n *Note) { n.By, n.Used = "root", 4 })
 	rows := make([]control.Listed, 2)
 	for i, origin := range []string{"mx1", "mx2"} {
@@ -306,17 +307,17 @@ func TestDescribeNamesOnlyLocalAuthors(t *testing.T) {
 	}
 }
 
-func TestOwnDomainIsNotATrap(t *testing.T) {
+func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f := newFixture(t)
-	f.postconf("echo example.org")
-	traps, ours, err := SoundTraps(f.config("traps: [example.org, unused.example, honeypot@example.org]\n"))
-	if err != nil || traps.Len() != 2 || !slices.Equal(ours, []string{"example.org"}) {
-		t.Errorf("%d traps, removed %v, error %v", traps.Len(), ours, err)
+	f.installPostconf("echo example.org")
+	traps, localDomains, err := SoundTraps(f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n"))
+	if err != nil || traps.Len() != 2 || !slices.Equal(localDomains, []string{"example.org"}) {
+		t.Errorf("%d traps, removed %v, error %v", traps.Len(), localDomains, err)
 	}
 }
 
-func TestRulesOfPeersSkipHostNames(t *testing.T) {
-	got := describe(RulesOfPeers(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
+func TestPeerRulesSkipHostNames(t *testing.T) {
+	got := formatRules(RulesOfPeers(&config.Cluster{Peers: []string{"45.9.70.2:7946", "mx3.example.org"}}))
 	if want := "45.9.70.2/32 cluster peer 45.9.70.2:7946"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

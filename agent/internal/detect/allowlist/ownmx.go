@@ -25,55 +25,55 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file finds the other MXs of our own domains, such as backup MXs and filters in front of us. They pass on what others
-// send to them. If one of them were blocked, everybody's mail that comes through it would be lost. The domains are those of
-// Postfix and of the config, and the DNS names their MXs. If the MXs of a domain cannot be looked up, the known ones stay.
+// This file finds the other MX hosts of the local domains, such as backup MXs and inbound filters. These hosts relay
+// mail for third parties, so blocking one would lose all mail that passes through it. The local domains come from
+// Postfix and from the config. If the MX lookup for a domain fails, its previous addresses are kept.
 
 const (
-	ownMXEvery  = time.Hour
-	ownMXAgain  = 5 * time.Minute // if some could not be looked up
-	ownMXAtOnce = 4               // lookups at a time
-	maxOwnMX    = 1000            // addresses
-	MaxHostsMX  = 10              // hosts of a domain
-	maxAddrsMX  = 16              // addresses of a domain
-	ownMXKey    = "own_mx"
-	ruleOwnMX   = "MX of "
+	ownMXRefreshInterval   = time.Hour
+	ownMXRetryInterval     = 5 * time.Minute // delay after a refresh in which a lookup failed
+	maxConcurrentMXLookups = 4               // concurrent DNS lookups
+	maxOwnMXAddrs          = 1000            // MX addresses across all domains
+	MaxHostsMX             = 10              // MX hosts per domain
+	maxAddrsPerDomain      = 16              // MX addresses per domain
+	ownMXKey               = "own_mx"
+	ownMXRulePrefix        = "MX of "
 )
 
-// OwnMXs keeps the addresses of our other MXs up to date.
+// OwnMXs tracks the addresses of the MX hosts of the local domains.
 type OwnMXs struct {
 	resolver Asker
-	keeper   *store.Writer
-	changed  func() // called when there are new rules
+	state    *store.Writer
+	onChange func() // called when the never-block rules change
 	log      *slog.Logger
 
-	now wake.Bell // signals that the config names other domains
+	refreshSignal wake.Bell // triggers a refresh after the configured domains change
 
-	mu      sync.Mutex              // guards the fields below
-	named   []string                // domains of the config
-	domains []string                // all domains, as of the last refresh
-	known   map[string][]netip.Addr // addresses by domain; the map is replaced, never changed
-	hosts   []string                // names of the MXs, as of the last refresh
+	mu            sync.Mutex              // guards the fields below
+	configured    []string                // domains listed in the config
+	domains       []string                // all local domains, as of the last refresh
+	addrsByDomain map[string][]netip.Addr // MX addresses by domain; replaced, never modified in place
+	hosts         []string                // MX host names, as of the last refresh
 }
 
-// NewOwnMXs begins with the addresses in the state file.
-func NewOwnMXs(named []string, r Asker, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
-	o := &OwnMXs{named: named, resolver: r, keeper: k, changed: changed, log: log, now: wake.New(), known: map[string][]netip.Addr{}}
+// NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
+func NewOwnMXs(configured []string, r Asker, k *store.Writer, changed func(), log *slog.Logger) *OwnMXs {
+	o := &OwnMXs{configured: configured, resolver: r, state: k, onChange: changed, log: log, refreshSignal: wake.New(), addrsByDomain: map[string][]netip.Addr{}}
 	if b := k.Saved(ownMXKey); len(b) > 0 {
-		if err := json.Unmarshal(b, &o.known); err != nil {
+		if err := json.Unmarshal(b, &o.addrsByDomain); err != nil {
 			log.Warn("the MXs of our own domains cannot be read from the state file; they are asked for anew", "error", err)
 		}
 	}
-	for domain, list := range o.known {
-		o.known[domain] = plausible(list)
+	for domain, list := range o.addrsByDomain {
+		o.addrsByDomain[domain] = globalUnicastAddrs(list)
 	}
 	return o
 }
 
-// plausible returns the addresses that a host on the internet can have, at most maxAddrsMX.
-func plausible(list []netip.Addr) (out []netip.Addr) {
+// globalUnicastAddrs returns up to maxAddrsPerDomain distinct global unicast addresses from list, sorted.
+func globalUnicastAddrs(list []netip.Addr) (out []netip.Addr) {
 	for _, a := range list {
-		if a = a.Unmap().WithZone(""); a.IsValid() && a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsMX {
+		if a = a.Unmap().WithZone(""); a.IsValid() && a.IsGlobalUnicast() && !slices.Contains(out, a) && len(out) < maxAddrsPerDomain {
 			out = append(out, a)
 		}
 	}
@@ -81,51 +81,51 @@ func plausible(list []netip.Addr) (out []netip.Addr) {
 	return out
 }
 
-// Run looks the addresses up regularly until ctx ends.
+// Run refreshes the MX addresses periodically until ctx is done.
 func (o *OwnMXs) Run(ctx context.Context) {
 	for {
-		wait := ownMXEvery
+		wait := ownMXRefreshInterval
 		if !o.Refresh(ctx) {
-			wait = ownMXAgain
+			wait = ownMXRetryInterval
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-o.now:
+		case <-o.refreshSignal:
 		case <-time.After(wait):
 		}
 	}
 }
 
-// Configure applies the domains of a new config.
-func (o *OwnMXs) Configure(named []string) {
+// Configure applies the domains of a reloaded config and triggers a refresh.
+func (o *OwnMXs) Configure(configured []string) {
 	o.mu.Lock()
-	o.named = named
+	o.configured = configured
 	o.mu.Unlock()
-	o.now.Ring()
+	o.refreshSignal.Ring()
 }
 
-// Named returns the domains that the config names.
+// ConfiguredDomains returns the domains listed in the config.
 func (o *OwnMXs) Named() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.named
+	return o.configured
 }
 
-// Domains returns the domains that are ours, as of the last refresh.
+// Domains returns the local domains as of the last refresh.
 func (o *OwnMXs) Domains() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.domains
 }
 
-// Domains returns the domains whose MXs are ours.
-func Domains(ctx context.Context, named []string) (domains, notes []string, err error) {
+// Domains returns the local domains: those for which Postfix accepts mail, plus the configured ones.
+func Domains(ctx context.Context, configured []string) (domains, notes []string, err error) {
 	domains, notes, err = mtaconf.MailDomains(ctx, mtaconf.DiscoverOptions{})
 	if errors.Is(err, exec.ErrNotFound) {
 		err = nil
 	}
-	for _, n := range named {
+	for _, n := range configured {
 		if !slices.Contains(domains, n) {
 			domains = append(domains, n)
 		}
@@ -134,11 +134,11 @@ func Domains(ctx context.Context, named []string) (domains, notes []string, err 
 }
 
 // Refresh looks up the MXs of all domains. It reports whether all lookups succeeded.
-func (o *OwnMXs) Refresh(ctx context.Context) (whole bool) {
+func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
-	named, was := o.named, o.known
+	configured, previous := o.configured, o.addrsByDomain
 	o.mu.Unlock()
-	domains, notes, err := Domains(ctx, named)
+	domains, notes, err := Domains(ctx, configured)
 	if err != nil {
 		o.log.Info("Postfix did not tell its domains; what was known of their MXs stays", "error", err)
 	}
@@ -148,68 +148,69 @@ func (o *OwnMXs) Refresh(ctx context.Context) (whole bool) {
 	o.mu.Lock()
 	o.domains = domains
 	o.mu.Unlock()
-	now, hosts, whole := LookUpMXs(ctx, o.resolver, domains, was)
+	current, hosts, complete := LookUpMXs(ctx, o.resolver, domains, previous)
 	if len(hosts) > 0 {
 		o.mu.Lock()
 		o.hosts = hosts
 		o.mu.Unlock()
 	}
 	if err != nil {
-		whole = false
-		for name, list := range was {
-			if _, asked := now[name]; !asked {
-				now[name] = list
+		complete = false
+		for name, list := range previous {
+			if _, queried := current[name]; !queried {
+				current[name] = list
 			}
 		}
 	}
-	if ctx.Err() != nil || maps.EqualFunc(was, now, slices.Equal) {
-		return whole
+	if ctx.Err() != nil || maps.EqualFunc(previous, current, slices.Equal) {
+		return complete
 	}
-	b, err := json.Marshal(now)
+	b, err := json.Marshal(current)
 	o.mu.Lock()
-	o.known = now
+	o.addrsByDomain = current
 	o.mu.Unlock()
 	if err == nil {
-		o.keeper.Put(ownMXKey, b)
+		o.state.Put(ownMXKey, b)
 	}
-	o.log.Info("MXs of our own domains are never blocked automatically", "domains", len(domains), "with_mx", len(now))
-	o.changed()
-	return whole
+	o.log.Info("MXs of our own domains are never blocked automatically", "domains", len(domains), "with_mx", len(current))
+	o.onChange()
+	return complete
 }
 
-// LookUpMXs looks up the addresses and names of the MXs of all domains. If a lookup fails, it keeps the addresses in was and returns whole as false.
-func LookUpMXs(ctx context.Context, r Asker, domains []string, was map[string][]netip.Addr) (now map[string][]netip.Addr, hosts []string, whole bool) {
-	now, whole = map[string][]netip.Addr{}, true
+// LookUpMXs resolves the MX host names and addresses of all domains. If the lookup for a domain fails, it keeps that
+// domain's addresses from previous and sets complete to false.
+func LookUpMXs(ctx context.Context, r Asker, domains []string, previous map[string][]netip.Addr) (current map[string][]netip.Addr, hosts []string, complete bool) {
+	current, complete = map[string][]netip.Addr{}, true
 	var mu sync.Mutex
 	var all task.Group
-	slots := make(chan struct{}, ownMXAtOnce)
+	slots := make(chan struct{}, maxConcurrentMXLookups)
 	for _, name := range domains {
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			list, names, err := mxOf(ctx, r, name)
+			list, names, err := lookUpMX(ctx, r, name)
 			mu.Lock()
 			defer mu.Unlock()
 			hosts = append(hosts, names...)
 			if err != nil {
-				whole = false
-				list = append(list, was[name]...)
+				complete = false
+				list = append(list, previous[name]...)
 			}
-			if list = plausible(list); len(list) > 0 {
-				now[name] = list
+			if list = globalUnicastAddrs(list); len(list) > 0 {
+				current[name] = list
 			}
 		})
 	}
 	all.Wait()
-	return now, hosts, whole
+	return current, hosts, complete
 }
 
-// Asker is the part of the resolver that is used here.
+// Resolver is the subset of the DNS resolver that this package uses.
 type Asker = dnsallow.Resolver
 
-// mxOf looks up the addresses of a domain's MXs. A domain without MXs is its own (RFC 5321 5.1). If it returns an error, the
-// list may be incomplete.
-func mxOf(ctx context.Context, r Asker, domain string) (list []netip.Addr, hosts []string, err error) {
+// lookUpMX resolves the MX hosts of a domain and their addresses. A domain without MX records is its own implicit MX
+// (RFC 5321, section 5.1). If err is not nil, the list may be incomplete.
+func lookUpMX(ctx context.Context, r Asker, domain string) (list []netip.Addr, hosts []string, err error) {
 	ans, err := r.Lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, nil, err
@@ -225,23 +226,24 @@ func mxOf(ctx context.Context, r Asker, domain string) (list []netip.Addr, hosts
 	var failed error
 	for _, h := range hosts {
 		if h == "" {
-			continue // the domain accepts no mail (RFC 7505)
+			continue // null MX: the domain accepts no mail (RFC 7505)
 		}
 		list = append(list, dnsallow.Addresses(ctx, r, h, func(err error) { failed = cmp.Or(failed, err) })...)
 	}
 	return list, hosts, failed
 }
 
-// Rules returns the never-block rules for these addresses. Like those of allows by name, they prevent automatic blocks only.
+// Rules returns the never-block rules for the MX addresses. Like the rules for DNS-based allowlist entries, they
+// prevent only automatic blocks.
 func (o *OwnMXs) Rules() []block.Never {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	rules, _ := RulesOfMXs(o.known)
+	rules, _ := RulesOfMXs(o.addrsByDomain)
 	return rules
 }
 
-// ownMXsAmong returns the addresses of our other MXs among the rules.
-func ownMXsAmong(list []block.Never) (addrs []netip.Addr) {
+// ownMXAddrs returns the addresses of the rules in list that protect an MX of a local domain.
+func ownMXAddrs(list []block.Never) (addrs []netip.Addr) {
 	for _, n := range list {
 		if isOwnMX(n) {
 			addrs = append(addrs, n.Prefix.Addr())
@@ -250,18 +252,18 @@ func ownMXsAmong(list []block.Never) (addrs []netip.Addr) {
 	return addrs
 }
 
-func RulesOfMXs(known map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
+func RulesOfMXs(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs []netip.Addr) {
 	domains := map[netip.Addr][]string{}
-	for _, name := range slices.Sorted(maps.Keys(known)) {
-		for _, a := range known[name] {
-			if len(domains) < maxOwnMX || domains[a] != nil {
+	for _, name := range slices.Sorted(maps.Keys(addrsByDomain)) {
+		for _, a := range addrsByDomain[name] {
+			if len(domains) < maxOwnMXAddrs || domains[a] != nil {
 				domains[a] = append(domains[a], name)
 			}
 		}
 	}
 	addrs = slices.SortedFunc(maps.Keys(domains), netip.Addr.Compare)
 	for _, a := range addrs {
-		rule := ruleOwnMX + domains[a][0]
+		rule := ownMXRulePrefix + domains[a][0]
 		if n := len(domains[a]) - 1; n > 0 {
 			rule += fmt.Sprintf(" and %d more", n)
 		}
@@ -270,25 +272,25 @@ func RulesOfMXs(known map[string][]netip.Addr) (rules []block.Never, addrs []net
 	return rules, addrs
 }
 
-// isOwnMX reports whether a rule is about one of our other MXs.
-func isOwnMX(n block.Never) bool { return n.Sender && strings.HasPrefix(n.Rule, ruleOwnMX) }
+// isOwnMX reports whether a rule protects an MX of a local domain.
+func isOwnMX(n block.Never) bool { return n.Sender && strings.HasPrefix(n.Rule, ownMXRulePrefix) }
 
-// Ours returns the domains that we take mail for, and the addresses of their MXs.
+// DomainsAndAddrs returns the local domains and the addresses of their MX hosts.
 func (o *OwnMXs) Ours() (domains []string, addrs []netip.Addr) {
 	if o == nil {
 		return nil, nil
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	domains = slices.Concat(o.named, o.domains)
-	for name, list := range o.known {
+	domains = slices.Concat(o.configured, o.domains)
+	for name, list := range o.addrsByDomain {
 		domains, addrs = append(domains, name), append(addrs, list...)
 	}
 	slices.Sort(domains)
 	return slices.Compact(domains), addrs
 }
 
-// Hosts returns the names of the MXs of our domains.
+// Hosts returns the MX host names of the local domains.
 func (o *OwnMXs) Hosts() []string {
 	if o == nil {
 		return nil

@@ -8,7 +8,7 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// RulesOfPeers returns the never-block rules for peers that the config names by address.
+// PeerRules returns never-block rules for the cluster peers that are configured by IP address.
 func RulesOfPeers(c *config.Cluster) (list []block.Never) {
 	if c == nil {
 		return nil
@@ -21,7 +21,7 @@ func RulesOfPeers(c *config.Cluster) (list []block.Never) {
 	return list
 }
 
-// PeerRule is the rule of one member of the cluster.
+// PeerRule returns the never-block rule for one cluster peer.
 func PeerRule(a netip.Addr, name string) block.Never {
 	return block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: "cluster peer " + name}
 }

@@ -15,27 +15,29 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Registry records who made each allow and how often it was needed. It also has the allows by name that people made with
-// `allow add`. Each allow has its own record in the state file, so that one change writes one record. Release 0.1.0 ignores
-// these records.
+// Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
+// operators added with `allow add`. Each entry has its own record in the state file, so that one change writes one
+// record. Release 0.1.0 ignores these records.
 type Registry struct {
-	node   string
-	table  *block.Table
-	keeper *store.Writer
-	alarms *health.Warnings
+	node     string
+	table    *block.Table
+	state    *store.Writer
+	warnings *health.Warnings
 
-	mu      sync.Mutex // guards the fields below
-	notes   map[string]*Note
-	changed map[string]struct{} // notes that the state file does not have yet
-	kept    time.Time           // when keep last passed notes to the state file
+	mu        sync.Mutex // guards the fields below
+	metadata  map[string]*Note
+	dirty     map[string]struct{} // keys of entries with unsaved changes
+	lastSaved time.Time           // when Save last wrote to the state file
 }
 
-// Note is about one allow. The key of the note is the prefix of the allow, or its rule: spf:NAME, domain:NAME, host:NAME.
+// Metadata describes one allowlist entry. It is keyed by the entry's prefix or by its rule: spf:NAME, domain:NAME or
+// host:NAME.
 type Note struct {
-	By   string     `json:"by,omitempty"`
-	Used uint64     `json:"used,omitempty"` // how many blocks it prevented or overruled; each source counts once an hour
+	By string `json:"by,omitempty"`
+	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
+	Used uint64     `json:"used,omitempty"`
 	Last time.Time  `json:"last,omitzero"`
-	Name *NameOrder `json:"name,omitempty"` // nil unless a person made this allow by name
+	Name *NameOrder `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
 }
 
 type NameOrder struct {
@@ -44,190 +46,191 @@ type NameOrder struct {
 	Until  time.Time `json:"until,omitzero"`
 }
 
-func (o *NameOrder) holds(now time.Time) bool {
+func (o *NameOrder) isActive(now time.Time) bool {
 	return o != nil && (o.Until.IsZero() || now.Before(o.Until))
 }
 
 const (
-	allowNotes    = "allow/" // the names of these records in the state file begin with it
-	allowUseEvery = time.Minute
+	metadataKeyPrefix    = "allow/" // prefix of the state file keys of Metadata records
+	metadataSaveInterval = time.Minute
 
-	// MaxNames is how many allows by name people can make. The config has a limit of its own.
+	// MaxManualNames limits the number of manual DNS-based entries. The config has a separate limit.
 	MaxNames = 100
-	// endedNames is how long an allow by name is kept after its end, because the clock may be wrong for a while.
-	endedNames = 7 * 24 * time.Hour
+	// expiredNameRetention is how long a manual DNS-based entry is kept after it expires, in case the clock is
+	// temporarily wrong.
+	expiredNameRetention = 7 * 24 * time.Hour
 )
 
 func NewRegistry(node string, t *block.Table, k *store.Writer, a *health.Warnings) *Registry {
-	b := &Registry{node: node, table: t, keeper: k, alarms: a, notes: map[string]*Note{}, changed: map[string]struct{}{}}
-	k.OnRecreate(b.rewriteAll)
-	return b
+	r := &Registry{node: node, table: t, state: k, warnings: a, metadata: map[string]*Note{}, dirty: map[string]struct{}{}}
+	k.OnRecreate(r.markAllDirty)
+	return r
 }
 
-// Load reads the notes that an earlier agent wrote.
-func (b *Registry) Load() {
-	for name, v := range b.keeper.SavedWith(allowNotes) {
+// Load restores the metadata from the state file.
+func (r *Registry) Load() {
+	for name, v := range r.state.SavedWith(metadataKeyPrefix) {
 		n := new(Note)
 		if json.Unmarshal(v, n) == nil {
-			b.notes[name] = n
+			r.metadata[name] = n
 		}
 	}
 }
 
-// NoteOf returns the note on an allow. It is empty if there is none.
-func (b *Registry) NoteOf(name string) Note {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if n := b.notes[name]; n != nil {
+// Get returns the metadata of an allowlist entry, or the zero value if there is none.
+func (r *Registry) NoteOf(name string) Note {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n := r.metadata[name]; n != nil {
 		return *n
 	}
 	return Note{}
 }
 
-// Edit changes the note on an allow.
-func (b *Registry) Edit(name string, change func(*Note)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	n := b.notes[name]
+// Edit calls change on the metadata of an allowlist entry, creating the metadata if necessary.
+func (r *Registry) Edit(name string, change func(*Note)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n := r.metadata[name]
 	if n == nil {
 		n = new(Note)
-		b.notes[name] = n
+		r.metadata[name] = n
 	}
 	change(n)
-	b.changed[name] = struct{}{}
+	r.dirty[name] = struct{}{}
 }
 
-// Forget removes the note on an allow that no longer exists. It reports whether that was an allow by name.
-func (b *Registry) Forget(name string) (order bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	n := b.notes[name]
+// Delete removes the metadata of an allowlist entry. It reports whether the entry was a manual DNS-based one.
+func (r *Registry) Forget(name string) (wasManualName bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n := r.metadata[name]
 	if n == nil {
 		return false
 	}
-	delete(b.notes, name)
-	b.changed[name] = struct{}{}
+	delete(r.metadata, name)
+	r.dirty[name] = struct{}{}
 	return n.Name != nil
 }
 
-// Keep passes the changed notes to the state file: at once if all is true, otherwise at most once a minute.
-func (b *Registry) Keep(now time.Time, all bool) {
-	b.mu.Lock()
-	if len(b.changed) == 0 || !all && now.Sub(b.kept).Abs() < allowUseEvery {
-		b.mu.Unlock()
+// Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.
+func (r *Registry) Keep(now time.Time, force bool) {
+	r.mu.Lock()
+	if len(r.dirty) == 0 || !force && now.Sub(r.lastSaved).Abs() < metadataSaveInterval {
+		r.mu.Unlock()
 		return
 	}
-	b.kept = now
+	r.lastSaved = now
 	records := map[string][]byte{}
-	for name := range b.changed {
+	for name := range r.dirty {
 		records[name] = nil
-		if n := b.notes[name]; n != nil {
-			records[name], _ = json.Marshal(n) // cannot fail
+		if n := r.metadata[name]; n != nil {
+			records[name], _ = json.Marshal(n) // encoding a Metadata cannot fail
 		}
 	}
-	clear(b.changed)
-	b.mu.Unlock()
+	clear(r.dirty)
+	r.mu.Unlock()
 	for name, v := range records {
-		b.keeper.Put(allowNotes+name, v)
+		r.state.Put(metadataKeyPrefix+name, v)
 	}
 }
 
-// rewriteAll marks all notes as changed, because the state file is new and empty.
-func (b *Registry) rewriteAll() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for name := range b.notes {
-		b.changed[name] = struct{}{}
+// markAllDirty schedules all metadata to be saved again after the state file was recreated.
+func (r *Registry) markAllDirty() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name := range r.metadata {
+		r.dirty[name] = struct{}{}
 	}
 	return nil
 }
 
-// Made returns the allows by name that people made and that are in force.
-func (b *Registry) Made(now time.Time) (list []dnsallow.Sender) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(b.notes)) {
-		if b.notes[name].Name.holds(now) {
+// ManualNames returns the manual DNS-based entries that have not expired.
+func (r *Registry) Made(now time.Time) (list []dnsallow.Sender) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
+		if r.metadata[name].Name.isActive(now) {
 			list = append(list, dnsallow.Sender{Rule: name})
 		}
 	}
 	return list
 }
 
-// Count records that an allow prevented a block of a source, or that it lets a blocked source pass. It counts each source once
-// an hour.
-func (b *Registry) Count(p netip.Prefix, now time.Time) {
-	switch d := b.table.Decide(p, now); {
+// CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
+// a block. Each source counts at most once an hour.
+func (r *Registry) Count(p netip.Prefix, now time.Time) {
+	switch d := r.table.Decide(p, now); {
 	case d.Rule == block.RuleManualAllow:
-		b.Used(d.By.Prefix.String(), p, now)
+		r.Used(d.By.Prefix.String(), p, now)
 	case d.Rule == block.RuleConfig:
-		b.Used(d.Never.Prefix.String(), p, now)
+		r.Used(d.Never.Prefix.String(), p, now)
 	case d.Rule == block.RuleSender && dnsallow.Named(d.Never.Rule):
-		b.Used(d.Never.Rule, p, now)
+		r.Used(d.Never.Rule, p, now)
 	}
 }
 
-func (b *Registry) Used(name string, p netip.Prefix, now time.Time) {
-	if b.alarms.Due("source allowed "+p.String(), time.Hour, now) {
-		b.Edit(name, func(n *Note) { n.Used, n.Last = n.Used+1, now.UTC() })
+func (r *Registry) Used(name string, p netip.Prefix, now time.Time) {
+	if r.warnings.Due("source allowed "+p.String(), time.Hour, now) {
+		r.Edit(name, func(n *Note) { n.Used, n.Last = n.Used+1, now.UTC() })
 	}
 }
 
-// Tidy removes the notes on allows that no longer exist. names are those that exist.
-func (b *Registry) Tidy(names *Names, now time.Time) {
-	allows, _ := b.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
-	there := map[string]bool{}
+// Prune removes the metadata of allowlist entries that no longer exist. names supplies the current DNS-based entries.
+func (r *Registry) Tidy(names *Names, now time.Time) {
+	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
+	exists := map[string]bool{}
 	for i := range allows {
-		there[allows[i].Prefix.String()] = true
+		exists[allows[i].Prefix.String()] = true
 	}
-	for _, n := range b.table.Never() {
-		there[n.Prefix.String()] = there[n.Prefix.String()] || n.Config
+	for _, n := range r.table.Never() {
+		exists[n.Prefix.String()] = exists[n.Prefix.String()] || n.Config
 	}
 	for _, s := range names.set.Status() {
-		there[s.Rule] = true
+		exists[s.Rule] = true
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for name, n := range b.notes {
-		if !there[name] && (n.Name == nil || now.Sub(n.Name.Until) > endedNames) {
-			delete(b.notes, name)
-			b.changed[name] = struct{}{}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, n := range r.metadata {
+		if !exists[name] && (n.Name == nil || now.Sub(n.Name.Until) > expiredNameRetention) {
+			delete(r.metadata, name)
+			r.dirty[name] = struct{}{}
 		}
 	}
 }
 
-// Describe adds to the rows of a list who made each allow and how often it was needed.
-func (b *Registry) Describe(rows []control.Listed) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// Annotate fills in the author and the usage count of each allowlist entry in rows.
+func (r *Registry) Describe(rows []control.Listed) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	for i := range rows {
-		r := &rows[i]
-		if n := b.notes[r.Prefix.String()]; n != nil && r.Kind == block.Allow {
-			r.Used, r.LastUsed = n.Used, n.Last
-			if r.Origin == b.node {
-				r.By = n.By
+		row := &rows[i]
+		if n := r.metadata[row.Prefix.String()]; n != nil && row.Kind == block.Allow {
+			row.Used, row.LastUsed = n.Used, n.Last
+			if row.Origin == r.node {
+				row.By = n.By
 			}
 		}
 	}
 }
 
-// Uses returns how often each allow of the config was needed. Allows that were never needed are left out.
-func (b *Registry) Uses(rules []block.Never) map[string]uint64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// UsageCounts returns the usage count of each allowlist entry from the config, by prefix. It omits unused entries.
+func (r *Registry) Uses(rules []block.Never) map[string]uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	uses := map[string]uint64{}
 	for i := range rules {
 		p := rules[i].Prefix.String()
-		if n := b.notes[p]; n != nil && n.Used > 0 && rules[i].Config {
+		if n := r.metadata[p]; n != nil && n.Used > 0 && rules[i].Config {
 			uses[p] = n.Used
 		}
 	}
 	return uses
 }
 
-// Len returns how many allows have a note.
-func (b *Registry) Len() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.notes)
+// Len returns the number of allowlist entries that have metadata.
+func (r *Registry) Len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.metadata)
 }

@@ -1,7 +1,9 @@
-// Package allowlist knows who is never blocked automatically: addresses of this host and of its network, what the config and people allow, other
-// MXs of our domains, and senders that are allowed by name. The block table applies these rules to every block, wherever it comes from.
+// Package allowlist determines which addresses are never blocked automatically: those of this host and its networks,
+// the allowlist entries from the config and from operators, the other MX hosts of the local domains, and senders on the
+// DNS-based allowlist. The block table applies these never-block rules to every block, whatever its origin.
 //
-// Each type has a lock of its own, and calls nobody while it holds it but for functions of Options that say so.
+// Each type has its own lock. While holding it, a type makes no callbacks, except to functions in Options that are
+// documented accordingly.
 package allowlist
 
 import (
@@ -25,124 +27,128 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Rules collects the rules about who is never blocked. Only the housekeeper asks Postfix.
+// Rules collects the never-block rules and installs them in the block table. Only the maintenance loop queries Postfix.
 type Rules struct {
-	o     Options
-	mu    sync.Mutex // guards the fields below; held during a refresh
-	allow []config.Allow
-	nets  []netip.Prefix // Postfix mynetworks
-	asked bool           // Postfix has answered; until then nets is what the state file has
-	base  []block.Never  // the last result of neverRules
-	next  time.Time      // when to refresh even if nothing seems to have changed
+	o              Options
+	mu             sync.Mutex // guards the fields below; held during a refresh
+	allow          []config.Allow
+	mynetworks     []netip.Prefix // Postfix mynetworks
+	queriedPostfix bool           // whether mynetworks came from Postfix rather than the state file
+	baseRules      []block.Never  // the last result of BaseRules
+	nextRefresh    time.Time      // when to refresh even if no change was detected
 }
 
 const (
-	netsKey = "mynetworks"
-	pause   = 200 // how many times longer than a refresh the pause after it is, if nothing has changed
+	mynetworksKey = "mynetworks"
+	// idleFactor limits the cost of polling: if nothing changes, the next refresh waits this many times as long as the
+	// last one took.
+	idleFactor = 200
 )
 
-// Options of New.
+// Options holds the dependencies of Rules.
 type Options struct {
 	Config   *config.Config
 	Table    *block.Table
 	State    *store.Writer
 	Warnings *health.Warnings
 	Names    *Names
-	Kick     wake.Bell // rings when another part has new rules
-	// Others return the rules of other parts. If two rules have the same prefix, the first one counts.
+	Kick     wake.Bell // signaled when another component has new rules
+	// ExtraRules return the rules of other components. If two rules have the same prefix, the first one wins.
 	Others []func() []block.Never
-	// Changed is told the own addresses and gateways, and the addresses of our other MXs.
+	// Changed is called after the rules change, with this host's addresses and gateways and the addresses of the MX
+	// hosts of the local domains.
 	Changed func(own, mxs []netip.Addr)
 }
 
-// New begins with what the state file has.
+// New returns a Rules that starts with the Postfix mynetworks saved in the state file.
 func New(o Options) *Rules {
-	return &Rules{o: o, allow: o.Config.Allow, nets: store.ParseNets(o.State.Saved(netsKey))}
+	return &Rules{o: o, allow: o.Config.Allow, mynetworks: store.ParseNets(o.State.Saved(mynetworksKey))}
 }
 
-// Soon asks for a refresh.
-func (n *Rules) Soon() { n.o.Kick.Ring() }
+// ScheduleRefresh requests an asynchronous refresh of the rules.
+func (r *Rules) Soon() { r.o.Kick.Ring() }
 
-// Refresh collects the rules and gives them to the table if they have changed. If postfix is true, it also runs a command of
-// Postfix to read mynetworks.
-func (n *Rules) Refresh(ctx context.Context, postfix bool) {
-	alarms := n.o.Warnings
+// Refresh collects the rules and installs them in the block table if they have changed. If postfix is true, it first
+// runs postconf to read mynetworks.
+func (r *Rules) Refresh(ctx context.Context, postfix bool) {
+	warnings := r.o.Warnings
 	if postfix {
-		n.askPostfix(ctx)
+		r.queryPostfix(ctx)
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	began := time.Now()
-	defer func() { n.next = time.Now().Add(pause * time.Since(began)) }()
-	list, notes := RulesOf(n.o.Config, n.allow, n.nets)
-	n.base = slices.Clone(list)
-	for _, more := range n.o.Others {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	start := time.Now()
+	defer func() { r.nextRefresh = time.Now().Add(idleFactor * time.Since(start)) }()
+	list, notes := RulesOf(r.o.Config, r.allow, r.mynetworks)
+	r.baseRules = slices.Clone(list)
+	for _, more := range r.o.Others {
 		list = append(list, more()...)
 	}
-	alarms.Set("senders", n.o.Names.warning(), nil)
-	alarms.Set("never", strings.Join(notes, "; "), nil)
-	if slices.Equal(n.o.Table.Never(), sortedNever(list)) {
+	warnings.Set("senders", r.o.Names.warning(), nil)
+	warnings.Set("never", strings.Join(notes, "; "), nil)
+	if slices.Equal(r.o.Table.Never(), normalizeRules(list)) {
 		return
 	}
-	if err := n.o.Table.SetNever(list, time.Now()); err != nil {
-		alarms.Warn("kernel", "not every block is in the kernel", err)
+	if err := r.o.Table.SetNever(list, time.Now()); err != nil {
+		warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	n.o.Changed(OwnAmong(list), ownMXsAmong(list))
+	r.o.Changed(OwnAmong(list), ownMXAddrs(list))
 }
 
-// Look refreshes the rules if the addresses of the host have changed, or if the last refresh was long ago. It does not refresh
-// more often, because an allow by name may have 100,000 networks.
-func (n *Rules) Look(ctx context.Context) {
-	n.mu.Lock()
-	list, _ := RulesOf(n.o.Config, n.allow, n.nets)
-	same := n.asked && slices.Equal(list, n.base) && time.Now().Before(n.next)
-	n.mu.Unlock()
+// RefreshIfStale refreshes the rules if the host's addresses have changed or the next refresh is due. It avoids
+// refreshing more often, because a DNS-based entry may resolve to 100,000 networks.
+func (r *Rules) Look(ctx context.Context) {
+	r.mu.Lock()
+	list, _ := RulesOf(r.o.Config, r.allow, r.mynetworks)
+	same := r.queriedPostfix && slices.Equal(list, r.baseRules) && time.Now().Before(r.nextRefresh)
+	r.mu.Unlock()
 	if !same {
-		n.Refresh(ctx, !n.asked)
+		r.Refresh(ctx, !r.queriedPostfix)
 	}
 }
 
-// Configure applies the allows of a new config.
-func (n *Rules) Configure(list []config.Allow) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.allow = list
+// Configure applies the allowlist entries of a reloaded config.
+func (r *Rules) Configure(list []config.Allow) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.allow = list
 }
 
-func (n *Rules) setNets(nets []netip.Prefix) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.nets, n.asked = nets, true
+func (r *Rules) setMynetworks(nets []netip.Prefix) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mynetworks, r.queriedPostfix = nets, true
 }
 
-func (n *Rules) askPostfix(ctx context.Context) {
-	alarms := n.o.Warnings
+func (r *Rules) queryPostfix(ctx context.Context) {
+	warnings := r.o.Warnings
 	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
-		n.setNets(nil) // this host has no Postfix
+		r.setMynetworks(nil) // Postfix is not installed
 	case err != nil:
-		alarms.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
+		warnings.Warn("mynetworks", "Postfix did not tell its mynetworks; what was known of them stays, and it is asked again", err)
 	default:
-		if !slices.Equal(nets, n.nets) {
-			n.o.State.Put(netsKey, store.FormatNets(nets))
+		if !slices.Equal(nets, r.mynetworks) {
+			r.o.State.Put(mynetworksKey, store.FormatNets(nets))
 		}
-		n.setNets(nets)
+		r.setMynetworks(nets)
 		for _, x := range notes {
-			alarms.Warn("mynetworks", "mynetworks: "+x, nil)
+			warnings.Warn("mynetworks", "mynetworks: "+x, nil)
 		}
 		if len(notes) == 0 {
-			alarms.Clear("mynetworks")
+			warnings.Clear("mynetworks")
 		}
 	}
 	if open := mtaconf.OpenRelay(ctx, mtaconf.DiscoverOptions{}); open != "" {
-		alarms.Warn("open relay", open, nil)
+		warnings.Warn("open relay", open, nil)
 	} else {
-		alarms.Clear("open relay")
+		warnings.Clear("open relay")
 	}
 }
 
-// OwnAmong returns the own addresses and gateways among the rules. Blocks of networks that contain one of them are narrowed.
+// OwnAddrs returns the addresses of the rules in list that protect this host or a gateway. A block of a network that
+// contains one of them is narrowed.
 func OwnAmong(list []block.Never) (own []netip.Addr) {
 	for _, n := range list {
 		if a := n.Prefix.Addr(); n.Own {
@@ -152,18 +158,18 @@ func OwnAmong(list []block.Never) (own []netip.Addr) {
 	return own
 }
 
-// These rules have a special meaning in other files.
+// These rule names identify the rules that protect this host's own addresses and its gateways.
 const (
 	ruleOwn     = "own address"
 	ruleGateway = "gateway"
 )
 
-// sortedNever returns the rules in the form in which the table returns them: sorted, and one for each prefix.
-func sortedNever(list []block.Never) []block.Never {
+// normalizeRules returns the rules in the form that the block table uses: sorted, with one rule per prefix.
+func normalizeRules(list []block.Never) []block.Never {
 	seen := map[netip.Prefix]bool{}
 	var out []block.Never
 	for _, n := range list {
-		if n.Prefix = n.Prefix.Masked(); !seen[n.Prefix] { // rules of allows by name come last, so that others count before them
+		if n.Prefix = n.Prefix.Masked(); !seen[n.Prefix] { // DNS-based entries come last, so other rules take precedence
 			seen[n.Prefix] = true
 			out = append(out, n)
 		}
@@ -172,10 +178,11 @@ func sortedNever(list []block.Never) []block.Never {
 	return out
 }
 
-// RulesOf returns all rules about addresses that are never blocked, and notes on what was left out.
+// BaseRules returns the never-block rules for the configured allowlist, this host's addresses, gateways and resolvers,
+// the built-in ranges and mynetworks. It also returns a warning for anything that it had to omit.
 func RulesOf(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (list []block.Never, notes []string) {
-	// The allows of the config come first. If two rules have the same prefix, the first one counts, and that of the config has
-	// a line number.
+	// The entries from the config come first, because the first rule for a prefix wins and only these have a line
+	// number.
 	for _, a := range allow {
 		list = append(list, block.Never{Prefix: a.Prefix, Rule: fmt.Sprintf("allow in config line %d", a.Line), Config: true})
 	}
@@ -203,13 +210,13 @@ func RulesOf(cfg *config.Config, allow []config.Allow, nets []netip.Prefix) (lis
 	for _, a := range gateways {
 		add(a, ruleGateway)
 	}
-	system, _ := resolve.ReadConf(resolve.ConfPath) // without resolvers there are none to protect
+	system, _ := resolve.ReadConf(resolve.ConfPath) // on error, there are no system resolvers to protect
 	for _, r := range slices.Concat(system, cfg.DNS.Resolvers) {
 		add(r.Addr(), "resolver")
 	}
 	list = append(list, block.BuiltinNever(cfg.Block.Private)...)
 	for _, p := range nets {
-		if mtaconf.WideNetwork(p) { // it is a mistake, and must not switch the shield off
+		if mtaconf.WideNetwork(p) { // a misconfigured mynetworks must not disable blocking
 			notes = append(notes, fmt.Sprintf("mynetworks has %s, which is too wide to be your own, and is ignored", p))
 			continue
 		}

@@ -9,36 +9,37 @@ import (
 	"time"
 )
 
-// Max is how many sources are remembered.
-const Max = 1 << 20
+// MaxSources is the maximum number of sources that are tracked.
+const MaxSources = 1 << 20
 
 const (
-	shards  = 1 << 10
-	v4mark  = 0xffff << 32 // in front of an IPv4 address; no IPv6 network begins with it
-	hostKey = 0            // no source has it but ::1
+	numShards = 1 << 10
+	ipv4Tag   = 0xffff << 32 // tags the key of an IPv4 address; no IPv6 network starts with these bits
+	hostKey   = 0            // key of this host's own record; the only source that maps to it is ::1
 )
 
-// A shard has the sources with one part of the hashes. What works through all sources does it shard by shard, so that nobody waits for
-// long.
+// A shard holds the sources in one range of hash values. Operations on all sources work shard by shard, so that the
+// lock is never held for long.
 type shard struct {
-	of      map[uint64]record
-	gone    []uint64 // sources that lost their place, and the kernel has them
-	stale   bool     // the kernel may not know all
-	unsaved bool
+	records   map[uint64]record
+	deleted   []uint64 // deleted sources that are still in the BPF map
+	needsSync bool     // the BPF map may be out of date for this shard
+	unsaved   bool
 }
 
-// keyOf returns the upper half of an IPv6 address, or an IPv4 address behind v4mark. It is hostKey for ::1.
-func keyOf(a netip.Addr) uint64 {
+// sourceKey returns the upper 64 bits of an IPv6 address, or an IPv4 address tagged with ipv4Tag. It returns hostKey
+// for ::1.
+func sourceKey(a netip.Addr) uint64 {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()
-		return v4mark | uint64(binary.BigEndian.Uint32(b[:]))
+		return ipv4Tag | uint64(binary.BigEndian.Uint32(b[:]))
 	}
 	b := a.As16()
 	return binary.BigEndian.Uint64(b[:])
 }
 
-func addrOf(k uint64) netip.Addr {
-	if k>>32 == v4mark>>32 {
+func keyAddr(k uint64) netip.Addr {
+	if k>>32 == ipv4Tag>>32 {
 		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(k))))
 	}
 	return netip.AddrFrom16([16]byte(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, k), 0)))
@@ -51,123 +52,127 @@ func (s *Sources) hash(k uint64) uint64 {
 	return hi ^ lo
 }
 
-// shard returns where the source with a hash is.
-func (s *Sources) shard(h uint64) *shard { return &s.shards[h>>(64-10)] }
+// shardFor returns the shard that holds the source with hash h.
+func (s *Sources) shardFor(h uint64) *shard { return &s.shards[h>>(64-10)] }
 
-// changed notes that anything may have changed.
-func (s *Sources) changed() {
+// markAllDirty marks every non-empty shard as needing to be saved and to be synchronized with the BPF map.
+func (s *Sources) markAllDirty() {
 	for i := range s.shards {
-		if x := &s.shards[i]; len(x.of) > 0 {
-			x.stale, x.unsaved = true, true
+		if x := &s.shards[i]; len(x.records) > 0 {
+			x.needsSync, x.unsaved = true, true
 		}
 	}
 }
 
-// put stores a record.
+// put stores a record in a shard, evicting other records if the shard is full.
 func (s *Sources) put(x *shard, k uint64, r record) {
-	if x.of == nil {
-		x.of = map[uint64]record{}
+	if x.records == nil {
+		x.records = map[uint64]record{}
 	}
-	if _, ok := x.of[k]; !ok && len(x.of) >= s.room {
-		s.makeRoom(x)
+	if _, ok := x.records[k]; !ok && len(x.records) >= s.shardCapacity {
+		s.evict(x)
 	}
-	x.of[k] = r
-	x.stale, x.unsaved = true, true
+	x.records[k] = r
+	x.needsSync, x.unsaved = true, true
 }
 
-// worth orders the sources by who stays when there is no room for all. On equal days the last mail decides.
-func (s *Sources) worth(r *record) int {
-	w, days := s.why(r), r.since(s.today)
-	worth := 2 * bits.OnesCount32(days)
+// priority ranks a source for eviction; higher values are kept longer. Ties are broken in favor of the most recent
+// mail.
+func (s *Sources) priority(r *record) int {
+	w, days := s.reasons(r), r.mailDaysAt(s.today)
+	rank := 2 * bits.OnesCount32(days)
 	if w.Wrote {
-		worth += 3
+		rank += 3
 	}
 	if w.Login {
-		worth++
+		rank++
 	}
-	return worth*32 + span - min(span, bits.TrailingZeros32(days))
+	return rank*32 + historyDays - min(historyDays, bits.TrailingZeros32(days))
 }
 
-// makeRoom forgets an eighth of a shard, those first that are worth least.
-func (s *Sources) makeRoom(x *shard) {
-	type place struct {
-		worth int
-		key   uint64
+// evict removes the eighth of a shard's records that have the lowest priority.
+func (s *Sources) evict(x *shard) {
+	type candidate struct {
+		priority int
+		key      uint64
 	}
-	list := make([]place, 0, len(x.of))
-	for k, r := range x.of {
-		list = append(list, place{s.worth(&r), k})
+	list := make([]candidate, 0, len(x.records))
+	for k, r := range x.records {
+		list = append(list, candidate{s.priority(&r), k})
 	}
-	slices.SortFunc(list, func(a, b place) int { return cmp.Or(cmp.Compare(a.worth, b.worth), cmp.Compare(a.key, b.key)) })
+	slices.SortFunc(list, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.priority, b.priority), cmp.Compare(a.key, b.key))
+	})
 	for _, p := range list[:len(list)/8] {
-		r := x.of[p.key]
-		if s.why(&r).Here() {
-			s.left++
+		r := x.records[p.key]
+		if s.reasons(&r).Here() {
+			s.evictedToday++
 		}
 		s.remove(x, p.key, &r)
 	}
 }
 
 func (s *Sources) remove(x *shard, k uint64, r *record) {
-	if r.mail&told != 0 {
-		x.gone, x.stale = append(x.gone, k), true
-		s.told--
+	if r.mailDays&flagReported != 0 {
+		x.deleted, x.needsSync = append(x.deleted, k), true
+		s.reportedCount--
 	}
-	delete(x.of, k)
+	delete(x.records, k)
 }
 
-// Changes returns who has become known since the last call, and who is not known any more. A source that was forgotten and came back is
-// in both lists. If all is set, it returns everybody who is known now.
-func (s *Sources) Changes(now time.Time, all bool) (known, gone []netip.Addr) {
+// Changes returns the sources that have become known since the last call, and those that are no longer known. A source
+// that was evicted and has returned is in both lists. If all is true, Changes returns every known source instead.
+func (s *Sources) Changes(now time.Time, all bool) (known, removed []netip.Addr) {
 	for i := range s.shards {
-		known, gone = s.changesIn(&s.shards[i], now, all, known, gone)
+		known, removed = s.appendShardChanges(&s.shards[i], now, all, known, removed)
 	}
-	return known, gone
+	return known, removed
 }
 
-func (s *Sources) changesIn(x *shard, now time.Time, all bool, known, gone []netip.Addr) (_, _ []netip.Addr) {
+func (s *Sources) appendShardChanges(x *shard, now time.Time, all bool, known, removed []netip.Addr) (_, _ []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	if !x.stale && !all {
-		return known, gone
+	s.advanceDay(now)
+	if !x.needsSync && !all {
+		return known, removed
 	}
-	x.stale = false
+	x.needsSync = false
 	if !all {
-		for _, k := range x.gone {
-			gone = append(gone, addrOf(k))
+		for _, k := range x.deleted {
+			removed = append(removed, keyAddr(k))
 		}
 	}
-	x.gone = nil
-	for k, r := range x.of {
-		is, was := s.why(&r).Known(), r.mail&told != 0
+	x.deleted = nil
+	for k, r := range x.records {
+		is, was := s.reasons(&r).Known(), r.mailDays&flagReported != 0
 		if is && (all || !was) {
-			known = append(known, addrOf(k))
+			known = append(known, keyAddr(k))
 		} else if was && !is && !all {
-			gone = append(gone, addrOf(k))
+			removed = append(removed, keyAddr(k))
 		}
 		if is != was {
-			r.mail ^= told
-			x.of[k] = r
+			r.mailDays ^= flagReported
+			x.records[k] = r
 			if is {
-				s.told++
+				s.reportedCount++
 			} else {
-				s.told--
+				s.reportedCount--
 			}
 		}
 	}
-	return known, gone
+	return known, removed
 }
 
-// Part returns those sources of one part that this host itself knows, and the number of the next part, or 0 after the last one.
+// LocalShard returns the sources in shard n that are known from this host's own logs. It also returns the index of the
+// next shard, or 0 after the last one.
 func (s *Sources) Part(n int, now time.Time) (list []netip.Addr, next int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	for k, r := range s.shards[n%shards].of {
-		if s.why(&r).Here() {
-			list = append(list, addrOf(k))
+	s.advanceDay(now)
+	for k, r := range s.shards[n%numShards].records {
+		if s.reasons(&r).Here() {
+			list = append(list, keyAddr(k))
 		}
 	}
-	return list, (n + 1) % shards
+	return list, (n + 1) % numShards
 }

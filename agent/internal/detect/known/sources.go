@@ -1,16 +1,18 @@
-// Package known remembers who is known to this mail host. In a flood, strangers wait, and known sources do not.
+// Package known tracks the known senders of this mail host. During a flood, unknown clients are subject to admission
+// control and known senders are not.
 //
-// A source is an IPv4 address or an IPv6 /64, as for the kernel. It is known for four weeks if
+// A source is an IPv4 address or an IPv6 /64, as in the eBPF program. It is known for four weeks if any of these holds:
 //
-//   - mail of it was accepted on two different days. Until the host has seen a week of mail, one day is enough,
-//   - one of our own users wrote to it. It may call back to verify the sender,
-//   - somebody logged in from it. A login that was used from more than ten sources on a day does not count, because its
-//     password may be stolen,
-//   - another member of the cluster knows it (see Heard). This holds for a week.
+//   - Mail from it was accepted on two different days. In the host's first week of mail, one day is enough.
+//   - A local user sent mail to it. It may then connect for a sender verification callout.
+//   - A user logged in from it. An account that was used from more than ten sources in one day does not count, because
+//     it may be compromised.
+//   - A peer in the cluster knows it (see MergeFromPeer). This lasts for only one week.
 //
-// Whoever is allowed or never blocked does not wait either. The kernel has these in a list of its own, so they are not here.
+// Allowlisted and never-blocked addresses also bypass admission control, but they have their own BPF map and are not
+// tracked here.
 //
-// To be known does not protect against a block.
+// A known sender can still be blocked.
 package known
 
 import (
@@ -26,111 +28,112 @@ import (
 )
 
 const (
-	span        = 28 // days that are remembered
-	enoughDays  = 2  // with accepted mail
-	newHostDays = 7  // days after its first mail until which a host has seen too little to ask for enoughDays
-	heardSpan   = 7  // days after which it is forgotten what another member said; it says so again each hour while it runs
+	historyDays    = 28 // days of history kept for each source
+	minMailDays    = 2  // days with accepted mail that make a source known
+	newHostDays    = 7  // days after the host's first mail during which minMailDays is not required
+	peerReportDays = 7  // lifetime of a peer's report; a running peer repeats it every hour
 
-	maxFrom   = 10      // sources that may use a login on one day
-	maxLogins = 1 << 18 // logins whose sources are counted; then the count begins anew
+	maxLoginSources    = 10      // sources from which one account may log in per day
+	maxTrackedAccounts = 1 << 18 // accounts whose sources are counted; reaching it resets the counts
 )
 
-// Sources is what is known of all sources. It is safe for concurrent use.
+// Sources tracks which sources are known senders. It is safe for concurrent use.
 type Sources struct {
-	mu     sync.Mutex
-	seed   uint64
-	room   int // sources in a shard
-	today  uint16
-	host   record // on which days mail of anybody was accepted
-	shards [shards]shard
-	logins [2]map[uint32]sketch.Hashes64 // from where each login came; the second is that of yesterday, see turn
-	next   int                           // the shard that Save looks at first
-	hurry  bool                          // Save must save all
-	told   int                           // sources that Changes has returned as known
-	left   int                           // known sources for which there was no room today
+	mu              sync.Mutex
+	seed            uint64
+	shardCapacity   int // maximum number of sources per shard
+	today           uint16
+	host            record // days on which this host accepted any mail
+	shards          [numShards]shard
+	loginSources    [2]map[uint32]sketch.Hashes64 // sources of each account, for today and yesterday
+	nextShardToSave int                           // shard at which the next Save starts
+	saveAll         bool                          // Save must write all unsaved shards
+	reportedCount   int                           // sources that Changes has reported as known
+	evictedToday    int                           // known sources evicted today
 }
 
-// New returns Sources that know nobody. The seed must stay the same as long as Restore gets what Save returned. It is secret, else
-// an attacker could choose addresses that push out others.
-func New(seed uint64) *Sources { return &Sources{seed: seed, room: Max / shards} }
+// New returns an empty Sources. The seed must stay the same for as long as the output of Save is passed to Restore. It
+// must be secret, or an attacker could choose addresses that evict specific sources.
+func New(seed uint64) *Sources { return &Sources{seed: seed, shardCapacity: MaxSources / numShards} }
 
-// A record is what is known of one source. Days are counted since 1970, and 0 is never.
+// A record holds the history of one source. Days are counted from the Unix epoch, and 0 means never.
 type record struct {
-	mail  uint32 // bit n: mail was accepted n days before day; and the flag told
-	who   uint32 // whose login it was, see loginKey
-	day   uint16
-	wrote uint16 // the last day on which one of our users wrote to it
-	login uint16 // the last day on which somebody logged in
-	heard uint16 // the last day on which another member said that it knows the source
+	mailDays    uint32 // bit n is set if mail was accepted n days before mailDay; also holds flagReported
+	account     uint32 // account of the last login; see loginKey
+	mailDay     uint16
+	outboundDay uint16 // last day on which a local user sent mail to the source
+	loginDay    uint16 // last day on which a user logged in from the source
+	peerDay     uint16 // last day on which a peer reported the source as known
 }
 
 const (
-	allDays = 1<<span - 1
-	told    = 1 << 31 // the kernel knows that the source is known
+	mailDaysMask = 1<<historyDays - 1
+	flagReported = 1 << 31 // Changes has reported the source as known, so it is in the BPF map
 )
 
-// accepted notes that mail was accepted on a day.
-func (r *record) accepted(day uint16) {
-	if day > r.day {
-		r.mail = r.mail&told | r.since(day)
-		r.day = day
+// addMailDay records that mail was accepted on day.
+func (r *record) addMailDay(day uint16) {
+	if day > r.mailDay {
+		r.mailDays = r.mailDays&flagReported | r.mailDaysAt(day)
+		r.mailDay = day
 	}
-	if ago := r.day - day; ago < span {
-		r.mail |= 1 << ago
+	if ago := r.mailDay - day; ago < historyDays {
+		r.mailDays |= 1 << ago
 	}
 }
 
-// forgetAfter forgets days that a wrong clock wrote.
-func (r *record) forgetAfter(day uint16) {
-	if r.day > day {
-		r.mail, r.day = r.mail&told, 0
+// clearAfter clears all dates later than day, which can only come from a wrong clock.
+func (r *record) clearAfter(day uint16) {
+	if r.mailDay > day {
+		r.mailDays, r.mailDay = r.mailDays&flagReported, 0
 	}
-	for _, x := range [...]*uint16{&r.wrote, &r.login, &r.heard} {
+	for _, x := range [...]*uint16{&r.outboundDay, &r.loginDay, &r.peerDay} {
 		if *x > day {
 			*x = 0
 		}
 	}
 }
 
-// since returns the days with mail as they are counted from a later day.
-func (r *record) since(day uint16) uint32 {
-	if day <= r.day {
-		return r.mail & allDays
+// mailDaysAt returns the bitmap of days with accepted mail, shifted so that bit 0 is the given day.
+func (r *record) mailDaysAt(day uint16) uint32 {
+	if day <= r.mailDay {
+		return r.mailDays & mailDaysMask
 	}
-	return r.mail << (day - r.day) & allDays // the flag leaves at the top
+	return r.mailDays << (day - r.mailDay) & mailDaysMask // the shift discards flagReported
 }
 
-// within says whether a day lies in the last n days. One far ahead was written by a wrong clock.
-func within(day, today, n uint16) bool { return day != 0 && day <= today+1 && today < day+n }
+// isWithinDays reports whether day is one of the last n days. A day after tomorrow comes from a wrong clock and does
+// not count.
+func isWithinDays(day, today, n uint16) bool { return day != 0 && day <= today+1 && today < day+n }
 
-// Why says why a source is known. The zero value means that it is not.
+// Reasons describes why a source is known. The zero value means that it is unknown.
 type Why struct {
-	Days    int  // of the last four weeks on which mail of it was accepted; 0 if they are too few
-	Wrote   bool // one of our users wrote to it
-	Login   bool // somebody logged in from it
-	Members bool // other members of the cluster know it
+	Days    int  // days with accepted mail in the last four weeks; 0 if too few to count
+	Wrote   bool // a local user sent mail to the source
+	Login   bool // a user logged in from the source
+	Members bool // a peer in the cluster knows the source
 }
 
-// Known says whether the source is known to anybody.
+// Known reports whether the source is known to this host or to a peer.
 func (w Why) Known() bool { return w != Why{} }
 
-// Here says whether this host itself knows the source.
+// KnownLocally reports whether the source is known from this host's own logs.
 func (w Why) Here() bool { return w.Days > 0 || w.Wrote || w.Login }
 
-// why says why the source of r is known.
-func (s *Sources) why(r *record) (w Why) {
-	if r.day <= s.today+1 {
-		if w.Days = bits.OnesCount32(r.since(s.today)); w.Days < s.enough() {
+// reasons returns why the source with record r is known.
+func (s *Sources) reasons(r *record) (w Why) {
+	if r.mailDay <= s.today+1 {
+		if w.Days = bits.OnesCount32(r.mailDaysAt(s.today)); w.Days < s.requiredMailDays() {
 			w.Days = 0
 		}
 	}
-	w.Wrote = within(r.wrote, s.today, span)
-	w.Login = within(r.login, s.today, span) && !s.shared(r.who)
-	w.Members = within(r.heard, s.today, heardSpan)
+	w.Wrote = isWithinDays(r.outboundDay, s.today, historyDays)
+	w.Login = isWithinDays(r.loginDay, s.today, historyDays) && !s.hasTooManySources(r.account)
+	w.Members = isWithinDays(r.peerDay, s.today, peerReportDays)
 	return w
 }
 
-// String says it in words; it is empty if the source is not known.
+// String lists the reasons for display. It returns "" if the source is unknown.
 func (w Why) String() string {
 	var list []string
 	if w.Days == 1 {
@@ -139,55 +142,56 @@ func (w Why) String() string {
 		list = append(list, fmt.Sprintf("mail accepted on %d days", w.Days))
 	}
 	for _, x := range []struct {
-		is    bool
-		words string
+		applies bool
+		text    string
 	}{{w.Wrote, "our users write to it"}, {w.Login, "users log in from it"}, {w.Members, "known to other hosts of the cluster"}} {
-		if x.is {
-			list = append(list, x.words)
+		if x.applies {
+			list = append(list, x.text)
 		}
 	}
 	return strings.Join(list, ", ")
 }
 
-// enough returns on how many days mail of a source must have been accepted.
-func (s *Sources) enough() int {
-	if bits.Len32(s.host.since(s.today)) <= newHostDays {
+// requiredMailDays returns the number of days with accepted mail that currently make a source known.
+func (s *Sources) requiredMailDays() int {
+	if bits.Len32(s.host.mailDaysAt(s.today)) <= newHostDays {
 		return 1
 	}
-	return enoughDays
+	return minMailDays
 }
 
-// Of says why a source is known at now. Nobody is known to a nil Sources.
+// Lookup returns why the source of a is known at now. On a nil Sources, every source is unknown.
 func (s *Sources) Of(a netip.Addr, now time.Time) Why {
 	if s == nil {
 		return Why{}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	k := keyOf(a)
-	r, ok := s.shard(s.hash(k)).of[k]
+	s.advanceDay(now)
+	k := sourceKey(a)
+	r, ok := s.shardFor(s.hash(k)).records[k]
 	if !ok {
 		return Why{}
 	}
-	return s.why(&r)
+	return s.reasons(&r)
 }
 
-// EarlierDays returns on how many of the last days before today mail of a source was accepted.
+// EarlierDays returns the number of days in the last four weeks, excluding today, on which mail from a was accepted.
 func (s *Sources) EarlierDays(a netip.Addr, now time.Time) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	k := keyOf(a)
-	r, ok := s.shard(s.hash(k)).of[k]
-	if !ok || r.day > s.today {
+	s.advanceDay(now)
+	k := sourceKey(a)
+	r, ok := s.shardFor(s.hash(k)).records[k]
+	if !ok || r.mailDay > s.today {
 		return 0
 	}
-	return bits.OnesCount32(r.since(s.today) &^ 1)
+	return bits.OnesCount32(r.mailDaysAt(s.today) &^ 1)
 }
 
-// Note takes in an event that was read at now. Of the events Written, only those count that are about mail of our own users, so the
-// caller leaves out the others. To save time, it may also leave out what Note has heard of the same source on the same day.
+// Observe records an event that was read at now. The caller must omit Written events that are not about mail from local
+// users. To save time, it may also omit an event if it has passed an equivalent one for the same source on the same
+// day.
 func (s *Sources) Note(e *maillog.Event, now time.Time) {
 	switch {
 	case e.Kind == maillog.AuthSuccess, e.Kind == maillog.Written, (e.Kind == maillog.Delivered || e.Undone) && !e.Submission:
@@ -196,151 +200,154 @@ func (s *Sources) Note(e *maillog.Event, now time.Time) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
+	s.advanceDay(now)
 	day := s.today
 	if !e.Time.IsZero() {
-		day = min(day, dayOf(e.Time))
+		day = min(day, unixDay(e.Time))
 	}
-	k := keyOf(e.Source)
-	if k == hostKey || e.Source.IsLoopback() || day+span <= s.today {
+	k := sourceKey(e.Source)
+	if k == hostKey || e.Source.IsLoopback() || day+historyDays <= s.today {
 		return
 	}
 	if e.Undone {
-		s.takeBack(k, day)
+		s.revokeMailDay(k, day)
 	} else {
-		s.note(k, e, day)
+		s.recordEvent(k, e, day)
 	}
 }
 
-// note notes that something speaks for a source.
-func (s *Sources) note(k uint64, e *maillog.Event, day uint16) {
+// recordEvent updates the record of a source for accepted mail, a login, or mail sent to the source.
+func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 	h := s.hash(k)
-	x := s.shard(h)
-	r := x.of[k]
+	x := s.shardFor(h)
+	r := x.records[k]
 	was := r
-	r.forgetAfter(s.today + 1)
+	r.clearAfter(s.today + 1)
 	switch e.Kind {
 	case maillog.AuthSuccess:
-		if who := loginKey(e.User, day); s.uses(who, h) && (day > r.login || day == r.login && s.shared(r.who)) {
-			r.login, r.who = day, who
+		if account := loginKey(e.User, day); s.addLoginSource(account, h) && (day > r.loginDay || day == r.loginDay && s.hasTooManySources(r.account)) {
+			r.loginDay, r.account = day, account
 		}
 	case maillog.Written:
-		r.wrote = max(r.wrote, day)
+		r.outboundDay = max(r.outboundDay, day)
 	default:
-		r.accepted(day)
-		s.hostAccepted(day)
+		r.addMailDay(day)
+		s.recordHostMailDay(day)
 	}
 	if r != was {
 		s.put(x, k, r)
 	}
 }
 
-// hostAccepted notes that the host accepted mail on a day.
-func (s *Sources) hostAccepted(day uint16) {
+// recordHostMailDay records that this host accepted mail on day.
+func (s *Sources) recordHostMailDay(day uint16) {
 	was := s.host
-	s.host.forgetAfter(s.today + 1)
-	if s.host.accepted(day); s.host != was {
-		s.shards[0].unsaved = true // it has this record too
+	s.host.clearAfter(s.today + 1)
+	if s.host.addMailDay(day); s.host != was {
+		s.shards[0].unsaved = true // the host's record is stored in shard 0
 	}
 }
 
-// takeBack forgets that mail of a source was accepted on a day, because a message of that day was refused later. If others were not,
-// the next one counts again.
-func (s *Sources) takeBack(k uint64, day uint16) {
-	x := s.shard(s.hash(k))
-	if r, ok := x.of[k]; ok && day <= r.day && r.day-day < span && r.mail>>(r.day-day)&1 == 1 {
-		r.mail &^= 1 << (r.day - day)
+// revokeMailDay clears a day with accepted mail, because a message from that day was later rejected. The next accepted
+// message on the same day sets it again.
+func (s *Sources) revokeMailDay(k uint64, day uint16) {
+	x := s.shardFor(s.hash(k))
+	if r, ok := x.records[k]; ok && day <= r.mailDay && r.mailDay-day < historyDays && r.mailDays>>(r.mailDay-day)&1 == 1 {
+		r.mailDays &^= 1 << (r.mailDay - day)
 		s.put(x, k, r)
 	}
 }
 
-// loginKey is a login on a day.
+// loginKey returns a hash of an account and a day.
 func loginKey(user uint64, day uint16) uint32 {
 	return uint32(user>>32) ^ uint32(user) ^ uint32(day)*0x9e3779b1
 }
 
-// uses notes that a login came from a source, which is a hash, and says whether it may make the source known.
-func (s *Sources) uses(who uint32, source uint64) bool {
-	was := s.logins[0][who]
+// addLoginSource records that an account logged in from the source with the given hash. It reports whether the account
+// has few enough sources for the login to make this one known.
+func (s *Sources) addLoginSource(account uint32, source uint64) bool {
+	was := s.loginSources[0][account]
 	from := was
 	if from.Add(source); from != was {
-		if s.logins[0] == nil || len(s.logins[0]) >= maxLogins {
-			s.logins[0] = map[uint32]sketch.Hashes64{}
+		if s.loginSources[0] == nil || len(s.loginSources[0]) >= maxTrackedAccounts {
+			s.loginSources[0] = map[uint32]sketch.Hashes64{}
 		}
-		if s.logins[0][who] = from; from.Len() == maxFrom+1 {
-			s.changed() // the first ten are not known any more, unless others log in there
+		if s.loginSources[0][account] = from; from.Len() == maxLoginSources+1 {
+			s.markAllDirty() // the account's first ten sources lose their status, unless other users log in there
 		}
 	}
-	return from.Len() <= maxFrom
+	return from.Len() <= maxLoginSources
 }
 
-// shared says whether a login was used from too many sources.
-func (s *Sources) shared(who uint32) bool {
-	return s.logins[0][who].Len() > maxFrom || s.logins[1][who].Len() > maxFrom
+// hasTooManySources reports whether an account was used from more than maxLoginSources sources today or yesterday.
+func (s *Sources) hasTooManySources(account uint32) bool {
+	return s.loginSources[0][account].Len() > maxLoginSources || s.loginSources[1][account].Len() > maxLoginSources
 }
 
-// Heard takes in who is known to another member of the cluster. It gets only room that nobody else needs.
+// MergeFromPeer records the sources that a peer reports as known. They use only spare capacity and never evict other
+// sources.
 func (s *Sources) Heard(list []netip.Addr, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
+	s.advanceDay(now)
 	for _, a := range list {
-		k := keyOf(a)
-		x := s.shard(s.hash(k))
-		r, ok := x.of[k]
-		if k != hostKey && r.heard != s.today && (ok || len(x.of) < s.room/8*7) {
-			r.heard = s.today
+		k := sourceKey(a)
+		x := s.shardFor(s.hash(k))
+		r, ok := x.records[k]
+		if k != hostKey && r.peerDay != s.today && (ok || len(x.records) < s.shardCapacity/8*7) {
+			r.peerDay = s.today
 			s.put(x, k, r)
 		}
 	}
 }
 
-// ForgetHeard forgets what other members said. Those who can be trusted say it again.
+// ClearPeerReports discards everything that peers have reported. Trusted peers will send their reports again.
 func (s *Sources) ForgetHeard() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.shards {
-		for k, r := range s.shards[i].of {
-			if r.heard != 0 {
-				r.heard = 0
+		for k, r := range s.shards[i].records {
+			if r.peerDay != 0 {
+				r.peerDay = 0
 				s.put(&s.shards[i], k, r)
 			}
 		}
 	}
 }
 
-// Assume takes in a source of which only the last message is known, and how many there were. An agent of an earlier release stored no
-// more. Two messages are taken for two days.
+// ImportLegacy records a source from the state of an earlier release, which stored only the time of the last message
+// and a message count. Two or more messages count as two days.
 func (s *Sources) Assume(a netip.Addr, last time.Time, messages uint32, now time.Time) {
 	e := maillog.Event{Kind: maillog.Delivered, Source: a, Time: last}
 	s.Note(&e, now)
-	if messages >= enoughDays {
+	if messages >= minMailDays {
 		e.Time = last.AddDate(0, 0, -1)
 		s.Note(&e, now)
 	}
 }
 
-// Told returns how many sources are known, as far as Changes has told.
+// ReportedCount returns the number of sources that Changes has reported as known.
 func (s *Sources) Told() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.told
+	return s.reportedCount
 }
 
-// Left returns for how many known sources there was no room today.
+// EvictedToday returns the number of known sources that were evicted today for lack of capacity.
 func (s *Sources) Left() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.left
+	return s.evictedToday
 }
 
-// turn begins a new day. Somebody may still have the time of a moment before midnight.
-func (s *Sources) turn(now time.Time) {
-	if today := dayOf(now); today > s.today || today+1 < s.today {
-		s.today, s.left = today, 0
-		s.logins[0], s.logins[1] = nil, s.logins[0]
-		s.changed()
+// advanceDay starts a new day if now is past midnight. It does not step back by a single day, because a caller may
+// still pass a time from just before midnight.
+func (s *Sources) advanceDay(now time.Time) {
+	if today := unixDay(now); today > s.today || today+1 < s.today {
+		s.today, s.evictedToday = today, 0
+		s.loginSources[0], s.loginSources[1] = nil, s.loginSources[0]
+		s.markAllDirty()
 	}
 }
 
-func dayOf(t time.Time) uint16 { return uint16(min(max(t.Unix()/86400, 1), 1<<16-2*span)) }
+func unixDay(t time.Time) uint16 { return uint16(min(max(t.Unix()/86400, 1), 1<<16-2*historyDays)) }

@@ -7,59 +7,59 @@ import (
 	"time"
 )
 
-// A stored shard has a version (1), and for each source, in little endian:
+// A stored shard consists of a version byte followed by one little-endian record per source (sizes in bytes):
 //
-//	key (8), mail, who (4 each), day, wrote, login, heard (2 each)
+//	key (8), mailDays, account (4 each), mailDay, outboundDay, loginDay, peerDay (2 each)
 //
-// hostKey has the days on which the host accepted mail. It is in the first shard.
+// The record with hostKey holds the days on which this host accepted mail. It is stored in the first shard.
 const (
-	storeVersion = 1
-	storeSize    = 8 + 2*4 + 4*2
+	storeVersion     = 1
+	storedRecordSize = 8 + 2*4 + 4*2
 
-	savedAtOnce = 8 // shards; so all are saved within two minutes, and no write is long
+	maxShardsPerSave = 8 // keeps each write short, yet saves all shards within two minutes
 )
 
-var errStored = errors.New("not a record of known senders")
+var errCorruptShard = errors.New("not a record of known senders")
 
-func storeName(shard int) string { return fmt.Sprintf("known/%03x", shard) }
+func shardStateKey(shard int) string { return fmt.Sprintf("known/%03x", shard) }
 
-// Save calls put for shards that changed, for Restore. A val of nil means that nothing is left of it. Each call saves only some,
-// unless Hurry was called.
+// Save calls put for each changed shard, in the format that Restore reads. A nil val means that the shard is empty.
+// Each call saves at most maxShardsPerSave shards, unless ForceSave was called.
 func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	for seen, saved := 0, 0; seen < shards && (s.hurry || saved < savedAtOnce); seen++ {
-		if x := &s.shards[s.next]; x.unsaved {
+	s.advanceDay(now)
+	for seen, saved := 0, 0; seen < numShards && (s.saveAll || saved < maxShardsPerSave); seen++ {
+		if x := &s.shards[s.nextShardToSave]; x.unsaved {
 			x.unsaved = false
 			saved++
-			put(storeName(s.next), s.pack(s.next))
+			put(shardStateKey(s.nextShardToSave), s.encodeShard(s.nextShardToSave))
 		}
-		s.next = (s.next + 1) % shards
+		s.nextShardToSave = (s.nextShardToSave + 1) % numShards
 	}
 }
 
-// Hurry makes the next calls of Save save all.
+// ForceSave makes all later calls of Save write every changed shard.
 func (s *Sources) Hurry() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hurry = true
+	s.saveAll = true
 }
 
-// pack returns a shard as it is stored. It forgets what is too old or never counted.
-func (s *Sources) pack(n int) []byte {
+// encodeShard returns shard n in its stored format. It also deletes records that have expired or never counted.
+func (s *Sources) encodeShard(n int) []byte {
 	x := &s.shards[n]
-	b := make([]byte, 1, 1+storeSize*(len(x.of)+1))
+	b := make([]byte, 1, 1+storedRecordSize*(len(x.records)+1))
 	b[0] = storeVersion
-	if n == 0 && s.host.mail != 0 {
+	if n == 0 && s.host.mailDays != 0 {
 		b = appendRecord(b, hostKey, &s.host)
 	}
-	for k, r := range x.of {
-		if s.shared(r.who) && r.login != 0 {
-			r.login, r.who = 0, 0
-			x.of[k] = r
+	for k, r := range x.records {
+		if s.hasTooManySources(r.account) && r.loginDay != 0 {
+			r.loginDay, r.account = 0, 0
+			x.records[k] = r
 		}
-		if r.since(s.today) == 0 && !s.why(&r).Known() {
+		if r.mailDaysAt(s.today) == 0 && !s.reasons(&r).Known() {
 			s.remove(x, k, &r)
 			continue
 		}
@@ -73,46 +73,46 @@ func (s *Sources) pack(n int) []byte {
 
 func appendRecord(b []byte, k uint64, r *record) []byte {
 	le := binary.LittleEndian
-	b = le.AppendUint32(le.AppendUint32(le.AppendUint64(b, k), r.mail&allDays), r.who)
-	for _, day := range [...]uint16{r.day, r.wrote, r.login, r.heard} {
+	b = le.AppendUint32(le.AppendUint32(le.AppendUint64(b, k), r.mailDays&mailDaysMask), r.account)
+	for _, day := range [...]uint16{r.mailDay, r.outboundDay, r.loginDay, r.peerDay} {
 		b = le.AppendUint16(b, day)
 	}
 	return b
 }
 
-// Restore takes in what Save gave to put. saved returns it by name, nil if there is none. If a part is damaged, the others are taken
-// in. It says whether anything was there.
-func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (any bool, err error) {
+// Restore loads the shards that Save wrote. saved returns a shard by name, or nil if it is missing. If a shard is
+// corrupt, Restore loads the others and returns an error. It reports whether any shard was found.
+func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.turn(now)
-	var damaged [shards]bool
-	for n := range shards {
-		b := saved(storeName(n))
+	s.advanceDay(now)
+	var corrupt [numShards]bool
+	for n := range numShards {
+		b := saved(shardStateKey(n))
 		if b == nil {
 			continue
 		}
-		any = true
-		if len(b) == 0 || b[0] != storeVersion || (len(b)-1)%storeSize != 0 {
-			err, damaged[n] = errStored, true
+		found = true
+		if len(b) == 0 || b[0] != storeVersion || (len(b)-1)%storedRecordSize != 0 {
+			err, corrupt[n] = errCorruptShard, true
 			continue
 		}
-		for b = b[1:]; len(b) > 0; b = b[storeSize:] {
+		for b = b[1:]; len(b) > 0; b = b[storedRecordSize:] {
 			le := binary.LittleEndian
 			k := le.Uint64(b)
 			r := record{
-				mail: le.Uint32(b[8:]) & allDays, who: le.Uint32(b[12:]),
-				day: le.Uint16(b[16:]), wrote: le.Uint16(b[18:]), login: le.Uint16(b[20:]), heard: le.Uint16(b[22:]),
+				mailDays: le.Uint32(b[8:]) & mailDaysMask, account: le.Uint32(b[12:]),
+				mailDay: le.Uint16(b[16:]), outboundDay: le.Uint16(b[18:]), loginDay: le.Uint16(b[20:]), peerDay: le.Uint16(b[22:]),
 			}
 			if k == hostKey {
 				s.host = r
 				continue
 			}
-			s.put(s.shard(s.hash(k)), k, r)
+			s.put(s.shardFor(s.hash(k)), k, r)
 		}
 	}
 	for i := range s.shards {
-		s.shards[i].unsaved = damaged[i] // the next Save replaces it, or each start would tell of it
+		s.shards[i].unsaved = corrupt[i] // overwrite a corrupt shard, or every start would report it
 	}
-	return any, err
+	return found, err
 }

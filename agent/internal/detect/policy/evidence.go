@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Evidence converts the evidence for a block to its form in the API. samples are log lines.
+// Evidence converts the evidence for a block to its API representation. samples holds example log lines.
 func Evidence(p netip.Prefix, e *score.Evidence, samples []string) *control.Evidence {
 	counts := map[string]uint32{}
 	for k, n := range e.Counts {
@@ -19,7 +19,7 @@ func Evidence(p netip.Prefix, e *score.Evidence, samples []string) *control.Evid
 	}
 	var sums []control.Sum
 	for _, c := range e.Charges() {
-		sums = append(sums, Sum(&c))
+		sums = append(sums, Breakdown(&c))
 	}
 	return &control.Evidence{
 		Prefix: p, Words: e.Words(), Score: e.Score, Threshold: e.Threshold, Counts: counts, Accepted: e.Accepted,
@@ -27,7 +27,7 @@ func Evidence(p netip.Prefix, e *score.Evidence, samples []string) *control.Evid
 	}
 }
 
-// ListAnswer converts the answer of a DNS list to its form in the API.
+// ListAnswer converts a DNSBL or DNSWL result to its API representation.
 func ListAnswer(r dnslist.Answer) control.ListAnswer {
 	return control.ListAnswer{Zone: r.Zone, Says: string(r.Says), Codes: r.Codes, Points: r.Points, Words: r.Words, TXT: r.TXT, Page: r.Page, Why: r.Why}
 }

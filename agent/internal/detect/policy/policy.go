@@ -1,15 +1,15 @@
-// Package policy turns verdicts of the score into blocks. Each verdict passes these gates, in this order. A gate can spare the
-// source; `why`, `replay` and the log then give the name of the gate as the reason:
+// Package policy turns the scorer's verdicts into blocks. Each verdict passes through the following gates, in order. A
+// gate can exempt the source, in which case `why`, `replay` and the log give the gate's name as the reason:
 //
-//	lists      a DNS list recommends the source
-//	neighbours the block would cover our own network: only the attacker's address is blocked
-//	others     the block would stop much other mail, or people who log in from the same address
-//	names      the source is a big provider or is allowed by name
-//	never      the address is never blocked: own addresses, gateways, resolvers, mynetworks, allows
-//	unblocked  a person unblocked the source a short time ago
+//	lists      a DNSWL lists the source
+//	neighbours the block would cover this host's own network, so only the attacker's address is blocked
+//	others     the block would stop a lot of other mail, or other users who log in from the same address
+//	names      the source is a large provider or matches a DNS-based allowlist entry
+//	never      the address is never blocked: own addresses, gateways, resolvers, mynetworks, allowlist entries
+//	unblocked  an operator recently unblocked the source
 //
-// To add a gate, give it a name and a function here, and a parameter of [Gates]. The compiler then shows who else judges (the live
-// agent and replay), and each says what it asks there.
+// To add a gate, define its name and its function here and add a parameter to [Gates]. The compiler then points out
+// every caller that builds a policy (the live agent and replay), so that each supplies its own check.
 package policy
 
 import (
@@ -22,159 +22,164 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// The names of the gates.
+// These constants name the gates, as shown by `why`, `replay` and the log.
 const (
-	Lists      = "lists"
-	Neighbours = "neighbours"
-	Others     = "others"
-	Asked      = "asked" // spares nobody; a case may wait here for the reverse names of its source
-	Names      = "names"
-	Never      = "never"
-	Unblocked  = "unblocked"
+	GateLists      = "lists"
+	GateNeighbours = "neighbours"
+	GateOthers     = "others"
+	GateReverseDNS = "asked" // exempts nothing, but may delay a case until the source's PTR lookup completes
+	GateNames      = "names"
+	GateNever      = "never"
+	GateUnblocked  = "unblocked"
 )
 
-// A Case is a verdict on its way through the gates.
+// A Case is a verdict that the gates are evaluating.
 type Case struct {
 	Verdict *score.Verdict
-	Source  netip.Addr // the address whose offence led to the verdict
+	Source  netip.Addr // the address whose offence triggered the verdict
 	Now     time.Time
 }
 
-// An Answer is what a gate decides.
-type Answer struct {
-	Spared string // why the source is not blocked; empty: the next gate is asked
-	Wait   bool   // the answer is not known yet; whoever finds it out calls Resume
+// A Result is the decision of one gate.
+type Result struct {
+	ExemptReason string // why the source is exempt; empty to continue with the next gate
+	Wait         bool   // the decision is pending; the caller must call Resume later
 }
 
-// An Ask can spare the source of a verdict, or narrow the prefix to be blocked.
-type Ask func(*Case) Answer
+// A Check is the function of a gate. It can exempt the source of a verdict or narrow the prefix to be blocked.
+type Check func(*Case) Result
 
-// A Gate is an Ask with its name.
+// A Gate is a named Check.
 type Gate struct {
-	Name string
-	Ask  Ask
+	Name  string
+	Check Check
 }
 
-// Gates puts the gates into their order. Replay passes nil for those that it cannot ask.
-func Gates(lists, neighbours, others, asked, names Ask) []Gate {
-	all := []Gate{{Lists, lists}, {Neighbours, neighbours}, {Others, others}, {Asked, asked}, {Names, names}}
-	return slices.DeleteFunc(all, func(g Gate) bool { return g.Ask == nil })
+// Gates returns the gates in evaluation order. It skips nil checks, which replay passes for those that it cannot
+// perform.
+func Gates(lists, neighbours, others, reverseDNS, names Check) []Gate {
+	all := []Gate{{GateLists, lists}, {GateNeighbours, neighbours}, {GateOthers, others}, {GateReverseDNS, reverseDNS}, {GateNames, names}}
+	return slices.DeleteFunc(all, func(g Gate) bool { return g.Check == nil })
 }
 
-// A Policy passes verdicts through the gates and enters the blocks in the table.
+// A Policy passes verdicts through the gates and adds the resulting blocks to the block table.
 type Policy struct {
 	Table *block.Table
 	Score *score.Scorer
-	Gates []Gate // in this order; the rules of the table come after them
+	Gates []Gate // evaluated in order, before the block table's own rules
 	Hits  func(*score.Counts) uint32
-	// Known, if not nil, reports whether the source of an address has a known sender that Score may not know of.
+	// Known, if not nil, reports whether an address belongs to a known sender, including those that the scorer has not
+	// seen.
 	Known func(netip.Addr, time.Time) bool
 }
 
-// An Outcome is the result of a case.
+// An Outcome is the result of evaluating a Case.
 type Outcome struct {
-	Gate   string       // the gate that spared the source; empty: the source is blocked, waits, or could not be blocked
-	Spared string       // why
-	Wait   bool         // the case waits at a gate
-	Result block.Result // of the block
-	Err    error        // the table refused the block, and no gate is the reason
+	Gate   string       // the gate that exempted the source, or empty if none did
+	Spared string       // the reason that the gate gave for the exemption
+	Wait   bool         // the case is waiting at a gate
+	Result block.Result // the block table's result, if the source was blocked
+	Err    error        // set if the block table rejected the block for a reason other than a gate
 }
 
-// Enter passes a case through all gates, and blocks the source if none spares it.
-func (j *Policy) Enter(c *Case) Outcome {
-	j.narrow(c)
-	return j.pass(c, j.Gates)
+// Evaluate passes a case through all gates, and blocks the source if none exempts it.
+func (p *Policy) Enter(c *Case) Outcome {
+	p.narrowToAddress(c)
+	return p.runGates(c, p.Gates)
 }
 
-// maxSingleBlocks is how many addresses of a shared IPv6 source are blocked singly. The next one blocks the source.
+// maxSingleBlocks is the number of addresses in a shared IPv6 source that are blocked individually. The next offending
+// address causes a block of the whole source.
 const maxSingleBlocks = 3
 
-// narrow limits a verdict on an IPv6 source to the offending address, if other hosts may share the source. That is
-// assumed if it has a known sender, or if the only evidence is a DNSBL listing of that one address.
-func (j *Policy) narrow(c *Case) {
+// narrowToAddress limits a verdict on an IPv6 source to the offending address if other hosts may share the source. It
+// assumes this if the source contains a known sender, or if the only evidence is a DNSBL listing of that one address.
+func (p *Policy) narrowToAddress(c *Case) {
 	v := c.Verdict
 	if v.Prefix != v.Source || v.Prefix.IsSingleIP() || !v.Prefix.Contains(c.Source) {
 		return
 	}
-	if v.List == 0 && !j.Score.HasHistory(c.Source) && (j.Known == nil || !j.Known(c.Source, c.Now)) {
+	if v.List == 0 && !p.Score.HasHistory(c.Source) && (p.Known == nil || !p.Known(c.Source, c.Now)) {
 		return
 	}
 	single := netip.PrefixFrom(c.Source, c.Source.BitLen())
-	if _, n := j.Table.Inside(v.Prefix, 1, c.Now); n < maxSingleBlocks || j.Table.Blocks(single, block.ScopeMX, c.Now) {
+	if _, n := p.Table.Inside(v.Prefix, 1, c.Now); n < maxSingleBlocks || p.Table.Blocks(single, block.ScopeMX, c.Now) {
 		v.Prefix, v.Source = single, single
 	}
 }
 
-// Resume continues with a case that waited at a gate.
-func (j *Policy) Resume(c *Case, gate string) Outcome {
-	i := slices.IndexFunc(j.Gates, func(g Gate) bool { return g.Name == gate })
-	return j.pass(c, j.Gates[i+1:])
+// Resume continues the evaluation of a case after the gate at which it was waiting.
+func (p *Policy) Resume(c *Case, gate string) Outcome {
+	i := slices.IndexFunc(p.Gates, func(g Gate) bool { return g.Name == gate })
+	return p.runGates(c, p.Gates[i+1:])
 }
 
-func (j *Policy) pass(c *Case, gates []Gate) Outcome {
+func (p *Policy) runGates(c *Case, gates []Gate) Outcome {
 	for _, g := range gates {
-		if a := g.Ask(c); a.Wait {
+		if a := g.Check(c); a.Wait {
 			return Outcome{Wait: true}
-		} else if a.Spared != "" {
-			return Outcome{Gate: g.Name, Spared: a.Spared}
+		} else if a.ExemptReason != "" {
+			return Outcome{Gate: g.Name, Spared: a.ExemptReason}
 		}
 	}
-	return j.enter(c)
+	return p.applyBlock(c)
 }
 
-// enter puts the block into the table, unless one of the table's rules refuses it.
-func (j *Policy) enter(c *Case) Outcome {
+// applyBlock adds the block to the block table, unless one of the table's rules rejects it.
+func (p *Policy) applyBlock(c *Case) Outcome {
 	v := c.Verdict
 	e := block.Entry{Prefix: v.Prefix, Kind: block.Block, Cause: v.Cause, Scope: v.Scope, Since: v.Since, Until: v.Until, List: v.List}
-	grounds := v.Evidence.Grounds()
-	e.Grounds = grounds.Short()
-	if j.Hits != nil {
-		e.Hits = j.Hits(&v.Evidence.Counts)
+	summary := v.Evidence.Grounds()
+	e.Grounds = summary.Encode()
+	if p.Hits != nil {
+		e.Hits = p.Hits(&v.Evidence.Counts)
 	}
-	res, err := j.Table.Apply(e, c.Now)
+	res, err := p.Table.Apply(e, c.Now)
 	var never *block.NeverError
 	var held *block.HeldError
 	switch {
 	case errors.As(err, &never) && never.By.Sender:
-		return Outcome{Gate: Names, Spared: never.By.Rule}
+		return Outcome{Gate: GateNames, Spared: never.By.Rule}
 	case errors.As(err, &never):
-		return Outcome{Gate: Never, Spared: never.By.Rule}
+		return Outcome{Gate: GateNever, Spared: never.By.Rule}
 	case errors.As(err, &held):
-		j.Score.Reset(v.Prefix) // old evidence must not block it once the hold is over
-		return Outcome{Gate: Unblocked, Spared: err.Error()}
+		p.Score.Reset(v.Prefix) // old evidence must not cause a block when the grace period ends
+		return Outcome{Gate: GateUnblocked, Spared: err.Error()}
 	case err != nil:
 		return Outcome{Err: err}
 	}
 	if res.Entry.Cause != block.Manual {
-		j.Score.Entered(v)
+		p.Score.Entered(v)
 	}
 	return Outcome{Result: res}
 }
 
-// SpareOthers spares a source if the block would hurt others (see score.Scorer.Hurts).
-func SpareOthers(s *score.Scorer) Ask {
-	return func(c *Case) Answer { return Answer{Spared: s.Hurts(c.Verdict.Prefix, c.Verdict.Scope, c.Now)} }
+// ExemptShared returns a check that exempts a source if a block would affect other senders or users. See
+// score.Scorer.CheckCollateral.
+func SpareOthers(s *score.Scorer) Check {
+	return func(c *Case) Result { return Result{ExemptReason: s.Hurts(c.Verdict.Prefix, c.Verdict.Scope, c.Now)} }
 }
 
-// SpareNames spares sources that are allowed by name. covers returns the rule that allows an address. If the verdict is about a
-// wider prefix, covers may allow only the address in it.
-func SpareNames(covers func(netip.Addr) (rule string, ok bool)) Ask {
-	return func(c *Case) Answer {
+// ExemptNames returns a check that exempts sources on the DNS-based allowlist. covers returns the entry that matches an
+// address. If the verdict is for a wider prefix, the entry may match only the offending address.
+func SpareNames(covers func(netip.Addr) (rule string, ok bool)) Check {
+	return func(c *Case) Result {
 		rule, _ := covers(c.Source)
-		return Answer{Spared: rule}
+		return Result{ExemptReason: rule}
 	}
 }
 
-// SpareNeighbours keeps our own network open, with its backup and monitoring hosts. A block that would cover it is narrowed to
-// the source, or to a single address if the source still covers it.
-func SpareNeighbours(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Ask {
-	return func(c *Case) Answer {
+// ProtectOwnNetwork returns a check that keeps this host's own network reachable, including its backup and monitoring
+// hosts. A block that would cover this host is narrowed to the source, or to a single address if the source still
+// covers the host.
+func SpareNeighbours(own func(netip.Prefix) bool, source func(netip.Addr) netip.Prefix) Check {
+	return func(c *Case) Result {
 		if v := c.Verdict; own(v.Prefix) {
 			if v.Prefix = source(c.Source); own(v.Prefix) {
 				v.Prefix = netip.PrefixFrom(c.Source, c.Source.BitLen())
 			}
 			v.Source = v.Prefix
 		}
-		return Answer{}
+		return Result{}
 	}
 }

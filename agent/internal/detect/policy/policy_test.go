@@ -13,16 +13,16 @@ import (
 
 var now = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 
-// A court is a score whose verdicts go to a judge. Two of its gates belong to the test.
-type court struct {
+// A fixture connects a scorer to a Policy in which the test controls two gates.
+type fixture struct {
 	*Policy
-	t    *testing.T
-	wait bool   // cases wait at the first gate of the test
-	name string // the second gate of the test spares the source because of this rule
+	t         *testing.T
+	wait      bool   // makes cases wait at the reverse DNS gate
+	allowRule string // if set, the names gate exempts every source by this entry
 }
 
-func newCourt(t *testing.T) *court {
-	x := &court{t: t}
+func newFixture(t *testing.T) *fixture {
+	x := &fixture{t: t}
 	table := block.New(block.Options{Origin: "mx1"})
 	cfg := score.DefaultConfig()
 	cfg.Blocked = table.Blocks
@@ -32,14 +32,14 @@ func newCourt(t *testing.T) *court {
 		nil,
 		SpareNeighbours(func(p netip.Prefix) bool { return p.Contains(home) }, func(a netip.Addr) netip.Prefix { p, _ := a.Prefix(64); return p }),
 		SpareOthers(score),
-		func(*Case) Answer { return Answer{Wait: x.wait} },
-		SpareNames(func(netip.Addr) (string, bool) { return x.name, x.name != "" }),
+		func(*Case) Result { return Result{Wait: x.wait} },
+		SpareNames(func(netip.Addr) (string, bool) { return x.allowRule, x.allowRule != "" }),
 	)}
 	return x
 }
 
-// accuse makes a source guess recipients until the score gives a verdict.
-func (x *court) accuse(a string) *Case {
+// attack runs a dictionary attack from a until the scorer returns a verdict.
+func (x *fixture) attack(a string) *Case {
 	x.t.Helper()
 	source := netip.MustParseAddr(a)
 	for i := range 100 {
@@ -53,24 +53,25 @@ func (x *court) accuse(a string) *Case {
 	return nil
 }
 
-func (x *court) drops(p string) bool { return x.Table.Decide(netip.MustParsePrefix(p), now).Drop }
+func (x *fixture) isBlocked(p string) bool { return x.Table.Decide(netip.MustParsePrefix(p), now).Drop }
 
-// TestGates: each gate can spare a source, and its name is part of the result. A source that passes all gates is blocked.
-func TestGates(t *testing.T) {
+// TestEachGateCanExemptSource checks that each gate can exempt a source and is named in the outcome, and that a source
+// that passes all gates is blocked.
+func TestEachGateCanExemptSource(t *testing.T) {
 	for gate, c := range map[string]struct {
 		source string
-		before func(x *court)
-		says   string
+		before func(x *fixture)
+		reason string
 	}{
-		"": {"198.51.100.7", func(*court) {}, ""},
-		Others: {"198.51.100.7", func(x *court) {
+		"": {"198.51.100.7", func(*fixture) {}, ""},
+		GateOthers: {"198.51.100.7", func(x *fixture) {
 			x.Score.SetOwnMX([]netip.Addr{netip.MustParseAddr("198.51.100.7")})
 		}, "MX of our own domains"},
-		Names: {"198.51.100.7", func(x *court) { x.name = "domain:example.net" }, "domain:example.net"},
-		Never: {"198.51.100.7", func(x *court) {
+		GateNames: {"198.51.100.7", func(x *fixture) { x.allowRule = "domain:example.net" }, "domain:example.net"},
+		GateNever: {"198.51.100.7", func(x *fixture) {
 			_ = x.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Rule: "Postfix mynetworks"}}, now)
 		}, "mynetworks"},
-		Unblocked: {"198.51.100.7", func(x *court) {
+		GateUnblocked: {"198.51.100.7", func(x *fixture) {
 			p := netip.MustParsePrefix("198.51.100.7/32")
 			if _, err := x.Table.Apply(block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Since: now, Until: now.Add(time.Hour)}, now.Add(-time.Minute)); err != nil {
 				x.t.Fatal(err)
@@ -81,57 +82,57 @@ func TestGates(t *testing.T) {
 		}, "until"},
 	} {
 		t.Run("gate "+gate, func(t *testing.T) {
-			x := newCourt(t)
+			x := newFixture(t)
 			c.before(x)
-			o := x.Enter(x.accuse(c.source))
-			if o.Gate != gate || o.Err != nil || !strings.Contains(o.Spared, c.says) || x.drops(c.source+"/32") != (gate == "") {
-				t.Errorf("%+v, dropped %v", o, x.drops(c.source+"/32"))
+			o := x.Enter(x.attack(c.source))
+			if o.Gate != gate || o.Err != nil || !strings.Contains(o.Spared, c.reason) || x.isBlocked(c.source+"/32") != (gate == "") {
+				t.Errorf("%+v, dropped %v", o, x.isBlocked(c.source+"/32"))
 			}
 			a, _ := x.Score.Lookup(netip.MustParseAddr(c.source), now)
 			if gate == "" && a.Repeat != 1 {
-				t.Error("the next block will not last longer")
+				t.Error("the block was not counted, so the next one would not last longer")
 			}
-			if gate == Unblocked && a.Evidence.Score > 0 {
-				t.Error("old evidence would block it when the hold is over")
+			if gate == GateUnblocked && a.Evidence.Score > 0 {
+				t.Error("the score was not reset, so old evidence would cause a block after the grace period")
 			}
 		})
 	}
 }
 
-// TestWaiting: a case waits for the name of its source. It continues after that gate, and is decided by what is known then.
-func TestWaiting(t *testing.T) {
-	for name, spared := range map[string]bool{"": false, "domain:example.net": true} {
-		x := newCourt(t)
+// TestResumeContinuesAfterWaitingGate checks that a case that waited for a PTR lookup continues at the next gate, and
+// is decided with the information available then.
+func TestResumeContinuesAfterWaitingGate(t *testing.T) {
+	for name, exempt := range map[string]bool{"": false, "domain:example.net": true} {
+		x := newFixture(t)
 		x.wait = true
-		c := x.accuse("198.51.100.7")
-		if o := x.Enter(c); !o.Wait || x.drops("198.51.100.7/32") {
+		c := x.attack("198.51.100.7")
+		if o := x.Enter(c); !o.Wait || x.isBlocked("198.51.100.7/32") {
 			t.Fatalf("%+v", o)
 		}
-		x.name = name
-		if o := x.Resume(c, Asked); o.Wait || (o.Gate == Names) != spared || x.drops("198.51.100.7/32") == spared {
+		x.allowRule = name
+		if o := x.Resume(c, GateReverseDNS); o.Wait || (o.Gate == GateNames) != exempt || x.isBlocked("198.51.100.7/32") == exempt {
 			t.Errorf("%q: %+v", name, o)
 		}
 	}
 }
 
-// TestNeighbour: in our own /64, only the address of the attacker is blocked.
-func TestNeighbour(t *testing.T) {
-	x := newCourt(t)
-	if o := x.Enter(x.accuse("2001:db8:1::bad")); o.Gate != "" || o.Err != nil {
+// TestBlockInOwnNetworkIsNarrowed checks that in this host's own /64 only the attacker's address is blocked.
+func TestBlockInOwnNetworkIsNarrowed(t *testing.T) {
+	x := newFixture(t)
+	if o := x.Enter(x.attack("2001:db8:1::bad")); o.Gate != "" || o.Err != nil {
 		t.Fatalf("%+v", o)
 	}
-	if !x.drops("2001:db8:1::bad/128") || x.drops("2001:db8:1::2/128") {
-		t.Error("the attacker passes, or his neighbour does not")
+	if !x.isBlocked("2001:db8:1::bad/128") || x.isBlocked("2001:db8:1::2/128") {
+		t.Error("want the attacker's address blocked and its neighbour not")
 	}
-	if o := x.Enter(x.accuse("2001:db8:2::bad")); o.Gate != "" || !x.drops("2001:db8:2::2/128") {
-		t.Errorf("elsewhere the /64 is the source: %+v", o)
+	if o := x.Enter(x.attack("2001:db8:2::bad")); o.Gate != "" || !x.isBlocked("2001:db8:2::2/128") {
+		t.Errorf("want the whole /64 blocked in another network, got %+v", o)
 	}
 }
 
-// TestRefused: if the source is neither blocked nor spared, the result is an error.
-func TestRefused(t *testing.T) {
-	x := newCourt(t)
-	c := x.accuse("198.51.100.7")
+func TestInvalidBlockReturnsError(t *testing.T) {
+	x := newFixture(t)
+	c := x.attack("198.51.100.7")
 	c.Verdict.Prefix = netip.MustParsePrefix("198.0.0.0/8")
 	if o := x.Enter(c); o.Err == nil || o.Gate != "" {
 		t.Errorf("%+v", o)
@@ -149,7 +150,7 @@ func TestIPv6SourceIsNarrowed(t *testing.T) {
 		{"known to the cluster", true, 0, []int{128, 128, 128, 64}},
 		{"DNSBL listing", false, 7, []int{128, 128, 128, 64}},
 	} {
-		x := newCourt(t)
+		x := newFixture(t)
 		x.Known = func(netip.Addr, time.Time) bool { return c.known }
 		x.Table.SetRefusing([]uint16{7}, now)
 		a := netip.MustParseAddr("2001:db8:2::")

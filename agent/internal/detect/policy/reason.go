@@ -10,16 +10,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
-// This file explains why a block was made, from the data that all hosts of a cluster share. The agent uses it, and so
-// does mxshieldctl when no agent responds.
+// This file explains why a block was made, using only the data that is replicated to all nodes. Both the agent and,
+// when no agent responds, mxshieldctl use it.
 
-// A ListNamer knows DNS lists that are no presets. Package mtareject has those of the mail server, and package dnslist those of the config.
+// A ListNamer maps the number of a DNSBL that is not built in to its name and web page. Package mtareject implements it
+// for the MTA's lists, and package dnslist for the configured ones.
 type ListNamer interface {
 	ByNumber(uint16) (name, page string)
 }
 
-// GroundsOf returns why an automatic block was made, or nil if the entry does not tell. The links in it are about address a. others know the names
-// of further DNS lists.
+// Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
+// result refer to address a. others supply the names of DNSBLs that are not built in.
 func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	list := func(n uint16) control.BlockList {
 		name, page, _ := dnslist.ListByNumber(n)
@@ -34,13 +35,13 @@ func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Groun
 		l := list(e.List)
 		return &control.Grounds{Words: "the mail server refuses it by " + l.Words(), Reason: "refused by " + l.Words(), Lists: []control.BlockList{l}}
 	}
-	g, err := score.ReadGrounds(e.Grounds)
+	g, err := score.DecodeSummary(e.Grounds)
 	if err != nil {
 		return nil
 	}
-	to := &control.Grounds{Words: g.Words(), Reason: g.Reason()}
-	if sum := g.Sum(); sum.Points != 0 {
-		s := Sum(&sum)
+	to := &control.Grounds{Words: g.Describe(), Reason: g.Reason()}
+	if sum := g.Breakdown(); sum.Points != 0 {
+		s := Breakdown(&sum)
 		to.Sum = &s
 	}
 	for _, n := range g.Lists {
@@ -49,9 +50,9 @@ func GroundsOf(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Groun
 	return to
 }
 
-// Sum returns the form that a sum has in the API.
-func Sum(c *score.Sum) control.Sum {
-	sum := control.Sum{Charge: c.Charge, Points: c.Points, Before: c.Before, Faded: c.Faded, Words: c.Words()}
+// Breakdown converts a score breakdown to its API representation.
+func Breakdown(c *score.Breakdown) control.Sum {
+	sum := control.Sum{Charge: c.Category, Points: c.Points, Before: c.Initial, Faded: c.Decayed, Words: c.Words()}
 	for _, r := range c.Rules {
 		sum.Rules = append(sum.Rules, control.Rule(r))
 	}

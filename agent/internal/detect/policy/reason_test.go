@@ -9,8 +9,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// TestOf: a block that stands on one DNS list says which, and where to ask for removal. Nothing is made up where a block does not tell.
-func TestOf(t *testing.T) {
+// TestExplainNamesDNSBL checks that a block based on one DNSBL names the list and its delisting page, and that an entry
+// without a valid reason yields nil.
+func TestExplainNamesDNSBL(t *testing.T) {
 	a := netip.MustParseAddr("198.51.100.7")
 	e := block.Entry{Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: time.Now(), List: dnslist.ListNumber("zen.spamhaus.org")}
 	g := GroundsOf(&e, a)

@@ -7,112 +7,116 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file takes in complaints of users about the mail of a source.
+// This file scores complaints from local users about the mail of a source.
 //
-// Their points are no part of a balance. People read their mail hours after it came, so complaints count for a day. And each mail that somebody
-// complains about was accepted, so a spammer who reaches many mailboxes has much credit. Complaints about an unknown source count without
-// that credit. Those about a trusted source count beside other evidence, and are never enough alone. A source is trusted if it is known from
-// earlier days, or if few of its messages lead to a complaint.
+// Complaint points are kept apart from the category scores. Users read their mail hours after it arrives, so complaints
+// count for a full day. Every message that draws a complaint was accepted, so a spammer that reaches many mailboxes has
+// a lot of credit. Complaints about an unknown source therefore ignore that credit. Complaints about a trusted source
+// add to other evidence, but never cause a block alone. A source is trusted if it is known from earlier days, or if few
+// of its messages draw a complaint.
 
-// complained is what users have against a source.
-type complained struct {
+// A complaintRecord summarizes the user complaints about one source.
+type complaintRecord struct {
 	reporters uint32
-	weight    float32 // points are for each
+	weight    float32 // multiplier for the points of the complaint rule
 	trusted   bool
-	at        uint32 // the last complaint
+	updatedAt uint32 // time of the last complaint
 }
 
 const (
-	complaintsLast = 86400 // seconds after the last complaint
-	complaintsMost = 0.5   // thresholds that they add against a trusted source at most
-	maxComplained  = 1 << 14
+	complaintTTL               = 86400 // seconds for which complaints count after the last one
+	maxTrustedComplaintPenalty = 0.5   // cap on points for a trusted source, as a fraction of the threshold
+	maxComplaintSources        = 1 << 14
 
-	// A list server that moves to a new address sends thousands of messages on its first day, and some users always complain. Google asks senders
-	// to stay below 0.3% (its guidelines for senders, 2024).
+	// messagesPerComplaint sets the complaint rate below which a source is trusted. A list server that moves to a new
+	// address sends thousands of messages on its first day, and some users always complain. Google's sender guidelines
+	// (2024) require a rate below 0.3%.
 	messagesPerComplaint = 300
 )
 
-// complaints has the sources about which users complained within a day.
-type complaints struct {
-	rules *rulebook
-	views map[key]complained
+// complaintTable holds the sources that users have complained about within the last day.
+type complaintTable struct {
+	rules    *ruleSet
+	bySource map[key]complaintRecord
 }
 
-// of returns what users have against a source at a time, and its points.
-func (x *complaints) of(k key, at uint32) (c complained, points float64) {
-	if len(x.views) == 0 {
+// lookup returns the complaints about a source at the given time, and the points that they add.
+func (t *complaintTable) lookup(k key, at uint32) (c complaintRecord, points float64) {
+	if len(t.bySource) == 0 {
 		return c, 0
 	}
-	c, ok := x.views[k]
-	if !ok || at > c.at+complaintsLast {
-		return complained{}, 0
+	c, ok := t.bySource[k]
+	if !ok || at > c.updatedAt+complaintTTL {
+		return complaintRecord{}, 0
 	}
-	points = float64(c.weight * x.rules.rows[complaint].points[Spams])
-	if most := complaintsMost * x.rules.cfg.Threshold; c.trusted && points > most {
-		points = most
+	points = float64(c.weight * t.rules.defs[ruleComplaint].points[CategorySpam])
+	if maxPoints := maxTrustedComplaintPenalty * t.rules.cfg.Threshold; c.trusted && points > maxPoints {
+		points = maxPoints
 	}
 	return c, points
 }
 
-// set replaces what users have against a source.
-func (x *complaints) set(k key, c complained) {
+// set replaces the complaints about a source.
+func (t *complaintTable) set(k key, c complaintRecord) {
 	if c.reporters == 0 {
-		delete(x.views, k)
+		delete(t.bySource, k)
 		return
 	}
-	if x.views == nil {
-		x.views = map[key]complained{}
+	if t.bySource == nil {
+		t.bySource = map[key]complaintRecord{}
 	}
-	if _, known := x.views[k]; !known && len(x.views) >= maxComplained {
-		dropOld(x.views, func(c complained) uint32 { return c.at })
+	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxComplaintSources {
+		evictOldest(t.bySource, func(c complaintRecord) uint32 { return c.updatedAt })
 	}
-	x.views[k] = c
+	t.bySource[k] = c
 }
 
-// Complained takes in how many users complained about a source within the last day. It replaces what it was told before. weight is less than
-// reporters if some of them complain about everything, and more on a host with few users. known says that the host knows the source from earlier days. It returns a verdict if there
-// is one to give.
+// SetComplaints sets the number of users who complained about a source within the last day, replacing the previous
+// value. weight is lower than reporters if some of the users complain about everything, and higher on a host with few
+// users. known indicates that the source is a known sender from earlier days. SetComplaints returns a verdict if the
+// source has reached the threshold.
 func (s *Scorer) Complained(source netip.Addr, reporters int, weight float64, known bool, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}
-	at, k := unix(now), s.keys.of(source)
-	trusted := known || int(s.site.share.brought(k, at).mine) > reporters*messagesPerComplaint
-	if trusted { // few users cannot speak against a source that others want
+	at, k := unixSeconds(now), s.keys.sourceKey(source)
+	trusted := known || int(s.site.volume.shareOf(k, at).fromSource) > reporters*messagesPerComplaint
+	if trusted { // a few users must not outweigh the many who want the source's mail
 		weight = min(weight, float64(reporters))
 	}
-	s.complaints.set(k, complained{uint32(min(max(reporters, 0), maxCount)), float32(min(max(weight, 0), maxCount)), trusted, at})
+	s.complaints.set(k, complaintRecord{uint32(min(max(reporters, 0), maxEventsPerLine)), float32(min(max(weight, 0), maxEventsPerLine)), trusted, at})
 	if reporters <= 0 {
 		return v, false
 	}
-	slot, r, _ := s.sources.open(k, s.keys.hash(k), at, false)
-	s.rules.forward(r, at, at)
-	ok = s.judge(k, r, s.sources.ledger(slot, s.keys.hash(k), r), Spams, at, at, now, &v)
+	slot, r, _ := s.sources.getOrCreate(k, s.keys.hash(k), at, false)
+	s.rules.decay(r, at, at)
+	ok = s.evaluate(k, r, s.sources.history(slot, s.keys.hash(k), r), CategorySpam, at, at, now, &v)
 	return v, ok
 }
 
-// against is the balance of a charge, with the points of complaints and DNS lists.
-func (s *Scorer) against(k key, r *record, c Charge) float64 {
-	points := r.against(c)
-	if c == Spams {
-		_, more := s.complaints.of(k, r.at)
+// categoryPoints returns the score of a category, including the points from complaints and DNSBL listings.
+func (s *Scorer) categoryPoints(k key, r *record, c Category) float64 {
+	points := r.categoryPoints(c)
+	if c == CategorySpam {
+		_, more := s.complaints.lookup(k, r.updatedAt)
 		points += more
 	}
 	return points
 }
 
-// complaintsAlone returns the points of complaints about an unknown source. They count whatever else is known of it.
-func (s *Scorer) complaintsAlone(k key, r *record) float64 {
-	if c, points := s.complaints.of(k, r.at); !c.trusted {
+// untrustedComplaintPoints returns the points from complaints about an untrusted source. They count regardless of the
+// source's credit.
+func (s *Scorer) untrustedComplaintPoints(k key, r *record) float64 {
+	if c, points := s.complaints.lookup(k, r.updatedAt); !c.trusted {
 		return points
 	}
 	return 0
 }
 
-// cause is that of a block for a charge.
-func (s *Scorer) cause(k key, r *record, l *ledger, c Charge) block.Cause {
-	if _, points := s.complaints.of(k, r.at); c == Spams && points > 0 && points >= r.against(Spams) {
+// blockCause returns the cause to record for a block in category c.
+func (s *Scorer) blockCause(k key, r *record, hist *offenceHistory, c Category) block.Cause {
+	if _, points := s.complaints.lookup(k, r.updatedAt); c == CategorySpam && points > 0 && points >= r.categoryPoints(CategorySpam) {
 		return block.Complaint
 	}
-	return l.cause(&s.rules.rows, c, r.listed)
+	return hist.dominantCause(&s.rules.defs, c, r.dnsblPoints)
 }

@@ -11,18 +11,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// sendsMail lets a source deliver n messages, each for another recipient.
-func sendsMail(s *Scorer, a netip.Addr, n int, at time.Time) {
+// deliverMessages makes a source deliver n messages, each to a different recipient.
+func deliverMessages(s *Scorer, a netip.Addr, n int, at time.Time) {
 	for i := range n {
 		s.Observe(&maillog.Event{Kind: maillog.Delivered, Source: a, Time: at, Count: 1}, at)
 		s.Observe(&maillog.Event{Kind: maillog.Recipient, Source: a, Time: at, Count: 1, User: uint64(i+1) << 32 * 0x9e3779b1}, at)
 	}
 }
 
-// TestComplaints: twenty users who complain about an unknown source on one day have it blocked, although it reached a thousand mailboxes.
-func TestComplaints(t *testing.T) {
+// TestComplaintsBlockUnknownSource checks that twenty complaints in one day block an unknown source, even though it has
+// credit for a thousand deliveries.
+func TestComplaintsBlockUnknownSource(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	sendsMail(s, a, 1000, now)
+	deliverMessages(s, a, 1000, now)
 	for n := 1; n <= 20; n++ {
 		now = now.Add(45 * time.Minute)
 		v, ok := s.Complained(a, n, float64(n), false, now)
@@ -35,7 +36,7 @@ func TestComplaints(t *testing.T) {
 		if v.Cause != block.Complaint || v.Scope != block.ScopeMX || !strings.HasPrefix(v.Evidence.Words(), "20 complaints, ") || v.Evidence.Reason() != "complaint 20x" {
 			t.Errorf("%+v: %s (%s)", v, v.Evidence.Words(), v.Evidence.Reason())
 		}
-		checkSums(t, &v.Evidence)
+		checkBreakdowns(t, &v.Evidence)
 	}
 	s.Reset(netip.PrefixFrom(a, 32))
 	if acc, _ := s.Lookup(a, now); acc.Evidence.Score != 0 {
@@ -43,11 +44,11 @@ func TestComplaints(t *testing.T) {
 	}
 }
 
-// checkSums checks that each explanation adds up to its points.
-func checkSums(t *testing.T, e *Evidence) {
+// checkBreakdowns checks that the items of each breakdown add up to its points.
+func checkBreakdowns(t *testing.T, e *Evidence) {
 	t.Helper()
 	for _, sum := range e.Charges() {
-		points := sum.Before + sum.Faded
+		points := sum.Initial + sum.Decayed
 		for _, i := range sum.Rules {
 			points += i.Points
 		}
@@ -57,8 +58,7 @@ func checkSums(t *testing.T, e *Evidence) {
 	}
 }
 
-// TestComplaintsHarmNobodyElse: these sources stay open, whoever complains.
-func TestComplaintsHarmNobodyElse(t *testing.T) {
+func TestComplaintsDoNotBlockLegitimateSenders(t *testing.T) {
 	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	for name, c := range map[string]struct {
 		reporters int
@@ -71,16 +71,16 @@ func TestComplaintsHarmNobodyElse(t *testing.T) {
 		"sources of users who complain about everything": {100, 15, false},
 	} {
 		s := New(DefaultConfig())
-		sendsMail(s, a, 50, now)
+		deliverMessages(s, a, 50, now)
 		if v, ok := s.Complained(a, c.reporters, c.weight, c.known, now); ok {
 			t.Errorf("%s: %s", name, v.Evidence.Words())
 		}
 	}
 }
 
-// TestNewListServer: a list server writes ten thousand messages on its first day, and 30 users complain. A spammer has as many complaints
-// about fewer messages.
-func TestNewListServer(t *testing.T) {
+// TestLowComplaintRateDoesNotBlock checks that a new list server with 30 complaints about ten thousand messages is not
+// blocked, while a spammer with as many complaints about fewer messages is.
+func TestLowComplaintRateDoesNotBlock(t *testing.T) {
 	a, now := netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	for messages, blocked := range map[int]bool{10_000: false, 3000: true} {
 		s := New(DefaultConfig())
@@ -91,10 +91,9 @@ func TestNewListServer(t *testing.T) {
 	}
 }
 
-// TestKnownKeepsCredit: what users say about a known source is set against its good mail.
-func TestKnownKeepsCredit(t *testing.T) {
+func TestKnownSenderCreditOffsetsComplaints(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
-	sendsMail(s, a, 1, now)
+	deliverMessages(s, a, 1, now)
 	s.Complained(a, 2, 2, true, now)
 	acc, _ := s.Lookup(a, now)
 	if got, want := acc.Evidence.Charges()[0].Words(), "sends spam, -10 points: before -20, complaint 2x +10"; got != want || acc.Evidence.Score != 0 {
@@ -102,24 +101,23 @@ func TestKnownKeepsCredit(t *testing.T) {
 	}
 }
 
-// TestComplaintsBesideOthers: what a filter refuses and what users complain about adds up.
-func TestComplaintsBesideOthers(t *testing.T) {
+func TestComplaintsAddToSpamRejections(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	s.Complained(a, 30, 30, true, now)
 	for i := 1; ; i++ {
 		v, ok := s.Observe(&maillog.Event{Kind: maillog.SpamReject, Source: a, Time: now, Count: 1}, now)
 		if ok != (i == 5) {
-			t.Fatalf("after %d refusals: %v", i, ok)
+			t.Fatalf("after %d spam rejections: blocked %v", i, ok)
 		}
 		if ok {
-			checkSums(t, &v.Evidence)
+			checkBreakdowns(t, &v.Evidence)
 			return
 		}
 	}
 }
 
-// TestComplaintsEnd: they count for a day, and take a bounded room.
-func TestComplaintsEnd(t *testing.T) {
+// TestComplaintsExpireAndAreBounded checks that complaints count for one day and that their table has a size limit.
+func TestComplaintsExpireAndAreBounded(t *testing.T) {
 	s, a, now := New(DefaultConfig()), netip.MustParseAddr("198.51.100.7"), time.Date(2026, 12, 23, 8, 0, 0, 0, time.UTC)
 	s.Complained(a, 10, 10, false, now)
 	if acc, _ := s.Lookup(a, now.Add(23*time.Hour)); acc.Evidence.Score != 50 || acc.Cause != block.Complaint {
@@ -128,10 +126,10 @@ func TestComplaintsEnd(t *testing.T) {
 	if acc, _ := s.Lookup(a, now.Add(25*time.Hour)); acc.Evidence.Score != 0 {
 		t.Errorf("after 25 hours: %+v", acc)
 	}
-	for i := range 2 * maxComplained {
+	for i := range 2 * maxComplaintSources {
 		s.Complained(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 1, 1, false, now)
 	}
-	if n := len(s.complaints.views); n > maxComplained {
+	if n := len(s.complaints.bySource); n > maxComplaintSources {
 		t.Errorf("%d sources", n)
 	}
 }

@@ -6,110 +6,113 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file has what speaks for a source: accepted mail, its recipients, and logins.
+// This file gives credit for accepted mail, delivered recipients and successful logins.
 
-// credit takes in an event that speaks for its source. Mail of users who logged in is none, and its recipients are not ours.
-func (s *Scorer) credit(k key, h uint64, e *maillog.Event, at, now uint32) {
+// observeCredit records an event that lowers the score of its source. Mail submitted by authenticated users earns no
+// credit, and its recipients are not treated as local.
+func (s *Scorer) observeCredit(k key, h uint64, e *maillog.Event, at, now uint32) {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
 		return
 	}
-	s.site.crowds.note(k, h, e, at, now)
+	s.site.sharedAddrs.observe(k, h, e, at, now)
 	if e.Kind == maillog.Recipient {
-		s.site.noteReader(e, at)
+		s.site.recordRecipient(e, at)
 		if _, slot, found := s.sources.find(k, h); found {
-			r := s.sources.rec(slot)
-			worth := s.rules.goodFades.left(s.rules.forward(r, at, now))
-			s.rules.creditRecipient(r, s.sources.ledger(slot, h, r), e, worth)
-			s.sources.changed.add(slot)
+			r := s.sources.recordAt(slot)
+			decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
+			s.rules.creditRecipient(r, s.sources.history(slot, h, r), e, decayFactor)
+			s.sources.dirty.add(slot)
 		}
 		return
 	}
-	slot, r, _ := s.sources.open(k, h, at, true)
-	worth := s.rules.goodFades.left(s.rules.forward(r, at, now))
-	hadLogin := r.flags&flagLogin != 0
-	s.first = r.firstToday(e, at)
-	s.site.noteGoodNetworks(k, e, at)
-	l := s.sources.ledger(slot, h, r)
+	slot, r, _ := s.sources.getOrCreate(k, h, at, true)
+	decayFactor := s.rules.creditDecay.factor(s.rules.decay(r, at, now))
+	hadLogin := r.flags&flagLoginToday != 0
+	s.firstOfDay = r.markFirstOfDay(e, at)
+	s.site.recordLegitimate(k, e, at)
+	hist := s.sources.history(slot, h, r)
 	if e.Kind == maillog.AuthSuccess {
 		dailyUsers := 0
-		if !hadLogin && r.flags&flagLogin != 0 {
-			dailyUsers = max(1, s.site.users(k, at))
+		if !hadLogin && r.flags&flagLoginToday != 0 {
+			dailyUsers = max(1, s.site.userCount(k, at))
 		}
-		s.rules.creditLogin(r, l, e, dailyUsers, worth)
+		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
 		return
 	}
-	n := min(max(e.Count, 1), maxCount)
-	s.site.share.add(k, uint32(n), at, now)
-	s.site.written.from(uint32(e.User), at)
-	s.rules.creditMail(r, l, n, worth)
+	n := min(max(e.Count, 1), maxEventsPerLine)
+	s.site.volume.add(k, uint32(n), at, now)
+	s.site.correspondents.recordInbound(uint32(e.User), at)
+	s.rules.creditMail(r, hist, n, decayFactor)
 }
 
-// takeBack takes back the credit for a message that was not accepted in the end (see maillog.Event.Undone).
-func (s *Scorer) takeBack(k key, h uint64, at, now uint32) {
-	s.site.share.takeBack(k, at, now)
+// revokeCredit cancels the credit for a message that was rejected or discarded after it was accepted. See
+// maillog.Event.Undone.
+func (s *Scorer) revokeCredit(k key, h uint64, at, now uint32) {
+	s.site.volume.removeMessage(k, at, now)
 	if _, slot, ok := s.sources.find(k, h); ok {
-		r := s.sources.rec(slot)
-		s.rules.takeBack(r, s.sources.ledger(slot, h, r))
-		r.flags &^= flagMail
-		s.sources.changed.add(slot)
+		r := s.sources.recordAt(slot)
+		s.rules.revokeCredit(r, s.sources.history(slot, h, r))
+		r.flags &^= flagMailToday
+		s.sources.dirty.add(slot)
 	}
 }
 
-// creditMail takes in n accepted messages. Those whose recipients the log may still name have their full credit at once, up to
-// unnamedCredit.
-func (b *rulebook) creditMail(r *record, l *ledger, count int, worth float64) {
-	b.forgive(r, l)
-	r.clearFloor(NoServer)
+// creditMail gives credit for count accepted messages. Up to maxAdvanceCredits messages whose recipients are not yet
+// logged receive full credit immediately.
+func (rs *ruleSet) creditMail(r *record, hist *offenceHistory, count int, decayFactor float64) {
+	rs.forgiveViolations(r, hist)
+	r.clearFloor(CategoryProtocol)
 	n := float64(count)
-	full := min(n, max(0, unnamedCredit-float64(r.unnamed)))
-	b.apply(r, l, accepted, full, worth)
-	b.apply(r, l, acceptedUnnamed, n-full, worth)
-	r.unnamed = uint8(min(math.MaxUint8, float64(r.unnamed)+n))
+	full := min(n, max(0, maxAdvanceCredits-float64(r.unresolvedMail)))
+	rs.apply(r, hist, ruleAccepted, full, decayFactor)
+	rs.apply(r, hist, ruleAcceptedUnresolved, n-full, decayFactor)
+	r.unresolvedMail = uint8(min(math.MaxUint8, float64(r.unresolvedMail)+n))
 }
 
-// forgive takes off points for bad manners. If the mail server accepts the message all the same, they were no attack.
-func (b *rulebook) forgive(r *record, l *ledger) {
-	if l == nil || r.balance[NoServer] <= 0 {
+// forgiveViolations removes points for earlier protocol violations. If the MTA accepted a message despite them, they
+// were not an attack.
+func (rs *ruleSet) forgiveViolations(r *record, hist *offenceHistory) {
+	if hist == nil || r.scores[CategoryProtocol] <= 0 {
 		return
 	}
-	left := -float32(l.times[forgiven])
-	for _, rule := range [...]Rule{talksFirst, protocolError, loginNotOffered, tooManyErrors, nameRefused, greetingRefused, senderRefused, overLimit} {
-		left += b.rows[rule].points[NoServer] * float32(l.times[rule])
+	left := -float32(hist.ruleCounts[ruleViolationForgiven])
+	for _, rule := range [...]Rule{rulePregreet, ruleProtocolError, ruleAuthNotOffered, ruleTooManyErrors, rulePTRRejected, ruleHeloRejected, ruleSenderRejected, ruleRateLimit} {
+		left += rs.defs[rule].points[CategoryProtocol] * float32(hist.ruleCounts[rule])
 	}
-	if off := min(left, r.balance[NoServer], forgivenAtOnce); off >= 1 {
-		b.apply(r, l, forgiven, float64(off), 1)
+	if off := min(left, r.scores[CategoryProtocol], maxForgivenPerMessage); off >= 1 {
+		rs.apply(r, hist, ruleViolationForgiven, float64(off), 1)
 	}
 }
 
-// creditRecipient takes in that a message reached a recipient. Some messages had their full credit already when they were accepted, see
-// unnamedCredit. For those it corrects the credit if the recipient is not new.
-func (b *rulebook) creditRecipient(r *record, l *ledger, e *maillog.Event, worth float64) {
-	isNew, hadLess, same := r.addRecipient(e), r.unnamed > unnamedCredit, sameReader
-	if r.readers.Len() >= regularReaders {
-		same = regularReader
+// creditRecipient records that a message was delivered to a recipient. If the message received its credit in advance
+// (see maxAdvanceCredits) and the recipient is not new, it reduces that credit.
+func (rs *ruleSet) creditRecipient(r *record, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
+	isNew, hadLess, same := r.addRecipient(e), r.unresolvedMail > maxAdvanceCredits, ruleSameRecipient
+	if r.recipients.Len() >= minRegularRecipientBits {
+		same = ruleRegularRecipient
 	}
 	switch {
-	case isNew && (hadLess || r.unnamed == 0):
-		b.apply(r, l, newReader, 1, worth)
-	case isNew || r.unnamed == 0:
+	case isNew && (hadLess || r.unresolvedMail == 0):
+		rs.apply(r, hist, ruleNewRecipient, 1, decayFactor)
+	case isNew || r.unresolvedMail == 0:
 	case hadLess:
-		b.apply(r, l, namedLate, 1, worth)
+		rs.apply(r, hist, ruleRecipientLoggedLate, 1, decayFactor)
 	default:
-		b.apply(r, l, same, 1, worth)
+		rs.apply(r, hist, same, 1, decayFactor)
 	}
-	r.unnamed -= min(1, r.unnamed)
+	r.unresolvedMail -= min(1, r.unresolvedMail)
 }
 
-// takeBack takes back the credit for one message.
-func (b *rulebook) takeBack(r *record, l *ledger) {
+// revokeCredit cancels the credit for one accepted message.
+func (rs *ruleSet) revokeCredit(r *record, hist *offenceHistory) {
 	switch {
-	case r.unnamed > unnamedCredit:
-		b.apply(r, l, namedLate, 1, 1)
+	case r.unresolvedMail > maxAdvanceCredits:
+		rs.apply(r, hist, ruleRecipientLoggedLate, 1, 1)
 		fallthrough
-	case r.unnamed == 0:
-		r.add(Spams, -float64(b.rows[accepted].points[Spams]))
+	case r.unresolvedMail == 0:
+		r.add(CategorySpam, -float64(rs.defs[ruleAccepted].points[CategorySpam]))
 	default:
-		b.apply(r, l, takenBack, 1, 1)
+		rs.apply(r, hist, ruleCreditRevoked, 1, 1)
 	}
-	r.unnamed -= min(1, r.unnamed)
+	r.unresolvedMail -= min(1, r.unresolvedMail)
 }

@@ -8,69 +8,71 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A Notice is something that a person should know: an alarm, or a source that is not blocked although it offends.
+// A Notice is a warning for the operator about a likely misconfiguration, or about an offending source that is exempt
+// from blocks.
 type Notice struct {
-	Key   string    `json:"key"` // the same for the same matter
+	Key   string    `json:"key"` // stable identifier of the condition
 	Text  string    `json:"text"`
 	Since time.Time `json:"since"`
 }
 
-// maxNews bounds what News keeps.
-const maxNews = 100
+// maxQueuedNotices limits the notices that are queued for DrainNotices.
+const maxQueuedNotices = 100
 
-// notices notices what a person should know.
-type notices struct {
-	news   []Notice // since Scorer.News was last called
-	lost   lostRecipients
-	stray  strayDomain
-	spared spared
+// noticeTracker detects the conditions that lead to a Notice.
+type noticeTracker struct {
+	queued     []Notice // notices raised since the last call of Scorer.DrainNotices
+	lost       lostRecipients
+	stray      strayDomain
+	exemptions recentExemptions
 }
 
-func (x *notices) tell(n Notice) {
-	if len(x.news) < maxNews {
-		x.news = append(x.news, n)
+func (t *noticeTracker) raise(n Notice) {
+	if len(t.queued) < maxQueuedNotices {
+		t.queued = append(t.queued, n)
 	}
 }
 
-// News returns the notices that came up since the last call, oldest first. Most calls return nil.
+// DrainNotices returns the notices raised since the last call, oldest first. Most calls return nil.
 func (s *Scorer) News() []Notice {
-	n := s.site.notices.news
-	s.site.notices.news = nil
+	n := s.site.notices.queued
+	s.site.notices.queued = nil
 	return n
 }
 
-// Notices returns what holds at now: faults of this host, and sources that were spared within the last 24 hours.
+// Notices returns the notices that apply at now: likely misconfigurations of this host, and sources that were exempted
+// from a block in the last 24 hours.
 func (s *Scorer) Notices(now time.Time) (list []Notice) {
-	x, sec := &s.site.notices, unix(now)
-	within := func(at, span uint32) bool { return at != 0 && at+span > sec && at <= sec+clockSlack }
-	if within(x.lost.told, 3600) {
+	x, sec := &s.site.notices, unixSeconds(now)
+	within := func(at, period uint32) bool { return at != 0 && at+period > sec && at <= sec+maxClockSkew }
+	if within(x.lost.lastDetected, 3600) {
 		list = append(list, x.lost.notice())
 	}
-	if x.stray.certain() && within(x.stray.last, strayLasts) {
+	if x.stray.hasEnoughSenders() && within(x.stray.lastReject, strayNoticeTTL) {
 		list = append(list, x.stray.notice())
 	}
-	for _, o := range x.spared {
+	for _, o := range x.exemptions {
 		if !within(o.last, 86400) {
 			continue
 		}
-		if why := s.whyHurts(o.key, block.ScopeAll, sec); why != "" {
-			list = append(list, sparedNotice(s.keys.prefix(o.key), o.since, why))
+		if why := s.exemptionReason(o.key, block.ScopeAll, sec); why != "" {
+			list = append(list, exemptionNotice(s.keys.prefix(o.key), o.since, why))
 		}
 	}
 	return list
 }
 
-// spared has the last sources that were not blocked because that would hurt others.
-type spared [16]struct {
+// recentExemptions holds the most recent sources that were not blocked because of the collateral damage.
+type recentExemptions [16]struct {
 	key         key
 	since, last uint32
 }
 
-// add says whether a source is new among those of the last 24 hours.
-func (s *spared) add(k key, now uint32) (isNew bool) {
+// add records an exemption and reports whether it is the source's first in 24 hours.
+func (s *recentExemptions) add(k key, now uint32) (isNew bool) {
 	oldest := 0
 	for i := range s {
-		if x := &s[i]; x.key == k && x.since != 0 && x.last+86400 > now && x.last <= now+clockSlack {
+		if x := &s[i]; x.key == k && x.since != 0 && x.last+86400 > now && x.last <= now+maxClockSkew {
 			x.last = max(x.last, now)
 			return false
 		}
@@ -83,14 +85,14 @@ func (s *spared) add(k key, now uint32) (isNew bool) {
 	return true
 }
 
-func sparedNotice(p netip.Prefix, since uint32, why string) Notice {
-	who := p.String()
+func exemptionNotice(p netip.Prefix, since uint32, why string) Notice {
+	source := p.String()
 	if p.IsSingleIP() {
-		who = p.Addr().String()
+		source = p.Addr().String()
 	}
 	return Notice{
 		Key:   "share " + p.String(),
-		Since: when(since),
-		Text:  fmt.Sprintf("%s offends but is not blocked automatically: %s", who, why),
+		Since: timeFromUnix(since),
+		Text:  fmt.Sprintf("%s offends but is not blocked automatically: %s", source, why),
 	}
 }

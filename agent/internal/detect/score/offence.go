@@ -4,165 +4,169 @@ import "github.com/mxshield/mxshield/agent/internal/parse/maillog"
 
 // This file selects the rule for an offence. The rules for failed logins are in logins.go.
 
-// An offence is an event with the rule that applies to it.
+// An offence is an event together with the rule that applies to it.
 type offence struct {
 	rule  Rule
-	count int     // events that the line stands for
-	times float64 // how often the rule counts
+	count int     // number of events that the log line represents
+	times float64 // multiplier for the points of the rule
 
-	// The same name again and again, without a pause, has a rule of its own.
-	hammerRule Rule
-	hammers    int // how often that one counts
+	// rapidRule is the additional rule for retrying the same name many times without a pause.
+	rapidRule    Rule
+	rapidRetries int // how often rapidRule applies
 
-	raisesFloor  bool // see floor.go
+	raisesFloor  bool // the points also raise the decay floor; see decayfloor.go
 	newToNetwork bool // no address in the source's network has failed under this login name
 }
 
-// An offender is the source of an offence, as it was before that offence.
+// An offender is the state of a source just before an offence.
 type offender struct {
 	*record
 	key  key
 	hash uint64
 
-	gap        int64 // seconds since its last event
-	offenceGap int64 // seconds since its last offence, or gap if that is not known
+	gap        int64 // seconds since the source's last event
+	offenceGap int64 // seconds since the source's last offence, or gap if that is unknown
 }
 
-// offence selects the rule for an event. weight is the configured weight of the event's kind.
-func (x *site) offence(r offender, e *maillog.Event, weight float64) offence {
-	n := min(max(e.Count, 1), maxCount)
-	o := offence{rule: ruleOf[e.Kind], count: n, times: float64(n)}
+// classify selects the rule for an event. weight is the configured weight of the event's kind.
+func (s *siteProfile) classify(r offender, e *maillog.Event, weight float64) offence {
+	n := min(max(e.Count, 1), maxEventsPerLine)
+	o := offence{rule: defaultRuleFor[e.Kind], count: n, times: float64(n)}
 	switch e.Kind {
 	case maillog.UnknownRecipient:
-		x.unknownRecipient(&o, r, e)
+		s.classifyUnknownRecipient(&o, r, e)
 	case maillog.RelayDenied:
-		x.relayDenied(&o, r, e)
+		s.classifyRelayDenied(&o, r, e)
 	case maillog.AuthFailure:
-		x.failedLogin(&o, r, e)
+		s.classifyFailedLogin(&o, r, e)
 	case maillog.Trap:
-		if e.User != 0 && x.readers.has(uint32(e.User>>32)) { // a mailbox in use, or all of a domain, is among the traps by mistake
-			o.rule = known
+		if e.User != 0 && s.recipients.has(uint32(e.User>>32)) { // an active mailbox or domain is listed as a spamtrap by mistake
+			o.rule = ruleRecentRecipient
 		}
 	case maillog.SpamReject:
-		if e.Submission { // the account is responsible for it, not the address
-			o.rule = again
+		if e.Submission { // the account is responsible, not the address
+			o.rule = ruleRepeatedMistake
 		}
 	case maillog.Pregreet:
-		o.raisesFloor = r.messages() == 0
+		o.raisesFloor = r.acceptedMessages() == 0
 	case maillog.ProtocolError:
-		if r.gap >= rowPause && r.brings() { // a device with an old fault
-			o.rule = again
+		if r.gap >= burstGapSeconds && r.isActiveSender() { // probably a legitimate device with a long-standing bug
+			o.rule = ruleRepeatedMistake
 		}
 	case maillog.RateLimit:
-		if r.gap == 0 { // a provider that opens a hundred connections at once is refused fifty times before its first message is through
+		// A provider that opens a hundred connections at once is rejected fifty times before its first message is
+		// accepted.
+		if r.gap == 0 {
 			o.times = 0
 		}
 	case maillog.SenderReject, maillog.HeloReject, maillog.NoRDNS:
-		if e.Temporary { // the client retries for days, until its owner has fixed it
-			o.rule = again
+		if e.Temporary { // a deferred client retries for days, until its operator fixes it
+			o.rule = ruleRepeatedMistake
 		}
 	case maillog.DNSBLReject:
-		if o.rule, o.times = listed, float64(n)*weight; e.Automatic { // the list may apply to bounces only
+		if o.rule, o.times = ruleDNSBLListed, float64(n)*weight; e.Automatic { // the DNSBL may apply only to bounces
 			o.times = 0
 		}
 	}
 	if e.Kind == maillog.UnknownRecipient || e.Kind == maillog.RelayDenied || e.Kind == maillog.Trap {
-		if x.notices.lost.refuse(e.User, o.rule == known, r.at) {
-			x.notices.tell(x.notices.lost.notice())
+		if s.notices.lost.addReject(e.User, o.rule == ruleRecentRecipient, r.updatedAt) {
+			s.notices.raise(s.notices.lost.notice())
 		}
 	}
 	if o.rule == noRule {
-		o.rule, o.times = weighted, float64(n)*weight
+		o.rule, o.times = ruleCustomWeight, float64(n)*weight
 	}
-	if rows[o.rule].points[NoServer] > 0 && x.hasUsers(r.key, r.record) { // a mail client need not behave like an MTA
-		o.rule, o.times, o.raisesFloor = again, float64(n), false
+	if defaultRules[o.rule].points[CategoryProtocol] > 0 && s.hasUsers(r.key, r.record) { // a mail client need not behave like an MTA
+		o.rule, o.times, o.raisesFloor = ruleRepeatedMistake, float64(n), false
 	}
 	return o
 }
 
-func (x *site) unknownRecipient(o *offence, r offender, e *maillog.Event) {
-	o.hammerRule = hammersRecipient
+func (s *siteProfile) classifyUnknownRecipient(o *offence, r offender, e *maillog.Event) {
+	o.rapidRule = ruleRapidRecipientRetry
 	recipient := uint32(e.User >> 32)
 	switch {
-	case e.User != 0 && x.readers.has(recipient):
-		o.rule = known
-	case e.Submission && x.hasUsers(r.key, r.record): // most versions of Postfix do not log the login with a rejection
-		o.rule = again
+	case e.User != 0 && s.recipients.has(recipient):
+		o.rule = ruleRecentRecipient
+	case e.Submission && s.hasUsers(r.key, r.record): // most Postfix versions do not log the login name with a rejection
+		o.rule = ruleRepeatedMistake
 	case e.Automatic && !e.Midway:
-		x.bounce(o, r, e.User)
-	case x.written.knows(r.hash):
-		o.rule = unknownFromFriend
-	case e.User != 0 && x.former.has(recipient):
-		o.rule = unknownFormer
+		s.classifyBounce(o, r, e.User)
+	case s.correspondents.contains(r.hash):
+		o.rule = ruleUnknownFromCorrespondent
+	case e.User != 0 && s.formerRecipients.has(recipient):
+		o.rule = ruleFormerRecipient
 		o.countOnce(r, e.User)
 	default:
 		if e.Midway {
-			o.rule = unknownBesideGood
+			o.rule = ruleUnknownWithValid
 		}
 		o.countOnce(r, e.User)
-		if r.trusted() && o.rule != again && e.User != 0 {
-			x.former.add(recipient, r.at)
+		if r.isTrusted() && o.rule != ruleRepeatedMistake && e.User != 0 {
+			s.formerRecipients.add(recipient, r.updatedAt)
 		}
 	}
-	// A monitor that alerts a deleted mailbox, or a message that is stuck in an outbox.
-	if o.hammers > 0 && (r.brings() || x.hasUsers(r.key, r.record)) {
-		o.hammers = 0
+	// Do not penalize rapid retries from legitimate sources, such as a monitor that alerts a deleted mailbox or a mail
+	// client with a message stuck in its outbox.
+	if o.rapidRetries > 0 && (r.isActiveSender() || s.hasUsers(r.key, r.record)) {
+		o.rapidRetries = 0
 	}
-	x.crowds.refused(r.key, r.hash, o.count, r.at)
+	s.sharedAddrs.addRejects(r.key, r.hash, o.count, r.updatedAt)
 }
 
-// bounce selects the rule for a bounce or callout to an unknown recipient. All bounces of a mailing may go to one
-// address, which counts once. A known server may return a burst of backscatter.
-func (x *site) bounce(o *offence, r offender, recipient uint64) {
+// classifyBounce selects the rule for a bounce or a sender verification callout to an unknown recipient. All bounces of
+// a mailing may go to one address, which counts only once. A known server may send a burst of backscatter.
+func (s *siteProfile) classifyBounce(o *offence, r offender, recipient uint64) {
 	if recipient != 0 {
-		if x.repeats(recipient, ^uint32(r.hash), r.at) {
-			o.rule = again
+		if s.recordReject(recipient, ^uint32(r.hash), r.updatedAt) {
+			o.rule = ruleRepeatedMistake
 			return
 		}
 		o.times = 1
 	}
-	if o.rule = unknownToBounce; r.rushes(int(o.times), r.gap) && !r.brings() {
-		o.rule = unknownInRush
+	if o.rule = ruleBounceToUnknown; r.addBounces(int(o.times), r.gap) && !r.isActiveSender() {
+		o.rule = ruleBounceBurst
 	}
 }
 
-func (x *site) relayDenied(o *offence, r offender, e *maillog.Event) {
+func (s *siteProfile) classifyRelayDenied(o *offence, r offender, e *maillog.Event) {
 	if e.User == 0 {
 		return
 	}
-	domain, domainBits := uint32(e.User), e.User<<32 // the lower half of the hash is that of the domain
-	if r.trusted() && !x.readers.has(domain) && x.notices.stray.refuse(domain, r.hash, r.at) {
-		x.notices.tell(x.notices.stray.notice())
+	domain, domainBits := uint32(e.User), e.User<<32 // the lower 32 bits of the hash identify the domain
+	if r.isTrusted() && !s.recipients.has(domain) && s.notices.stray.addReject(domain, r.hash, r.updatedAt) {
+		s.notices.raise(s.notices.stray.notice())
 	}
 	switch {
-	case x.readers.has(domain):
-		o.rule = known
-	case e.SameMessage || r.tried(domainBits): // a user who has forgotten to authenticate
-		o.rule = relaySameDomain
-	case x.former.has(domain):
-		o.rule = relayFormer
+	case s.recipients.has(domain):
+		o.rule = ruleRecentRecipient
+	case e.SameMessage || r.hasTried(domainBits): // probably a user who forgot to authenticate
+		o.rule = ruleRelaySameDomain
+	case s.formerRecipients.has(domain):
+		o.rule = ruleRelayFormerDomain
 	}
-	if r.trusted() && o.rule != known {
-		x.former.add(domain, r.at)
+	if r.isTrusted() && o.rule != ruleRecentRecipient {
+		s.formerRecipients.add(domain, r.updatedAt)
 	}
-	if !e.SameMessage { // the recipients of one long list would saturate the set
-		r.names.Add(domainBits)
+	if !e.SameMessage { // the recipients of one large message would saturate the set
+		r.triedNames.Add(domainBits)
 	}
 }
 
-// countOnce lets a recipient count only the first time, unless it is rejected again and again without a pause.
+// countOnce makes a rejected recipient count only the first time, unless the source retries it many times without a
+// pause.
 func (o *offence) countOnce(r offender, name uint64) {
 	if name == 0 {
 		return
 	}
-	if r.tried(name) {
-		o.rule = again
-		o.hammers = r.tooManyInRow(o.count, r.gap)
+	if r.hasTried(name) {
+		o.rule = ruleRepeatedMistake
+		o.rapidRetries = r.countRapidRetries(o.count, r.gap)
 		return
 	}
-	r.names.Add(name)
+	r.triedNames.Add(name)
 	o.times = 1
 	if o.count > 1 {
-		o.hammers = r.tooManyInRow(o.count-1, r.gap)
+		o.rapidRetries = r.countRapidRetries(o.count-1, r.gap)
 	}
 }

@@ -8,120 +8,126 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A record is what is remembered of one source. It has 64 bytes, one line of the processor's cache, and no pointers. Times are seconds
-// since 1970.
+// A record holds the scoring state of one source. It occupies 64 bytes, which is one CPU cache line, and contains no
+// pointers. Times are in Unix seconds.
 type record struct {
-	key     uint64              // the hi of the key
-	at      uint32              // the time that the balances are for
-	balance [numCharges]float32 // points against the source, less those for it; fades towards 0
-	listed  float32             // points of DNS lists. They are no part of a balance, because a listing counts once, however often it is found
-	names   sketch.Hashes64     // recipients, domains and login names that were refused to it
-	readers sketch.Hashes128    // recipients who got mail from it, and names that logged in
-	floors  [2]uint8            // of the balances NoServer and Passwords, see floor.go
-	since   uint8               // the day on which the two sets above began, modulo 256
-	repeat  uint8               // blocks so far
-	row     uint8               // refusals without a pause, see tooManyInRow and rushes
-	unnamed uint8               // accepted messages whose recipients the log has not named yet
-	flags   uint8
+	key            uint64                 // key.hi of the source
+	updatedAt      uint32                 // time up to which the scores have been decayed
+	scores         [numCategories]float32 // penalty minus credit, by category; decays towards 0
+	dnsblPoints    float32                // DNSBL points; kept apart so that a listing counts only once
+	triedNames     sketch.Hashes64        // rejected recipients, relay domains and login names
+	recipients     sketch.Hashes128       // recipients of accepted mail, and names that logged in
+	floors         [2]uint8               // decay floors for protocol and brute force; see decayfloor.go
+	setsDay        uint8                  // day on which the two sets were last cleared, modulo 256
+	priorBlocks    uint8                  // number of earlier blocks
+	burstLen       uint8                  // rejections without a pause; see countRapidRetries
+	unresolvedMail uint8                  // accepted messages whose recipients are not yet logged
+	flags          uint8
 }
 
 const (
-	flagUsed   = 3      // two bits: how many more times the clock hand of the table passes by
-	flagStored = 1 << 2 // the store has this source
-	flagOld    = 1 << 3 // the store has a record of this source in the format of 0.1.0
-	flagLedger = 1 << 4 // it has, or had, a ledger
-	flagMail   = 1 << 5 // mail was accepted on the day of at
-	flagLogin  = 1 << 6 // somebody logged in on that day
-	flagMixed  = 1 << 7 // some of its points are from an IPv6 address without mail or logins, see shared.go
+	clockCountMask      = 3      // two-bit counter of the clock sweeps that the record survives
+	flagStored          = 1 << 2 // the source is in the state file
+	flagLegacy          = 1 << 3 // the state file has a 0.1.0 record for the source
+	flagHistory         = 1 << 4 // the source has, or had, an offenceHistory
+	flagMailToday       = 1 << 5 // mail was accepted on the day of updatedAt
+	flagLoginToday      = 1 << 6 // a user logged in on the day of updatedAt
+	flagUnknownNeighbor = 1 << 7 // some points come from an IPv6 address without mail or logins; see ipv6.go
 )
 
-// tried says whether a name was refused to the source before. After many names the set says so of nearly every name. Then nothing counts
-// as tried.
-func (r *record) tried(name uint64) bool { return r.names.Has(name) && r.names.Len() <= fewNames }
+// hasTried reports whether the source was rejected for this name before. Once the set holds many names it matches
+// nearly everything, so hasTried then always returns false.
+func (r *record) hasTried(name uint64) bool {
+	return r.triedNames.Has(name) && r.triedNames.Len() <= maxTriedNameBits
+}
 
-// trusted says whether the source has so much credit that an unknown recipient it writes to counts as somebody who was here once.
-func (r *record) trusted() bool { return r.balance[Guesses] < -trustedCredit }
+// isTrusted reports whether the source has enough credit that an unknown recipient in its mail is assumed to be a
+// former mailbox.
+func (r *record) isTrusted() bool { return r.scores[CategoryDictionary] < -minTrustedCredit }
 
-// brings says whether mail of the source was accepted lately. Unlike trusted, it does not ask to how many people it went: an alarm goes to one.
-func (r *record) brings() bool { return r.balance[Spams] < -bringsCredit }
+// isActiveSender reports whether mail from the source was recently accepted. Unlike isTrusted, it ignores the number of
+// recipients, because a monitoring system may alert only one.
+func (r *record) isActiveSender() bool { return r.scores[CategorySpam] < -minActiveSenderCredit }
 
-// tooManyInRow notes n refusals of a name that was refused before, and returns how many of them exceed what a misconfigured client does
-// without a pause. gap is the time since the last event, in seconds.
-func (r *record) tooManyInRow(n int, gap int64) int {
-	if gap >= rowPause {
-		r.row = 0
+// countRapidRetries records n rejections of a name that was rejected before. It returns how many of them exceed the
+// retries that a misconfigured client makes without a pause. gap is the time since the last event, in seconds.
+func (r *record) countRapidRetries(n int, gap int64) int {
+	if gap >= burstGapSeconds {
+		r.burstLen = 0
 	}
-	free := max(0, triesPerName*max(1, min(familyDevices, r.names.Len()))-int(r.row))
-	r.row = uint8(min(math.MaxUint8, int(r.row)+n))
+	free := max(0, maxRetriesPerName*max(1, min(maxDevicesPerSource, r.triedNames.Len()))-int(r.burstLen))
+	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
 	return max(0, n-free)
 }
 
-// rushes notes n refused bounces or callbacks, and says whether they come faster than a mail server sends them.
-func (r *record) rushes(n int, gap int64) bool {
+// addBounces records n rejected bounces or callouts, and reports whether they arrive faster than an MTA would send
+// them.
+func (r *record) addBounces(n int, gap int64) bool {
 	if gap > 1 {
-		r.row = 0
+		r.burstLen = 0
 	}
-	r.row = uint8(min(math.MaxUint8, int(r.row)+n))
-	return r.row > bouncesInRow
+	r.burstLen = uint8(min(math.MaxUint8, int(r.burstLen)+n))
+	return r.burstLen > maxBounceBurst
 }
 
-// addReader notes a recipient or a login, and says whether it is a new one. Once there are many, each counts as new: the set cannot tell
-// them apart.
-func (r *record) addReader(who uint64) (isNew bool) {
-	had := r.readers.Has(who)
-	r.readers.Add(who)
-	return !had || r.readers.Len() >= manyReaders
+// addLoginName records a name that logged in, and reports whether it is new. Once the set is saturated, every name
+// counts as new.
+func (r *record) addLoginName(name uint64) (isNew bool) {
+	had := r.recipients.Has(name)
+	r.recipients.Add(name)
+	return !had || r.recipients.Len() >= saturatedRecipientBits
 }
 
-// addRecipient notes the recipient of a message, and says whether it is a new one. All recipients behind a list are one, and so are all
-// addresses of a mailbox.
+// addRecipient records the recipient of a message, and reports whether it is new. All members of a mailing list count
+// as one recipient, as do all aliases of a mailbox.
 func (r *record) addRecipient(e *maillog.Event) (isNew bool) {
-	if r.readers.Has(e.User) || e.Asked != 0 && r.readers.Has(e.Asked) {
-		return r.readers.Len() >= manyReaders
+	if r.recipients.Has(e.User) || e.Asked != 0 && r.recipients.Has(e.Asked) {
+		return r.recipients.Len() >= saturatedRecipientBits
 	}
-	r.readers.Add(e.User)
+	r.recipients.Add(e.User)
 	if e.Asked != 0 {
-		r.readers.Add(e.Asked)
+		r.recipients.Add(e.Asked)
 	}
 	return true
 }
 
-// add adds points to the balance of a charge.
-func (r *record) add(c Charge, points float64) {
-	r.balance[c] = float32(min(max(float64(r.balance[c])+points, lowestBalance), 1e6))
+// add adds points to the score of category c.
+func (r *record) add(c Category, points float64) {
+	r.scores[c] = float32(min(max(float64(r.scores[c])+points, minScore), 1e6))
 }
 
-// against is the balance of a charge, with the points of DNS lists.
-func (r *record) against(c Charge) float64 {
-	if c == Spams {
-		return float64(r.balance[c] + r.listed)
+// categoryPoints returns the score of category c, including DNSBL points.
+func (r *record) categoryPoints(c Category) float64 {
+	if c == CategorySpam {
+		return float64(r.scores[c] + r.dnsblPoints)
 	}
-	return float64(r.balance[c])
+	return float64(r.scores[c])
 }
 
-// highest is the highest balance, 0 if none is against the source.
-func (r *record) highest() (points float32) {
-	for _, b := range r.balance {
+// highestScore returns the highest score of any category, or 0 if none is positive.
+func (r *record) highestScore() (points float32) {
+	for _, b := range r.scores {
 		points = max(points, b)
 	}
-	return max(points, r.listed)
+	return max(points, r.dnsblPoints)
 }
 
-// eventTimes returns when an event happened and when it was read. An event that seems to come from the future happens now.
+// eventTimes returns when an event occurred and when it was read, in Unix seconds. An event with a timestamp in the
+// future is treated as occurring now.
 func eventTimes(e *maillog.Event, now time.Time) (at, nowSec uint32) {
-	nowSec = unix(now)
+	nowSec = unixSeconds(now)
 	if !e.Time.IsZero() {
-		if at = unix(e.Time); at <= nowSec+clockSlack {
+		if at = unixSeconds(e.Time); at <= nowSec+maxClockSkew {
 			return at, nowSec
 		}
 	}
 	return nowSec, nowSec
 }
 
-// unix returns t in whole seconds since 1970, kept inside what 32 bits hold.
-func unix(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), math.MaxUint32-1<<20)) }
+// unixSeconds returns t in Unix seconds, clamped to fit in 32 bits.
+func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), math.MaxUint32-1<<20)) }
 
-func when(sec uint32) time.Time {
+func timeFromUnix(sec uint32) time.Time {
 	if sec == 0 {
 		return time.Time{}
 	}

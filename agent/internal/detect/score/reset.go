@@ -5,14 +5,15 @@ import (
 	"time"
 )
 
-// Reset forgets the offences and earlier blocks of all sources that overlap p, as an unblock needs it. It keeps what speaks for
-// them. It returns how many had something to forget. If p is only a part of a source, the whole source is reset, else its next
-// offence would block it again. Unless p is a single source, Reset looks at all sources.
+// Reset clears the offences and the block count of all sources that overlap p, as required after an unblock. It keeps
+// their credit, and returns the number of sources that had anything to clear. If p covers only part of a source, the
+// whole source is reset, because its next offence would otherwise block it again. Unless p is a single source, Reset
+// scans the whole table.
 func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
 
-// ResetMany is Reset of all the prefixes. It looks at all sources only once.
+// ResetMany is like Reset for several prefixes, but scans the table only once.
 func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
-	wide, networks := map[netip.Prefix]bool{}, s.networks.taken()
+	wide, networks := map[netip.Prefix]bool{}, s.networks.usedSlots()
 	var lengths [2][129]bool
 	for _, p := range list {
 		if !p.IsValid() {
@@ -25,25 +26,25 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 		if !wide[p] {
 			s.networks.reset(p, networks)
 		}
-		if p.Bits() >= s.keys.width(p) {
-			if slot, ok := s.sources.lookup(s.keys.of(p.Addr())); ok && s.reset(slot) {
+		if p.Bits() >= s.keys.sourceBits(p) {
+			if slot, ok := s.sources.lookup(s.keys.sourceKey(p.Addr())); ok && s.resetSlot(slot) {
 				n++
 			}
 			continue
 		}
-		wide[p], lengths[family(p)][p.Bits()] = true, true
+		wide[p], lengths[familyIndex(p)][p.Bits()] = true, true
 	}
 	if len(wide) == 0 {
 		return n
 	}
 	for slot := range s.sources.used {
 		p := s.keys.prefix(s.sources.keyAt(slot))
-		for bits, in := range lengths[family(p)][:p.Bits()+1] {
+		for bits, in := range lengths[familyIndex(p)][:p.Bits()+1] {
 			if !in {
 				continue
 			}
 			if w, err := p.Addr().Prefix(bits); err == nil && wide[w] {
-				if s.reset(slot) {
+				if s.resetSlot(slot) {
 					n++
 				}
 				break
@@ -53,66 +54,67 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 	return n
 }
 
-// Halve leaves half of the points for which the source p was blocked, but never more than half of what blocks. They fade from now on. It
-// is for a sender who ended his block himself: if he goes on as before, he is blocked sooner, and for longer.
+// Halve sets the score of source p to half of the points for which it was blocked, and at most half of the threshold.
+// Decay restarts at now. It is used when a sender has ended its own block: if the sender continues to offend, it is
+// blocked again sooner and for longer.
 func (s *Scorer) Halve(p netip.Prefix, now time.Time) {
 	s.networks.reset(p, nil)
-	k := s.keys.of(p.Addr())
+	k := s.keys.sourceKey(p.Addr())
 	slot, ok := s.sources.lookup(k)
 	if !ok {
 		return
 	}
-	r, sec := s.sources.rec(slot), unix(now)
-	balance, listed := r.balance, r.listed
-	s.rules.forward(r, sec, sec)
-	for c, points := range balance {
+	r, sec := s.sources.recordAt(slot), unixSeconds(now)
+	scores, listed := r.scores, r.dnsblPoints
+	s.rules.decay(r, sec, sec)
+	for c, points := range scores {
 		if points > 0 {
-			r.balance[c] = points
+			r.scores[c] = points
 		}
 	}
-	r.listed, r.floors = listed, [2]uint8{}
+	r.dnsblPoints, r.floors = listed, [2]uint8{}
 	s.rules.halve(r)
-	delete(s.peers.views, k)
-	if c, ok := s.complaints.views[k]; ok {
+	delete(s.peers.bySource, k)
+	if c, ok := s.complaints.bySource[k]; ok {
 		c.weight /= 2
-		s.complaints.views[k] = c
+		s.complaints.bySource[k] = c
 	}
-	s.sources.changed.add(slot)
+	s.sources.dirty.add(slot)
 }
 
-// halve leaves half of a source's points, and at most half of the threshold.
-func (b *rulebook) halve(r *record) {
-	half := func(points float32) float32 { return min(points, float32(b.cfg.Threshold)) / 2 }
-	for c, points := range r.balance {
+// halve halves the positive scores of a source, and caps them at half of the threshold.
+func (rs *ruleSet) halve(r *record) {
+	half := func(points float32) float32 { return min(points, float32(rs.cfg.Threshold)) / 2 }
+	for c, points := range r.scores {
 		if points > 0 {
-			r.balance[c] = half(points)
+			r.scores[c] = half(points)
 		}
 	}
-	r.listed, r.row = half(r.listed), 0
+	r.dnsblPoints, r.burstLen = half(r.dnsblPoints), 0
 }
 
-// family is 0 for IPv4 and 1 for IPv6.
-func family(p netip.Prefix) int {
+// familyIndex returns 0 for an IPv4 prefix and 1 for an IPv6 prefix.
+func familyIndex(p netip.Prefix) int {
 	if p.Addr().Is4() {
 		return 0
 	}
 	return 1
 }
 
-// reset says whether the source had something to forget.
-func (s *Scorer) reset(slot int) bool {
-	r, k := s.sources.rec(slot), s.sources.keyAt(slot)
-	delete(s.peers.views, k)
-	delete(s.complaints.views, k)
-	if r.highest() == 0 && r.repeat == 0 {
+// resetSlot clears the offences of the source in a slot, and reports whether there were any.
+func (s *Scorer) resetSlot(slot int) bool {
+	r, k := s.sources.recordAt(slot), s.sources.keyAt(slot)
+	delete(s.peers.bySource, k)
+	delete(s.complaints.bySource, k)
+	if r.highestScore() == 0 && r.priorBlocks == 0 {
 		return false
 	}
-	for c := range r.balance {
-		r.balance[c] = min(0, r.balance[c])
+	for c := range r.scores {
+		r.scores[c] = min(0, r.scores[c])
 	}
-	r.listed, r.repeat, r.row, r.names, r.floors = 0, 0, 0, 0, [2]uint8{}
-	r.flags &^= flagLedger
-	s.sources.ledgers.drop(slot, s.keys.hash(k))
-	s.sources.changed.add(slot)
+	r.dnsblPoints, r.priorBlocks, r.burstLen, r.triedNames, r.floors = 0, 0, 0, 0, [2]uint8{}
+	r.flags &^= flagHistory
+	s.sources.histories.remove(slot, s.keys.hash(k))
+	s.sources.dirty.add(slot)
 	return true
 }

@@ -8,59 +8,59 @@ import (
 )
 
 const (
-	samplePrefixes = 4096
-	sampleLines    = 5  // of each prefix
-	sampleEvery    = 64 // once it has so many, one line in 64 replaces the oldest
+	maxSamplePrefixes = 4096
+	maxSampleLines    = 5  // lines kept per prefix
+	sampleInterval    = 64 // when a prefix is full, one line in this many replaces the oldest
 )
 
-// Samples keeps up to 5 redacted log lines for each of the last 4096 prefixes that offended, so that a person can check a verdict. They are
-// only in memory and never leave the host: others read what [maillog.ForOutside] makes of them. Samples is for one goroutine at a time. The
-// zero value works.
+// Samples keeps up to 5 redacted log lines for each of the last 4096 offending prefixes, so that an operator can verify
+// a verdict. The lines stay in memory and never leave the host, except as sanitized by [maillog.ForOutside]. The zero
+// value is ready to use. Samples is not safe for concurrent use.
 type Samples struct {
-	order list.List // of *sample, the last used first
-	by    map[netip.Prefix]*list.Element
+	lru      list.List // *sample values, most recently used first
+	byPrefix map[netip.Prefix]*list.Element
 }
 
 type sample struct {
-	prefix netip.Prefix
-	lines  []string // a ring once it is full
-	next   int
-	seen   uint
+	prefix  netip.Prefix
+	lines   []string // used as a ring buffer once it is full
+	next    int
+	offered uint
 }
 
-// Add offers the line of an offence. The first 5 are redacted and kept. After that every 64th replaces the oldest, so that the samples stay
-// recent and a flood costs next to nothing. Add does not keep line itself.
+// Add offers the log line of an offence as a sample. The first 5 lines are redacted and kept. After that, every 64th
+// replaces the oldest, so that the samples stay recent and a flood costs almost nothing. Add does not retain the slice.
 func (s *Samples) Add(p netip.Prefix, line []byte) {
-	el := s.by[p]
+	el := s.byPrefix[p]
 	if el == nil {
-		if s.by == nil {
-			s.by = make(map[netip.Prefix]*list.Element)
+		if s.byPrefix == nil {
+			s.byPrefix = make(map[netip.Prefix]*list.Element)
 		}
-		if len(s.by) == samplePrefixes {
-			last := s.order.Back()
-			delete(s.by, last.Value.(*sample).prefix)
-			s.order.Remove(last)
+		if len(s.byPrefix) == maxSamplePrefixes {
+			last := s.lru.Back()
+			delete(s.byPrefix, last.Value.(*sample).prefix)
+			s.lru.Remove(last)
 		}
-		el = s.order.PushFront(&sample{prefix: p})
-		s.by[p] = el
+		el = s.lru.PushFront(&sample{prefix: p})
+		s.byPrefix[p] = el
 	} else {
-		s.order.MoveToFront(el)
+		s.lru.MoveToFront(el)
 	}
 	x := el.Value.(*sample)
-	x.seen++
-	if len(x.lines) < sampleLines {
+	x.offered++
+	if len(x.lines) < maxSampleLines {
 		x.lines = append(x.lines, maillog.Redact(line))
 		return
 	}
-	if x.seen%sampleEvery == 0 {
+	if x.offered%sampleInterval == 0 {
 		x.lines[x.next] = maillog.Redact(line)
-		x.next = (x.next + 1) % sampleLines
+		x.next = (x.next + 1) % maxSampleLines
 	}
 }
 
-// Get returns the lines of a prefix, the oldest first.
+// Get returns the sample lines for a prefix, oldest first.
 func (s *Samples) Get(p netip.Prefix) []string {
-	el := s.by[p]
+	el := s.byPrefix[p]
 	if el == nil {
 		return nil
 	}

@@ -7,17 +7,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// SpeaksFirst says whether the last event was accepted mail or a login, and the first one of its source on that day. A login is also
-// first if the name is new there. So whoever counts days need not look at each message.
-func (s *Scorer) SpeaksFirst() bool { return s.first }
+// WasFirstOfDay reports whether the last event was the source's first accepted message or first login of that day. A
+// login under a name that is new for the source also counts as first. Callers that count days can skip all other
+// events.
+func (s *Scorer) SpeaksFirst() bool { return s.firstOfDay }
 
-// firstToday is for SpeaksFirst. The record must have been brought forward to the time of the event.
-func (r *record) firstToday(e *maillog.Event, at uint32) bool {
-	flag, known := uint8(flagMail), true
+// markFirstOfDay records accepted mail or a login, and returns the result for WasFirstOfDay. The record must already
+// have been decayed to the time of the event.
+func (r *record) markFirstOfDay(e *maillog.Event, at uint32) bool {
+	flag, known := uint8(flagMailToday), true
 	if e.Kind == maillog.AuthSuccess {
-		flag, known = flagLogin, r.readers.Has(e.User)
+		flag, known = flagLoginToday, r.recipients.Has(e.User)
 	}
-	if at/86400 != r.at/86400 { // an older log is read
+	if at/86400 != r.updatedAt/86400 { // the event comes from an older log
 		return true
 	}
 	was := r.flags & flag
@@ -25,19 +27,21 @@ func (r *record) firstToday(e *maillog.Event, at uint32) bool {
 	return was == 0 || !known
 }
 
-// Ours says whether one of our own users wrote the message of an event Written: somebody who logged in, or who gets mail here.
-func (s *Scorer) Ours(e *maillog.Event) bool { return s.site.ours(e) }
+// IsFromLocalUser reports whether the message of a Written event was sent by a local user, meaning one who
+// authenticated or who receives mail on this host.
+func (s *Scorer) Ours(e *maillog.Event) bool { return s.site.isFromLocalUser(e) }
 
-func (x *site) ours(e *maillog.Event) bool {
-	who := uint32(e.User >> 32)
-	return who != 0 && (e.Submission || x.readers.has(who))
+func (s *siteProfile) isFromLocalUser(e *maillog.Event) bool {
+	sender := uint32(e.User >> 32)
+	return sender != 0 && (e.Submission || s.recipients.has(sender))
 }
 
-// EachSender calls visit for the sources that have credit for accepted mail, with the number of messages and when they were last active.
+// EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its
+// last activity.
 func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {
 	for slot := range s.sources.used {
-		if r := s.sources.rec(slot); r.messages() > 0 {
-			visit(s.keys.prefix(s.sources.keyAt(slot)).Addr(), r.messages(), when(r.at))
+		if r := s.sources.recordAt(slot); r.acceptedMessages() > 0 {
+			visit(s.keys.prefix(s.sources.keyAt(slot)).Addr(), r.acceptedMessages(), timeFromUnix(r.updatedAt))
 		}
 	}
 }

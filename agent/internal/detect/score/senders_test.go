@@ -8,9 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestSpeaksFirst: whoever counts only the first accepted message and login of a day gets the right days, also when an older log is read
-// after a newer one.
-func TestSpeaksFirst(t *testing.T) {
+// TestWasFirstOfDay checks that the first accepted message and the first login of each day are flagged, even if an
+// older log is read after a newer one.
+func TestWasFirstOfDay(t *testing.T) {
 	s := New(DefaultConfig())
 	src, today := netip.MustParseAddr("192.0.2.1"), time.Date(2026, 12, 20, 10, 0, 0, 0, time.UTC)
 	see := func(e maillog.Event, day, hour int, live bool) bool {
@@ -32,7 +32,7 @@ func TestSpeaksFirst(t *testing.T) {
 		first bool
 	}{
 		{mail, -9, 0, false, true}, {mail, -9, 1, false, false}, {mail, -8, 0, false, true},
-		{mail, -9, 2, false, true}, {mail, -9, 3, false, false}, // the next file
+		{mail, -9, 2, false, true}, {mail, -9, 3, false, false}, // an older log file starts here
 		{login(1), -2, 0, true, true}, {login(1), -2, 1, true, false}, {login(2), -2, 1, true, true}, {mail, -2, 2, true, true},
 		{mail, -5, 0, true, true}, {mail, -2, 3, true, false}, {login(1), 0, -1, true, true}, {mail, 0, 0, true, true},
 	} {
@@ -42,10 +42,10 @@ func TestSpeaksFirst(t *testing.T) {
 	}
 	see(refused, 1, 0, false)
 	if !see(mail, 1, 1, false) {
-		t.Error("an offence hides the first message of a day")
+		t.Error("the first message of a day is not flagged after an offence")
 	}
 	spam := maillog.Event{Kind: maillog.SpamReject, Undone: true}
 	if see(spam, 1, 2, false); !see(mail, 1, 3, false) {
-		t.Error("the message after one that was taken back is not the first")
+		t.Error("the message after a revoked one is not flagged as the first")
 	}
 }

@@ -9,130 +9,132 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// site is what is known of the protected site: who gets mail here, from where mail comes, and which blocks would hurt others.
-type site struct {
-	keys         keys
-	readers      recent // recipients who got mail, and their domains; to write to them is no guess, whatever the user database says now
-	goodNetworks recent // networks and IPv6 addresses with mail or logins, and login names; see noteGoodNetworks
-	rejected     recent // failed login names and recipients of bounces; see repeats
-	former       recent // recipients and domains that are not here, and that trusted senders write to
-	share        share
-	crowds       crowds
-	own          map[key]netip.Addr // MXs of our own domains, see SetOwnMX
-	written      written
-	notices      notices
+// A siteProfile holds what the scorer has learned about the protected site: its recipients, where its legitimate mail
+// comes from, and which blocks would cause collateral damage.
+type siteProfile struct {
+	keys             keyCodec
+	recipients       recentSet // local recipients and domains with recent mail; rejecting them is not a guess
+	legitimate       recentSet // networks, IPv6 addresses and login names; see recordLegitimate
+	rejected         recentSet // failed login names and recipients of bounces; see recordReject
+	formerRecipients recentSet // nonexistent recipients and domains that trusted senders still use
+	volume           mailVolume
+	sharedAddrs      sharedAddrTable
+	ownMXs           map[key]netip.Addr // MX hosts of the local domains; see SetOwnMX
+	correspondents   correspondents
+	notices          noticeTracker
 }
 
-func (x *site) init(k keys) {
-	x.keys, x.share.keys, x.crowds.keys = k, k, k
-	x.readers.name, x.goodNetworks.name, x.former.name, x.written.steps.name = 'r', 'm', 'f', 'w'
-	x.rejected.name = 'l'
+func (s *siteProfile) init(k keyCodec) {
+	s.keys, s.volume.keys, s.sharedAddrs.keys = k, k, k
+	s.recipients.keyTag, s.legitimate.keyTag, s.formerRecipients.keyTag, s.correspondents.progress.keyTag = 'r', 'm', 'f', 'w'
+	s.rejected.keyTag = 'l'
 }
 
-// seen are the parts that remember what was seen in the last weeks.
-func (x *site) seen() [5]*recent {
-	return [...]*recent{&x.readers, &x.goodNetworks, &x.former, &x.written.steps, &x.rejected}
+// recentSets returns all of the profile's recentSet values, for saving and loading.
+func (s *siteProfile) recentSets() [5]*recentSet {
+	return [...]*recentSet{&s.recipients, &s.legitimate, &s.formerRecipients, &s.correspondents.progress, &s.rejected}
 }
 
-// save calls fn and old as Scorer.Changed does.
-func (x *site) save(fn, old func(key, val []byte)) {
-	x.share.save(old)
-	x.crowds.save(old)
-	for _, t := range x.seen() {
+// save calls fn and legacy for each changed record, as described at Scorer.SaveChanges.
+func (s *siteProfile) save(fn, legacy func(key, val []byte)) {
+	s.volume.save(legacy)
+	s.sharedAddrs.save(legacy)
+	for _, t := range s.recentSets() {
 		t.save(fn)
 	}
 }
 
-// load takes in what save gave to fn. k is the key behind the name.
-func (x *site) load(name byte, k, val []byte) error {
-	for _, t := range x.seen() {
-		if t.name == name {
+// load restores a record that save passed to fn. k is the part of its key after the tag.
+func (s *siteProfile) load(tag byte, k, val []byte) error {
+	for _, t := range s.recentSets() {
+		if t.keyTag == tag {
 			return t.load(k, val)
 		}
 	}
-	return fmt.Errorf("%w: %x", errRecord, append([]byte{special, name}, k...))
+	return fmt.Errorf("%w: %x", errInvalidRecord, append([]byte{auxKeyPrefix, tag}, k...))
 }
 
-// repeats records that a name was rejected for a source or network, and reports whether that has happened before in the
-// last two to four weeks.
-func (x *site) repeats(name uint64, client uint32, at uint32) bool {
+// recordReject records that a name was rejected for a source or network. It reports whether the same happened before in
+// the last two to four weeks.
+func (s *siteProfile) recordReject(name uint64, client uint32, at uint32) bool {
 	k := uint32(name>>32) ^ client
-	seen := x.rejected.has(k)
-	x.rejected.add(k, at)
+	seen := s.rejected.has(k)
+	s.rejected.add(k, at)
 	return seen
 }
 
-// noteReader notes who got a message.
-func (x *site) noteReader(e *maillog.Event, at uint32) {
-	x.readers.add(uint32(e.Asked>>32), at)
-	if !e.Source.IsPrivate() && !e.Source.IsLoopback() { // a webmail server of ours writes to all domains
-		x.readers.add(uint32(e.Asked), at)
+// recordRecipient records the recipient of a delivered message, and its domain, as local.
+func (s *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
+	s.recipients.add(uint32(e.Asked>>32), at)
+	if !e.Source.IsPrivate() && !e.Source.IsLoopback() { // a local webmail server also sends to external domains
+		s.recipients.add(uint32(e.Asked), at)
 	}
 }
 
-// noteGoodNetworks notes from where mail or a login came.
-func (x *site) noteGoodNetworks(k key, e *maillog.Event, at uint32) {
-	for _, l := range x.keys.levels(k) {
+// recordLegitimate records the networks, the IPv6 address and the login name of an accepted message or a successful
+// login.
+func (s *siteProfile) recordLegitimate(k key, e *maillog.Event, at uint32) {
+	for _, l := range s.keys.parentNets(k) {
 		if l.bits > 0 {
-			x.goodNetworks.add(l.hash(), at)
+			s.legitimate.add(l.hash(), at)
 		}
 	}
-	if x.keys.coversMany(k) {
-		x.goodNetworks.add(x.addressHash(e.Source), at)
+	if s.keys.isMultiAddress(k) {
+		s.legitimate.add(s.addressHash(e.Source), at)
 	}
 	if e.Kind != maillog.AuthSuccess {
 		return
 	}
-	x.goodNetworks.add(x.keys.levels(k)[0].hash()^loginSalt, at)
+	s.legitimate.add(s.keys.parentNets(k)[0].hash()^loginSalt, at)
 	if e.User != 0 {
-		x.goodNetworks.add(x.loginHash(e), at)
+		s.legitimate.add(s.loginHash(e), at)
 	}
 }
 
-// loginSalt turns the hash of a network into the key that says that a user has logged in from it.
+// loginSalt is XORed with the hash of a network to form the key that marks a successful login from that network.
 const loginSalt = 0x6c6f6769
 
-// loginHash stands in goodNetworks for a login name and the network that it came from. Wrong passwords of that name from there are no
-// guesses: a telephone with an old password tries for days.
-func (x *site) loginHash(e *maillog.Event) uint32 {
-	return uint32(e.User>>32) ^ x.keys.levels(x.keys.of(e.Source))[0].hash()
+// loginHash returns the key in siteProfile.legitimate for a login name and the network that it came from. Failures with
+// that name from that network do not count as guesses, because a phone with an outdated password retries for days.
+func (s *siteProfile) loginHash(e *maillog.Event) uint32 {
+	return uint32(e.User>>32) ^ s.keys.parentNets(s.keys.sourceKey(e.Source))[0].hash()
 }
 
-// SetOwnMX sets the addresses of the MXs of our own domains, as the DNS has them. It replaces the last list. At most 1000 are kept.
+// SetOwnMX sets the addresses of the MX hosts of the local domains, replacing the previous list. It keeps at most 1000.
 func (s *Scorer) SetOwnMX(list []netip.Addr) {
 	own := make(map[key]netip.Addr, len(list))
 	for _, a := range list {
 		if a = a.WithZone("").Unmap(); a.IsValid() && !a.IsUnspecified() && len(own) < 1000 {
-			own[s.keys.of(a)] = a
+			own[s.keys.sourceKey(a)] = a
 		}
 	}
-	s.site.own = own
+	s.site.ownMXs = own
 }
 
-// Hurts says why a block of p would hurt others, because mail or logins of theirs come from there. It is empty if none are known. A source
-// that is spared for this is in Notices for a day.
+// CheckCollateral returns why blocking p would affect the mail or logins of third parties, or "" if it would not. A
+// source that is exempted for this reason appears in Notices for a day.
 func (s *Scorer) Hurts(p netip.Prefix, scope block.Scope, now time.Time) string {
-	at := unix(now)
-	if p.Bits() < s.keys.width(p) {
-		return s.site.whyNetworkHurts(p, scope, at)
+	at := unixSeconds(now)
+	if p.Bits() < s.keys.sourceBits(p) {
+		return s.site.networkExemptionReason(p, scope, at)
 	}
-	k := s.keys.of(p.Addr())
-	why := s.whyHurts(k, scope, at)
-	if why != "" && s.site.notices.spared.add(k, at) {
-		s.site.notices.tell(sparedNotice(s.keys.prefix(k), at, why))
+	k := s.keys.sourceKey(p.Addr())
+	why := s.exemptionReason(k, scope, at)
+	if why != "" && s.site.notices.exemptions.add(k, at) {
+		s.site.notices.raise(exemptionNotice(s.keys.prefix(k), at, why))
 	}
 	return why
 }
 
-func (x *site) whyNetworkHurts(p netip.Prefix, scope block.Scope, at uint32) string {
-	for k, a := range x.own {
+func (s *siteProfile) networkExemptionReason(p netip.Prefix, scope block.Scope, at uint32) string {
+	for k, a := range s.ownMXs {
 		if p.Contains(a) {
-			return x.whyHurts(k, scope, at, false)
+			return s.exemptionReason(k, scope, at, false)
 		}
 	}
-	for c := range x.crowds.all() {
-		if source := x.keys.prefix(c.key); p.Overlaps(source) {
-			if why := x.crowds.whyHurts(c.key, scope, at, false); why != "" {
+	for c := range s.sharedAddrs.all() {
+		if source := s.keys.prefix(c.key); p.Overlaps(source) {
+			if why := s.sharedAddrs.exemptionReason(c.key, scope, at, false); why != "" {
 				return "in it is " + source.String() + ": " + why
 			}
 		}
@@ -140,51 +142,54 @@ func (x *site) whyNetworkHurts(p netip.Prefix, scope block.Scope, at uint32) str
 	return ""
 }
 
-// whyHurts says why a block of a source would hurt others. If it was blocked before, its many sender domains may be forged.
-func (s *Scorer) whyHurts(k key, scope block.Scope, at uint32) string {
+// exemptionReason returns why blocking a source would affect third parties, or "" if it would not. If the source was
+// blocked before, its sender domains may be forged and are disregarded.
+func (s *Scorer) exemptionReason(k key, scope block.Scope, at uint32) string {
 	slot, known := s.sources.lookup(k)
-	return s.site.whyHurts(k, scope, at, known && s.sources.rec(slot).repeat > 0)
+	return s.site.exemptionReason(k, scope, at, known && s.sources.recordAt(slot).priorBlocks > 0)
 }
 
-func (x *site) whyHurts(k key, scope block.Scope, at uint32, forges bool) string {
-	if a, ok := x.own[k]; ok {
+func (s *siteProfile) exemptionReason(k key, scope block.Scope, at uint32, mayForge bool) string {
+	if a, ok := s.ownMXs[k]; ok {
 		return "it is an MX of our own domains (" + a.String() + ")"
 	}
-	if x.greatShare(k, at) {
-		return x.share.brought(k, at).words()
+	if s.isMajorSender(k, at) {
+		return s.volume.shareOf(k, at).describe()
 	}
-	return x.crowds.whyHurts(k, scope, at, forges)
+	return s.sharedAddrs.exemptionReason(k, scope, at, mayForge)
 }
 
-// A Spare is a source that is never blocked automatically, because mail or logins of others would be blocked with it.
+// An Exemption describes a source that is never blocked automatically, because a block would also stop the mail or
+// logins of third parties.
 type Spare struct {
 	Prefix netip.Prefix
-	Why    string // in a few words
-	Logins bool   // it is spared a block of the submission ports only
+	Why    string // short human-readable reason
+	Logins bool   // the exemption covers only the submission ports
 }
 
-// Spared returns the sources that are spared at now. The MXs of our own domains are left out, because the caller knows them.
-func (s *Scorer) Spared(now time.Time) []Spare { return s.site.spares(unix(now)) }
+// Exemptions returns the sources that are exempt at now. It omits the MX hosts of the local domains, which the caller
+// already has.
+func (s *Scorer) Spared(now time.Time) []Spare { return s.site.exemptions(unixSeconds(now)) }
 
-func (x *site) spares(at uint32) (list []Spare) {
+func (s *siteProfile) exemptions(at uint32) (list []Spare) {
 	seen := map[key]bool{}
-	for c := range x.crowds.all() {
-		if c.sendsMail() && !c.guesses(at) {
+	for c := range s.sharedAddrs.all() {
+		if c.isRelay() && !c.isOnlyGuessing(at) {
 			seen[c.key] = true
-			list = append(list, Spare{x.keys.prefix(c.key), "the mail of many senders that comes from it", false})
+			list = append(list, Spare{s.keys.prefix(c.key), "the mail of many senders that comes from it", false})
 		}
 	}
-	for i := range x.share.hours {
-		for _, c := range x.share.hours[i].by.Counters() {
-			if k := c.Key; !seen[k] && x.greatShare(k, at) {
+	for i := range s.volume.hours {
+		for _, c := range s.volume.hours[i].bySource.Counters() {
+			if k := c.Key; !seen[k] && s.isMajorSender(k, at) {
 				seen[k] = true
-				list = append(list, Spare{x.keys.prefix(k), "its share of the accepted mail, a tenth or more in the last 24 h", false})
+				list = append(list, Spare{s.keys.prefix(k), "its share of the accepted mail, a tenth or more in the last 24 h", false})
 			}
 		}
 	}
-	for c := range x.crowds.all() {
-		if c.logsIn() && !seen[c.key] {
-			list = append(list, Spare{x.keys.prefix(c.key), "the many people that log in from it", true})
+	for c := range s.sharedAddrs.all() {
+		if c.hasManyUsers() && !seen[c.key] {
+			list = append(list, Spare{s.keys.prefix(c.key), "the many people that log in from it", true})
 		}
 	}
 	return list

@@ -1,0 +1,134 @@
+package allowlist
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/store"
+)
+
+// This file manages DNS-based allowlist entries (spf:, domain: and host:). Package dnsallow resolves them to addresses,
+// which become never-block rules in the block table.
+
+// sendersKey is the state file key of the resolved addresses.
+const sendersKey = "senders"
+
+// Names manages the DNS-based allowlist entries (spf:, domain: and host:) and their resolved addresses.
+type Names struct {
+	set      *dnsallow.Set
+	registry *Registry
+
+	mu         sync.Mutex        // guards the fields below; held while set is updated
+	configured []dnsallow.Sender // entries from the config, and the built-in ones
+	active     []dnsallow.Sender // entries last passed to set: those in config plus the manual ones
+}
+
+// NewNames returns a Names that starts with the addresses saved in the state file. It calls changed whenever the
+// resolved addresses change.
+func NewNames(config []dnsallow.Sender, registry *Registry, r dnsallow.Resolver, k *store.Writer, changed func(), log *slog.Logger) *Names {
+	n := &Names{registry: registry, configured: config, active: slices.Concat(config, registry.Made(time.Now()))}
+	n.set = dnsallow.New(dnsallow.Options{Senders: n.active, Resolver: r, Saved: k.Saved(sendersKey), Log: log, Changed: changed})
+	k.Register(sendersKey, n.set.Save)
+	return n
+}
+
+// Stop makes sure that the final commit saves all resolved addresses and all allowlist metadata.
+func (n *Names) Stop() {
+	n.set.Stop()
+	n.registry.Keep(time.Now(), true)
+}
+
+// Rules returns a never-block rule for each address range that the DNS-based entries resolve to.
+func (n *Names) Rules() []block.Never { return RulesOfSenders(n.set) }
+
+func RulesOfSenders(s *dnsallow.Set) (list []block.Never) {
+	for _, r := range s.Ranges() {
+		list = append(list, block.Never{Prefix: r.Prefix, Rule: r.Rule, Sender: true})
+	}
+	return list
+}
+
+// Status adds the DNS-based allowlist entries to the status.
+func (n *Names) Status(to *control.Status, _ map[string]string) {
+	to.Senders = n.Known()
+}
+
+// warning returns a warning about entries that failed to resolve to any address, because mail from those senders may be
+// blocked. It returns "" if there are none.
+func (n *Names) warning() string {
+	count, first := 0, ""
+	for _, s := range n.set.Status() {
+		if !s.Preset && s.Ranges == 0 && s.Error != "" {
+			if count++; count == 1 {
+				first = fmt.Sprintf("%s: %s", s.Rule, s.Error)
+			}
+		}
+	}
+	switch count {
+	case 0:
+		return ""
+	case 1:
+		return "an allow by name has no effect yet: " + first
+	}
+	return fmt.Sprintf("%d allows by name have no effect yet; the first: %s", count, first)
+}
+
+// Allowed returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
+func (n *Names) Allowed(a netip.Addr) (rule string, ok bool) { return n.set.Covers(a) }
+
+// Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
+func (n *Names) Follow(now time.Time) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if list := slices.Concat(n.configured, n.registry.Made(now)); !slices.Equal(list, n.active) {
+		n.active = list
+		n.set.Use(list)
+	}
+}
+
+// Configure applies the DNS-based allowlist entries of a reloaded config.
+func (n *Names) Configure(list []dnsallow.Sender) {
+	n.mu.Lock()
+	n.configured = list
+	n.mu.Unlock()
+	n.Follow(time.Now())
+}
+
+// List returns all DNS-based allowlist entries with their lookup status and usage counts.
+func (n *Names) Known() (list []control.Sender) {
+	for _, s := range n.set.Status() {
+		meta := n.registry.NoteOf(s.Rule)
+		c := control.Sender{
+			Rule: s.Rule, Preset: s.Preset, Ranges: s.Ranges, Refreshed: s.Refreshed, Next: s.Next, Error: s.Error, Notes: s.Notes,
+			Used: meta.Used, LastUsed: meta.Last,
+		}
+		if o := meta.Name; o != nil {
+			c.By, c.Reason, c.Since, c.Until = meta.By, o.Reason, o.Since, o.Until
+		}
+		list = append(list, c)
+	}
+	return list
+}
+
+// Run keeps the resolved addresses up to date until ctx is done.
+func (n *Names) Run(ctx context.Context) { n.set.Run(ctx) }
+
+// Refresh resolves one entry immediately.
+func (n *Names) Refresh(ctx context.Context, rule string) { n.set.Refresh(ctx, rule) }
+
+// NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
+func (n *Names) ByName() bool { return n.set.ByName() }
+
+// Learn records the PTR names of a. It returns the entry that they match, and reports whether the match is new.
+func (n *Names) Learn(a netip.Addr, names *resolve.Names) (rule string, added bool) {
+	return n.set.Learn(a, names)
+}

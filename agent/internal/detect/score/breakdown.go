@@ -1,0 +1,163 @@
+package score
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file itemizes scores by rule for display to operators.
+
+// Breakdowns holds the breakdown of each category, highest score first.
+type Breakdowns []Breakdown
+
+// A Breakdown itemizes the score of one category. Points is the sum of Initial, the points of all Rules, and Decayed.
+type Breakdown struct {
+	Category string          `json:"charge"`
+	Points   float64         `json:"points"`
+	Initial  float64         `json:"before,omitempty"` // score before the first offence
+	Rules    []BreakdownItem `json:"rules,omitempty"`
+	Decayed  float64         `json:"faded,omitempty"` // change due to decay since the first offence
+}
+
+// A BreakdownItem holds the points that one rule added to a score.
+type BreakdownItem struct {
+	Rule   string  `json:"rule"`
+	Times  uint32  `json:"times"`
+	Points float64 `json:"points"`
+}
+
+// Describe returns the breakdown in human-readable form, such as "guesses recipients, 100 points: unknown-recipient 12x
+// +120, faded -20".
+func (s Breakdown) Words() string {
+	b := fmt.Appendf(nil, "%s, %.0f points", s.Category, s.Points)
+	sep := ": "
+	appendItem := func(format string, a ...any) {
+		b = fmt.Appendf(append(b, sep...), format, a...)
+		sep = ", "
+	}
+	if s.Initial != 0 {
+		appendItem("before %+.0f", s.Initial)
+	}
+	for _, i := range s.Rules {
+		appendItem("%s %dx", i.Rule, i.Times)
+		if p := math.Round(i.Points); p != 0 {
+			b = fmt.Appendf(b, " %+.0f", p)
+		}
+	}
+	if math.Round(s.Decayed) != 0 {
+		left := s.Points - s.Initial // recomputed so that the rounded numbers add up
+		for _, i := range s.Rules {
+			left -= math.Round(i.Points)
+		}
+		appendItem("faded %+.0f", left)
+	}
+	return string(b)
+}
+
+// A snapshot is a copy of the state from which Breakdowns are computed. A verdict carries one, so that the breakdowns
+// are computed only on demand.
+type snapshot struct {
+	rules                   *[numRules]ruleDef // nil if the snapshot is empty
+	scores                  [numCategories]float32
+	dnsblPoints, peerPoints float32 // points from DNSBLs and from peers
+	complaintPoints         float32 // points from user complaints
+	reporters               uint32
+	ignoredCredit           float32 // cancels the other spam points if complaints alone decide the score
+	history                 offenceHistory
+}
+
+// addComplaints adds user complaints to the evidence. If alone is true, the complaints determine the spam score and all
+// other points are disregarded.
+func (e *Evidence) addComplaints(c *complaintRecord, points float64, alone bool) {
+	e.Counts[maillog.Complaint] = c.reporters
+	last := timeFromUnix(c.updatedAt)
+	if e.First.IsZero() {
+		e.First = last
+	}
+	if last.After(e.Last) {
+		e.Last = last
+	}
+	x := &e.snapshot
+	x.complaintPoints, x.reporters = float32(points), c.reporters
+	if alone {
+		x.ignoredCredit, x.peerPoints = -x.scores[CategorySpam]-x.dnsblPoints, 0
+	}
+}
+
+// localPoints returns the score of a category including DNSBL listings and complaints, but excluding points from peers.
+func (s *snapshot) localPoints(c Category) float32 {
+	if c == CategorySpam {
+		return s.scores[c] + s.dnsblPoints + s.complaintPoints + s.ignoredCredit
+	}
+	return s.scores[c]
+}
+
+// highestCategory returns the category with the highest score, considering only categories up to and including last.
+func (s *snapshot) highestCategory(last Category) (best Category) {
+	for c := range last + 1 {
+		if s.localPoints(c) > s.localPoints(best) {
+			best = c
+		}
+	}
+	return best
+}
+
+// peerPointsFor returns the points that peers add to category c. They apply only to the highest category other than
+// brute force.
+func (s *snapshot) peerPointsFor(c Category) float32 {
+	if c == s.highestCategory(CategoryProtocol) && s.localPoints(c) > 0 {
+		return s.peerPoints
+	}
+	return 0
+}
+
+// Breakdowns itemizes the scores that led to a verdict. It returns nil for a pending verdict that was restored from the
+// state file.
+func (e *Evidence) Charges() (all Breakdowns) {
+	if e.snapshot.rules == nil {
+		return nil
+	}
+	for c := range numCategories {
+		if sum := e.snapshot.breakdown(c); sum.Points != 0 || len(sum.Rules) > 0 {
+			all = append(all, sum)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Breakdown) int { return cmp.Compare(b.Points, a.Points) })
+	return all
+}
+
+func (s *snapshot) breakdown(c Category) Breakdown {
+	points, left := float64(s.localPoints(c)+s.peerPointsFor(c)), float64(s.scores[c])-float64(s.history.initialScores[c])
+	sum := Breakdown{Category: c.String(), Initial: math.Round(float64(s.history.initialScores[c]))}
+	item := func(rule Rule, times uint32, points float64) {
+		sum.Rules = append(sum.Rules, BreakdownItem{rule.String(), times, math.Round(10*points) / 10})
+	}
+	for i, n := range s.history.ruleCounts {
+		if p := float64(s.rules[i].points[c]); n > 0 && (p != 0 || c == CategoryDictionary && (Rule(i) == ruleRecentRecipient || Rule(i) == ruleRepeatedMistake)) {
+			item(Rule(i), uint32(n), p*float64(n))
+			left -= p * float64(n)
+		}
+	}
+	if c == CategorySpam && s.dnsblPoints > 0 {
+		item(ruleDNSBLListed, 1, float64(s.dnsblPoints))
+	}
+	if c == CategorySpam && s.complaintPoints > 0 {
+		item(ruleComplaint, s.reporters, float64(s.complaintPoints))
+		left += float64(s.ignoredCredit)
+	}
+	if points := s.peerPointsFor(c); points != 0 {
+		item(rulePeerScore, 1, float64(points))
+	}
+	sum.Points, sum.Decayed = math.Round(points), math.Round(left)
+	return sum
+}
+
+// Reason names the rules that contributed the most points to the highest score. See [Summary.Reason].
+func (e *Evidence) Reason() string {
+	g := e.Grounds()
+	return g.Reason()
+}

@@ -1,0 +1,89 @@
+package score
+
+import (
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// TestBreakdownAddsUpToScore checks that the breakdown of a block adds up to its score, and that the reason names
+// offences rather than cancelled credit.
+func TestBreakdownAddsUpToScore(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		run    func(x *server)
+		reason string
+	}{
+		{"guesses for an hour", func(x *server) { x.emit(maillog.UnknownRecipient, 30, 4*time.Minute) }, "unknown-recipient 1"},
+		{"answers that nobody asked for", func(x *server) {
+			x.repeat(400, 7*time.Second, func(i int) {
+				x.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(i + 1), Automatic: true})
+			})
+		}, "unknown-to-bounce 2"},
+		{"a mailbox of its own", func(x *server) {
+			x.repeat(30, time.Second, func(int) {
+				x.emit(maillog.UnknownRecipient, 1, 0)
+				x.repeat(5, 0, func(int) { x.deliver(src, 1) })
+			})
+		}, "unknown-recipient 1"},
+		{"relays, and is known elsewhere", func(x *server) {
+			x.emit(maillog.RelayDenied, 4, time.Minute)
+			x.enforceIf(x.Elsewhere(src, 50, 0, x.now))
+		}, "relay 4x, elsewhere"},
+		{"listed, and one guess", func(x *server) {
+			x.emit(maillog.UnknownRecipient, 1, time.Minute)
+			x.enforceIf(x.Listed(src, 100, "bl.example.net", x.now))
+		}, "listed"},
+	} {
+		x := newServer()
+		x.addBackgroundMail(300)
+		if c.run(x); len(x.blocks) != 1 {
+			t.Errorf("%s: %d blocks: %s", c.name, len(x.blocks), x.explain())
+			continue
+		}
+		e := &x.blocks[0].Evidence
+		if got := e.Reason(); !strings.HasPrefix(got, c.reason) || strings.Contains(got, "reader") {
+			t.Errorf("%s: reason %q", c.name, got)
+		}
+		sum := e.Charges()[0]
+		left := sum.Points - sum.Initial - sum.Decayed
+		for _, i := range sum.Rules {
+			left -= i.Points
+		}
+		if math.Abs(sum.Points-e.Score) > 1 || math.Abs(left) > 1 {
+			t.Errorf("%s: %v points, but %s", c.name, e.Score, sum.Words())
+		}
+	}
+}
+
+// TestAcceptedMailNeverRaisesScore checks that no configuration of the credit rules makes accepted mail count against
+// its sender.
+func TestAcceptedMailNeverRaisesScore(t *testing.T) {
+	for _, points := range []map[string]float64{{"accepted": 0}, {"accepted": 5, "accepted-unnamed": 0}, {"same-reader": 500, "regular-reader": 500}} {
+		x := newServer()
+		cfg := DefaultConfig()
+		cfg.Points = points
+		x.configure(cfg)
+		x.addBackgroundMail(300)
+		x.repeat(200, time.Minute, func(int) { x.deliver(src, 1) })
+		if a, _ := x.Lookup(src, x.now); a.Evidence.Score > 0 {
+			t.Errorf("%v: %s", points, x.explain())
+		}
+	}
+}
+
+func TestPeerAndDNSBLPointsUseConfiguredWeights(t *testing.T) {
+	x := newServer()
+	cfg := DefaultConfig()
+	cfg.Points = map[string]float64{"elsewhere": 0, "listed": 0.5}
+	x.configure(cfg)
+	x.emit(maillog.SpamReject, 1, 0)
+	x.Elsewhere(src, 50, 0, x.now)
+	x.Listed(src, 60, "bl.example.net", x.now)
+	if a, _ := x.Lookup(src, x.now); a.Evidence.Score != 40 {
+		t.Errorf("%v points, want 10 and half of 60", a.Evidence.Score)
+	}
+}

@@ -1,0 +1,19 @@
+package score
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// BruteForceVerdict returns the verdict for a source that takes part in a distributed brute-force attack on one
+// account. Such a source has hardly any points of its own. sources is the number of attacking addresses.
+func (s *Scorer) Guesser(p netip.Prefix, a netip.Addr, sources int, until, now time.Time) Verdict {
+	v := Verdict{Prefix: p, Source: p, Cause: block.AuthBrute, Scope: block.AuthBrute.Scope(), Since: now, Until: until.Truncate(time.Second)}
+	if known, ok := s.Lookup(a, now); ok {
+		v.Evidence, v.Repeat = known.Evidence, known.Repeat
+	}
+	v.Evidence.GuessedFrom = max(sources, 1)
+	return v
+}

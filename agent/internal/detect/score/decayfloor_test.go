@@ -1,0 +1,138 @@
+package score
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+const day = 24 * time.Hour
+
+func TestFirstLoginFailureAfterExpiryBlocksAgain(t *testing.T) {
+	names := func(x *server) { x.emit(maillog.AuthFailure, 1, 0) }
+	oneName := func(x *server) { x.login(1, false) }
+	nameless := func(x *server) { x.login(0, false) }
+	notOffered := func(x *server) { x.observe(maillog.Event{Kind: maillog.AuthFailure, Untried: true}) }
+	recipients := func(x *server) { x.emit(maillog.UnknownRecipient, 1, 0) }
+	for _, c := range []struct {
+		name         string
+		setUp        func(*server)
+		attack, next func(*server)
+		pause        time.Duration // delay between the block's expiry and the next attempt
+		blocked      bool
+	}{
+		{name: "new name", attack: names, next: names, pause: 7 * day, blocked: true},
+		{name: "same name", attack: oneName, next: oneName, pause: 7 * day, blocked: true},
+		{name: "no name in the log", attack: nameless, next: nameless, pause: time.Hour, blocked: true},
+		{name: "AUTH not offered", attack: notOffered, next: notOffered, pause: 7 * day, blocked: true},
+
+		{name: "two months later", attack: names, next: names, pause: 60 * day},
+		{name: "another kind of offence", attack: names, next: recipients},
+		{name: "dictionary attack", attack: recipients, next: recipients},
+		{name: "a user logs in first", attack: names, next: func(x *server) { x.login(2, true); names(x) }},
+		{name: "address with a user", setUp: func(x *server) { x.login(2, true) }, attack: names, next: names},
+		{name: "unblocked", attack: names, next: func(x *server) { x.Reset(netip.PrefixFrom(src, 32)); names(x) }},
+
+		{name: "new installation, new name", setUp: func(x *server) { x.Installed(t0) }, attack: names, next: names, blocked: true},
+		{name: "new installation, same name", setUp: func(x *server) { x.Installed(t0) }, attack: oneName, next: oneName},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			x := newServer()
+			if c.setUp != nil {
+				c.setUp(x)
+			}
+			x.attemptsUntilBlocked(func() { c.attack(x) })
+			x.now = x.blocks[0].Until.Add(c.pause)
+			installedAt := x.installedAt
+			x.restart(t)
+			x.installedAt = installedAt
+			if c.next(x); (len(x.blocks) == 2) != c.blocked {
+				t.Errorf("%d blocks: %s", len(x.blocks), x.explain())
+			}
+		})
+	}
+}
+
+func TestSlowBruteForceRespectsConfiguredThreshold(t *testing.T) {
+	for _, c := range []struct {
+		threshold, points float64
+		names             int
+	}{{100, 15, 7}, {300, 15, 20}, {50, 15, 4}, {100, 5, 20}} {
+		x, cfg := newServer(), DefaultConfig()
+		cfg.Threshold, cfg.Points = c.threshold, map[string]float64{"wrong-login": c.points}
+		x.configure(cfg)
+		if n := x.attemptsUntilBlocked(func() { x.emit(maillog.AuthFailure, 1, 30*time.Minute) }); n != c.names {
+			t.Errorf("threshold %v, %v points: blocked after %d names, want %d", c.threshold, c.points, n, c.names)
+		}
+	}
+}
+
+func TestNewInstallationDoesNotDoubleBlocks(t *testing.T) {
+	x := newServer()
+	x.Installed(t0)
+	x.emit(maillog.AuthFailure, 4*24*3, 20*time.Minute)
+	last := len(x.blocks) - 1
+	for i, v := range x.blocks {
+		want := 3 * time.Hour
+		if i == last {
+			want = 3 * day
+		}
+		if got := v.Until.Sub(v.Since); got != want || v.Repeat != 0 || v.Shortened == (i == last) {
+			t.Errorf("block %d of %d lasts %v, want %v: %+v", i, last, got, want, v)
+		}
+	}
+	if last < 20 {
+		t.Errorf("only %d blocks", len(x.blocks))
+	}
+}
+
+func TestEvidenceCountsDistinctNames(t *testing.T) {
+	x := newServer()
+	x.repeat(1000, 10*time.Minute, func(i int) { x.login(1+i%84, false) })
+	if a, _ := x.Lookup(src, x.now); a.Evidence.Names != 84 {
+		t.Errorf("%d names, want 84", a.Evidence.Names)
+	}
+}
+
+func TestRepeatedLoginNameIsToleratedWhenFilterIsFull(t *testing.T) {
+	x := newServer()
+	x.site.rejected.advance(unixSeconds(t0))
+	g := &x.site.rejected.gens[0]
+	for range maxRecentLayers {
+		g.Layers = append(g.Layers, make([]uint64, 1))
+	}
+	g.Keys = 64
+	x.repeat(200, 5*time.Minute, func(int) { x.login(1, false) })
+	if !x.site.rejected.isFull() || len(x.blocks) > 0 {
+		t.Errorf("full: %v; %s", x.site.rejected.isFull(), x.explain())
+	}
+}
+
+func TestPasswordSprayingBlocksNetwork(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		user    func(i int) uint64
+		blocked bool
+	}{
+		{"a new name from each address", nameHash, true},
+		{"one phone that changes its address", func(int) uint64 { return nameHash(1) }, false},
+	} {
+		x := newServer()
+		x.repeat(21, 10*time.Second, func(i int) {
+			x.observe(maillog.Event{Kind: maillog.AuthFailure, Source: hostIn24(i), User: c.user(i + 1)})
+		})
+		if (len(x.blocks) == 1 && x.blocks[0].Prefix.Bits() == 24) != c.blocked {
+			t.Errorf("%s: %+v", c.name, x.blocks)
+		}
+	}
+}
+
+func TestMissingPTRDoesNotCountForUsers(t *testing.T) {
+	x := newServer()
+	x.login(1, true)
+	if v, blocked := x.Nameless(src, 100, x.now); blocked {
+		t.Errorf("%+v", v)
+	}
+}

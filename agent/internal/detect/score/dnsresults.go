@@ -1,0 +1,67 @@
+package score
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file scores the results of the agent's own DNS queries: DNSBL listings and PTR records.
+
+// ObserveListing records the DNSBL results for a source. points is the sum over all lists, and lists holds their names.
+// It returns a verdict if the source has reached the threshold, for which the listing alone may be enough.
+//
+// A listing counts once, however often it is found, so hourly queries do not add up to a block. If points is zero or
+// negative, nothing changes: the caller is responsible for DNSWL results.
+func (s *Scorer) Listed(source netip.Addr, points float64, lists string, now time.Time) (v Verdict, ok bool) {
+	if !source.IsValid() || !(points > 0) {
+		return v, false
+	}
+	ok = s.evaluateDNSResult(source, maillog.DNSListed, now, &v, func(r *record, _ *offenceHistory) Category {
+		r.dnsblPoints = max(r.dnsblPoints, float32(min(points, 1e6))*s.rules.defs[ruleDNSBLListed].points[CategorySpam])
+		return CategorySpam
+	})
+	v.Evidence.Lists = lists
+	return v, ok
+}
+
+// ObserveMissingPTR records that a source has no forward-confirmed PTR record. If its protocol score is between 0 and
+// points, the score is raised to points.
+func (s *Scorer) Nameless(source netip.Addr, points float64, now time.Time) (v Verdict, ok bool) {
+	if !source.IsValid() || !(points > 0) {
+		return v, false
+	}
+	ok = s.evaluateDNSResult(source, maillog.NoRDNS, now, &v, func(r *record, hist *offenceHistory) Category {
+		if more := points - float64(r.scores[CategoryProtocol]); more > 0 && r.scores[CategoryProtocol] >= 0 && !s.site.hasUsers(s.keys.sourceKey(source), r) {
+			s.rules.apply(r, hist, ruleMissingPTR, more, 1)
+		}
+		return CategoryProtocol
+	})
+	return v, ok
+}
+
+// ObserveConfirmedRejects records n DNSBL rejections by the MTA that the agent's own query has confirmed. Each
+// rejection adds the given points.
+func (s *Scorer) Confirmed(source netip.Addr, n int, points float64, now time.Time) (v Verdict, ok bool) {
+	if !source.IsValid() || !(points > 0) {
+		return v, false
+	}
+	ok = s.evaluateDNSResult(source, maillog.DNSBLReject, now, &v, func(r *record, hist *offenceHistory) Category {
+		return s.rules.apply(r, hist, ruleDNSBLListed, min(points, 1e6)*float64(min(max(n, 1), maxEventsPerLine)), 1)
+	})
+	return v, ok
+}
+
+// evaluateDNSResult calls change to update the scores of a source, and then evaluates the category that change returns.
+func (s *Scorer) evaluateDNSResult(source netip.Addr, kind maillog.Kind, now time.Time, v *Verdict, change func(*record, *offenceHistory) Category) bool {
+	at, k := unixSeconds(now), s.keys.sourceKey(source)
+	h := s.keys.hash(k)
+	slot, r, _ := s.sources.getOrCreate(k, h, at, false)
+	s.rules.decay(r, at, at)
+	hist := s.sources.histories.getOrCreate(slot, h, r, at)
+	hist.addEvents(kind, 1)
+	before := r.highestScore()
+	category := change(r, hist)
+	return s.evaluateNetworks(k, r, hist, networkPoints(before, r.highestScore()-before, false), at, at, now, v) || s.evaluate(k, r, hist, category, at, at, now, v)
+}

@@ -1,0 +1,218 @@
+package score
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Evidence holds the observations that explain a verdict.
+type Evidence struct {
+	Score     float64 `json:"score"` // points in the highest-scoring category
+	Threshold float64 `json:"threshold"`
+	Counts    Counts  `json:"counts"`           // events since the first offence
+	Accepted  uint32  `json:"accepted"`         // accepted messages minus spam; halves every 7 days
+	Logins    uint32  `json:"logins,omitempty"` // logins, once per user and day; halves every 7 days
+	Parts     int     `json:"parts,omitempty"`  // offending hosts, /64s or /56s in a /24, /56 or /48
+	Names     int     `json:"names,omitempty"`  // distinct login names that failed
+	Lists     string  `json:"lists,omitempty"`  // DNSBL results, if they led to the verdict
+	// ListNumbers identifies the DNSBLs that added points to the score. See [dnslist.ListNumber].
+	ListNumbers []uint16  `json:"list_numbers,omitempty"`
+	First       time.Time `json:"first,omitzero"` // time of the first offence, in whole seconds
+	Last        time.Time `json:"last,omitzero"`
+	// BruteForceSources is the approximate number of addresses in a distributed brute-force attack on one account. It
+	// is set if a failed login to that account was the only reason for the verdict.
+	GuessedFrom int `json:"guessed_from,omitempty"`
+
+	snapshot snapshot
+}
+
+// Counts holds the number of events of each kind; 65535 means that many or more. It is encoded in JSON as an object
+// keyed by kind name.
+type Counts [maillog.NumKinds]uint32
+
+// MarshalJSON encodes the counts as an object, omitting zero counts.
+func (c Counts) MarshalJSON() ([]byte, error) {
+	m := make(map[string]uint32)
+	for k, n := range c {
+		if n > 0 {
+			m[maillog.Kind(k).String()] = n
+		}
+	}
+	return json.Marshal(m)
+}
+
+// UnmarshalJSON decodes the output of MarshalJSON, ignoring unknown kinds.
+func (c *Counts) UnmarshalJSON(b []byte) error {
+	var m map[string]uint32
+	if err := json.Unmarshal(b, &m); err != nil {
+		return err
+	}
+	*c = Counts{}
+	for name, n := range m {
+		if k, ok := maillog.ParseKind(name); ok {
+			c[k] = n
+		}
+	}
+	return nil
+}
+
+var kindLabels = [maillog.NumKinds][2]string{
+	maillog.Connect:          {"connection", "connections"},
+	maillog.UnknownRecipient: {"unknown recipient", "unknown recipients"},
+	maillog.DNSBLReject:      {"DNSBL rejection", "DNSBL rejections"},
+	maillog.DNSListed:        {"listing by DNS lists", "listings by DNS lists"},
+	maillog.RelayDenied:      {"relay attempt", "relay attempts"},
+	maillog.AuthFailure:      {"failed login", "failed logins"},
+	maillog.NoRDNS:           {"connection without reverse name", "connections without reverse name"},
+	maillog.HeloReject:       {"bad HELO", "bad HELOs"},
+	maillog.SenderReject:     {"bad sender", "bad senders"},
+	maillog.Pregreet:         {"early talk", "early talks"},
+	maillog.ProtocolError:    {"protocol error", "protocol errors"},
+	maillog.TooManyErrors:    {"session with too many errors", "sessions with too many errors"},
+	maillog.RateLimit:        {"rate limit hit", "rate limit hits"},
+	maillog.Greylisted:       {"greylisting", "greylistings"},
+	maillog.SpamReject:       {"spam rejection", "spam rejections"},
+	maillog.LostConnection:   {"lost connection", "lost connections"},
+	maillog.Trap:             {"trap hit", "trap hits"},
+	maillog.Complaint:        {"complaint", "complaints"},
+}
+
+// Describe returns the evidence in human-readable form, such as "52 unknown recipients, 0 accepted, in 41 s".
+func (e *Evidence) Words() string {
+	b := make([]byte, 0, 128)
+	appendNumber := func(before string, n int64, after string) {
+		b = append(strconv.AppendInt(append(b, before...), n, 10), after...)
+	}
+	if e.Parts > 0 {
+		appendNumber("", int64(e.Parts), " parts of it offend: ")
+	}
+	for k, n := range e.Counts {
+		w := kindLabels[k]
+		if n == 0 || w[0] == "" {
+			continue
+		}
+		appendNumber("", int64(n), " ")
+		if n == 1 {
+			b = append(b, w[0]...)
+		} else {
+			b = append(b, w[1]...)
+		}
+		if maillog.Kind(k) == maillog.AuthFailure && e.Names > 0 {
+			if e.Names == 1 {
+				b = append(b, " (1 name)"...)
+			} else {
+				appendNumber(" (", int64(e.Names), " names)")
+			}
+		}
+		b = append(b, ", "...)
+	}
+	if e.GuessedFrom > 0 {
+		appendNumber("on an account that is guessed from about ", int64(e.GuessedFrom), " addresses, ")
+	}
+	appendNumber("", int64(e.Accepted), " accepted")
+	if e.Logins > 0 {
+		appendNumber(", ", int64(e.Logins), " logins")
+	}
+	if e.Lists != "" {
+		b = append(append(b, ", listed by "...), e.Lists...)
+	}
+	if !e.First.IsZero() {
+		b = append(append(b, ", in "...), formatDuration(e.Last.Sub(e.First))...)
+	}
+	return string(b)
+}
+
+// formatDuration formats a duration in whole seconds, minutes or hours.
+func formatDuration(d time.Duration) string {
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%d s", int(d.Seconds()))
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%d min", int(d.Minutes()))
+	default:
+		return fmt.Sprintf("%d h", int(d.Hours()))
+	}
+}
+
+// SourceStatus is the current score and block history of a source.
+type Account struct {
+	Prefix   netip.Prefix `json:"prefix"`
+	Evidence Evidence     `json:"evidence"`         // evidence at the time of the lookup
+	Cause    block.Cause  `json:"cause"`            // cause that a block would have; none without offences
+	Repeat   int          `json:"repeat"`           // number of earlier blocks
+	Spared   string       `json:"spared,omitempty"` // why the source is exempt from blocks, if it is
+}
+
+// Lookup returns the status at now of the source that contains a. It does not modify the scorer.
+func (s *Scorer) Lookup(a netip.Addr, now time.Time) (Account, bool) {
+	if !a.IsValid() {
+		return Account{}, false
+	}
+	k := s.keys.sourceKey(a)
+	_, rec, hist := s.sources.get(k)
+	if rec == nil {
+		return Account{}, false
+	}
+	r, sec := *rec, unixSeconds(now)
+	s.rules.decay(&r, sec, sec)
+	acc := Account{Prefix: s.keys.prefix(k), Repeat: int(r.priorBlocks), Spared: s.exemptionReason(k, block.ScopeMX, sec)}
+	s.fillEvidence(k, &r, hist, &acc.Evidence)
+	if c, points := s.decidingScore(k, &r, r.highestCategory()); points > 0 {
+		acc.Cause = s.blockCause(k, &r, hist, c)
+	}
+	return acc, true
+}
+
+// highestCategory returns the category with the highest score.
+func (r *record) highestCategory() (best Category) {
+	for c := range numCategories {
+		if r.scores[c] > r.scores[best] {
+			best = c
+		}
+	}
+	if r.dnsblPoints > r.scores[best] {
+		return CategorySpam
+	}
+	return best
+}
+
+// fillEvidence sets e to the evidence for the scores in r.
+func (s *Scorer) fillEvidence(k key, r *record, hist *offenceHistory, e *Evidence) {
+	_, score := s.decidingScore(k, r, r.highestCategory())
+	*e = Evidence{Score: max(0, score), Threshold: s.cfg.Threshold, Accepted: r.acceptedMessages(), Logins: r.loginCredit()}
+	e.snapshot = snapshot{rules: &s.rules.defs, scores: r.scores, dnsblPoints: r.dnsblPoints}
+	e.snapshot.peerPoints = float32(s.peers.points(k, r.updatedAt))
+	if hist != nil {
+		e.addHistory(hist)
+		e.snapshot.history = *hist
+	} else {
+		e.snapshot.history.initialScores = r.scores
+	}
+	if c, points := s.complaints.lookup(k, r.updatedAt); c.reporters > 0 {
+		e.addComplaints(&c, points, points > 0 && !c.trusted && score == points)
+	}
+}
+
+// acceptedMessages returns the source's credit as a number of accepted messages. Rejected spam reduces it.
+func (r *record) acceptedMessages() uint32 {
+	if b := min(r.scores[CategorySpam], r.scores[CategoryDictionary]/1.2); b < 0 {
+		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleAccepted].points[CategorySpam]))))
+	}
+	return 0
+}
+
+// loginCredit returns the source's credit for successful logins, counted once per user and day. Failed logins reduce
+// it.
+func (r *record) loginCredit() uint32 {
+	if b := r.scores[CategoryBruteForce]; b < 0 {
+		return uint32(max(1, math.Round(float64(b)/float64(defaultRules[ruleLoginSuccess].points[CategoryBruteForce]))))
+	}
+	return 0
+}

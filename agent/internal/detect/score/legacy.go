@@ -1,0 +1,155 @@
+package score
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file reads score records in the format of release 0.1.0. They are no longer written, although 0.2.0 and 0.3.0
+// kept them up to date. Such a record is deleted when its source is evicted or saved in the current format.
+//
+// A record is little endian (sizes in bytes):
+//
+//	version (1), at, until (4 each), points, offences, fails, accepted, logins (float32 each), names (8),
+//	acceptedNow, loginsNow (2 each), two shares of the points (2 each) and their causes (1 each),
+//	repeat, flags (1 each), number of counts (1)
+//
+// If there are counts or names, it continues with:
+//
+//	first, last (4 each), for each count its kind (1) and number (2),
+//	if the source has delivered mail since: at (4), deliveries (float32), a bit for each recipient (16),
+//	a bit for each unknown recipient (8)
+const (
+	legacyVersion        = 4
+	legacyFixedSize      = 1 + 2*4 + 5*4 + 8 + 2*2 + 2*2 + 2 + 2 + 1
+	legacyDeliveriesSize = 4 + 4 + 16
+	legacyFlagHeld       = 1 << 6
+
+	legacyNetworkKeyTag = 'w' // used instead of networkKeyTag in the keys of 0.1.0
+)
+
+// LoadLegacy restores a record in the format of 0.1.0, which holds a source's credit, offences and number of blocks.
+func (s *Scorer) LoadOld(key, val []byte) error {
+	if len(key) < 2 || key[0] != auxKeyPrefix {
+		return s.sources.loadLegacy(key, val)
+	}
+	switch name, k := key[1], key[2:]; {
+	case name == volumeKeyTag && len(k) == 1:
+		return s.site.volume.load(k[0], val)
+	case name == sharedAddrKeyTag:
+		return s.site.sharedAddrs.load(k, val)
+	case name == legacyNetworkKeyTag && len(k) == 9 && len(val) > 19:
+		return s.networks.loadLegacy(k, val)
+	}
+	return nil // other record types, such as warnings, are no longer used
+}
+
+func (t *sourceTable) loadLegacy(key, val []byte) error {
+	k, err := t.keys.parse(key)
+	if err != nil {
+		return err
+	}
+	r, err := parseLegacyRecord(k, val)
+	if err != nil {
+		return err
+	}
+	hist, err := r.parseLegacyHistory(val)
+	if err != nil {
+		return err
+	}
+	t.restore(k, r, hist)
+	return nil
+}
+
+func parseLegacyRecord(k key, val []byte) (record, error) {
+	if len(val) < legacyFixedSize || val[0] != legacyVersion {
+		return record{}, fmt.Errorf("%w of this version", errInvalidRecord)
+	}
+	le := binary.LittleEndian
+	float := func(at int) float32 { return math.Float32frombits(le.Uint32(val[at:])) }
+	points, fails, mails, logins := float(9), float(17), float(21), float(25)
+	for _, v := range [...]float32{points, fails, mails, logins} {
+		if !(v >= 0 && v <= 1e9) {
+			return record{}, fmt.Errorf("%w: impossible number %v", errInvalidRecord, v)
+		}
+	}
+	r := record{key: k.hi, updatedAt: le.Uint32(val[1:]), priorBlocks: val[47], flags: flagLegacy}
+	if !isValidTime(r.updatedAt) {
+		return record{}, fmt.Errorf("%w: impossible field", errInvalidRecord)
+	}
+	if until := le.Uint32(val[5:]); until != 0 && val[48]&legacyFlagHeld == 0 && r.priorBlocks < math.MaxUint8 {
+		r.priorBlocks++
+	}
+	// Release 0.1.0 counted only a tenth of the messages in a burst until the burst ended.
+	mails += 0.9 * float32(max(0, int(le.Uint16(val[37:]))-30))
+	for i, at := range [...]int{41, 43} {
+		part := points * float32(le.Uint16(val[at:])) / math.MaxUint16
+		switch block.Cause(val[45+i]) {
+		case block.NoCause:
+		case block.Dictionary, block.Trap:
+			r.scores[CategoryDictionary] += part
+		case block.DNSBL:
+			r.scores[CategorySpam] += part
+		default:
+			r.scores[CategoryProtocol] += part
+		}
+	}
+	r.scores[CategoryBruteForce] = 20 * (fails - logins)
+	for _, c := range [...]Category{CategoryDictionary, CategorySpam} {
+		r.scores[c] += mails * defaultRules[ruleAccepted].points[c]
+	}
+	for c := range r.scores {
+		r.scores[c] = min(max(r.scores[c], minScore), 1e6)
+	}
+	r.setsDay = uint8(r.updatedAt / 86400)
+	return r, nil
+}
+
+// parseLegacyHistory decodes the event counts of a 0.1.0 record into a history. It also loads the source's rejected
+// names and delivered recipients into r.
+func (r *record) parseLegacyHistory(val []byte) (*offenceHistory, error) {
+	le := binary.LittleEndian
+	n, rest := int(val[49]), val[legacyFixedSize:]
+	if n == 0 && len(rest) == 0 {
+		return nil, nil
+	}
+	size := 8 + 3*n + 8
+	if n == 0 || len(rest) != size && len(rest) != size+legacyDeliveriesSize {
+		return nil, fmt.Errorf("%w: wrong length", errInvalidRecord)
+	}
+	hist := &offenceHistory{firstOffence: le.Uint32(rest), lastOffence: le.Uint32(rest[4:]), initialScores: r.scores}
+	if hist.firstOffence == 0 || hist.lastOffence < hist.firstOffence {
+		return nil, fmt.Errorf("%w: impossible times", errInvalidRecord)
+	}
+	for i := range n {
+		c := rest[8+3*i:]
+		if c[0] >= uint8(maillog.NumKinds) || countIndex[c[0]] == 0 {
+			return nil, fmt.Errorf("%w: impossible kind", errInvalidRecord)
+		}
+		hist.counts[countIndex[c[0]]-1] = le.Uint16(c[1:])
+	}
+	r.triedNames = sketch.Hashes64(le.Uint64(rest[len(rest)-8:]))
+	if len(rest) > size {
+		seen := rest[8+3*n+8:]
+		r.recipients = sketch.Hashes128{le.Uint64(seen), le.Uint64(seen[8:])}
+	}
+	return hist, nil
+}
+
+// loadLegacy restores the block count of a network from a 0.1.0 record.
+func (t *networkTable) loadLegacy(k, b []byte) error {
+	n := network{net: binary.BigEndian.Uint64(k[1:]), bits: k[0], priorBlocks: b[1], updatedAt: binary.LittleEndian.Uint32(b[15:])}
+	if until := binary.LittleEndian.Uint32(b[11:]); until != 0 {
+		n.priorBlocks++
+	}
+	if n.priorBlocks == 0 {
+		return nil
+	}
+	v := binary.LittleEndian.AppendUint32([]byte{networkVersion, n.priorBlocks}, n.updatedAt)
+	return t.load(k, append(v, make([]byte, storedNetworkSize-len(v))...))
+}

@@ -1,0 +1,150 @@
+package score
+
+import (
+	"net/netip"
+	"time"
+)
+
+// This file merges the scores that peers in the cluster report for a source, and provides this node's scores to them.
+
+// A peerScore holds the penalty and the credit that peers report for a source.
+type peerScore struct {
+	penalty   float32 // points, which decay at the same rate as local ones
+	accepted  float32 // number of messages that peers accepted
+	updatedAt uint32
+}
+
+const (
+	maxPeerScores      = 1 << 15
+	evictionSampleSize = 8    // entries sampled to choose one for eviction
+	maxPeerPenalty     = 0.75 // cap on the peers' penalty, in thresholds; package replica caps each peer at 0.5
+	maxPeerCredit      = 5    // cap on the peers' credit, in thresholds
+	pointsPerMessage   = 24   // credit for one accepted message
+)
+
+// peerScoreTable holds the scores that peers report for sources that have offended on this node.
+type peerScoreTable struct {
+	rules    *ruleSet
+	bySource map[key]peerScore
+}
+
+// points returns the net points that peers add to a source's local score at the given time.
+func (t *peerScoreTable) points(k key, at uint32) float64 {
+	if len(t.bySource) == 0 {
+		return 0
+	}
+	v := t.bySource[k]
+	penalty := float64(v.penalty * t.rules.defs[rulePeerScore].points[CategoryDictionary])
+	if at > v.updatedAt {
+		penalty *= t.rules.penaltyDecay.factor(at - v.updatedAt)
+	}
+	return min(penalty, maxPeerPenalty*t.rules.cfg.Threshold) - min(pointsPerMessage*float64(v.accepted), maxPeerCredit*t.rules.cfg.Threshold)
+}
+
+// set stores the peers' penalty and credit for a source.
+func (t *peerScoreTable) set(k key, points, accepted float64, at uint32) {
+	if _, known := t.bySource[k]; !known && len(t.bySource) >= maxPeerScores {
+		evictOldest(t.bySource, func(v peerScore) uint32 { return v.updatedAt })
+	}
+	if t.bySource == nil {
+		t.bySource = map[key]peerScore{}
+	}
+	t.bySource[k] = peerScore{float32(min(points, 1e6)), float32(min(accepted, 1e6)), at}
+}
+
+// evictOldest deletes the oldest of a few sampled entries. Searching the whole map on every call would stall the agent.
+func evictOldest[V any](entries map[key]V, at func(V) uint32) {
+	var oldest key
+	n := 0
+	for k, v := range entries {
+		if n == 0 || at(v) < at(entries[oldest]) {
+			oldest = k
+		}
+		if n++; n == evictionSampleSize {
+			break
+		}
+	}
+	delete(entries, oldest)
+}
+
+// SetPeerScore sets the penalty points and the number of accepted messages that peers report for a source at now,
+// replacing the previous values. This lets the cluster detect an attacker that spreads its attempts over all nodes, and
+// gives a host that delivers to one node credit on all of them. A source without local offences gets no verdict,
+// because the peers can block it themselves.
+func (s *Scorer) Elsewhere(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
+	if !source.IsValid() {
+		return v, false
+	}
+	k := s.keys.sourceKey(source)
+	slot, r, hist := s.sources.get(k)
+	if r == nil {
+		return v, false
+	}
+	at := unixSeconds(now)
+	s.rules.decay(r, at, at)
+	if !(points > 0) { // also true for NaN
+		points = 0
+	}
+	if !(accepted > 0) {
+		accepted = 0
+	}
+	if _, known := s.peers.bySource[k]; known || points+accepted > 0 {
+		s.peers.set(k, points, accepted, at)
+	}
+	s.sources.dirty.add(slot)
+	c := CategoryDictionary
+	for x := range CategoryBruteForce {
+		if r.scores[x] > r.scores[c] {
+			c = x
+		}
+	}
+	if r.scores[c] < 1 && s.untrustedComplaintPoints(k, r) == 0 {
+		return v, false
+	}
+	ok = s.evaluate(k, r, hist, c, at, at, now, &v)
+	return v, ok
+}
+
+// LocalScore returns this node's own score for a source at now, for replication to peers: the highest category score
+// other than brute force, and the number of accepted messages. It excludes DNSBL points, because each node queries the
+// lists itself.
+func (s *Scorer) Own(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
+	if !source.IsValid() {
+		return 0, 0, false
+	}
+	_, rec, _ := s.sources.get(s.keys.sourceKey(source))
+	if rec == nil {
+		return 0, 0, false
+	}
+	r, at := *rec, unixSeconds(now)
+	s.rules.decay(&r, at, at)
+	for _, b := range r.scores[:CategoryBruteForce] {
+		points = max(points, float64(b))
+	}
+	return points, float64(max(0, -r.scores[CategoryDictionary])) / pointsPerMessage, true
+}
+
+// SenderCount returns the number of sources with credit for accepted mail. It scans the whole table.
+func (s *Scorer) Senders() (n int) {
+	for slot := range s.sources.used {
+		if s.sources.recordAt(slot).acceptedMessages() > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// ScanSenders scans n slots, starting at from, and calls visit for each source with credit for accepted mail. It
+// returns the slot at which to continue, or 0 at the end. Scanning in steps keeps other users of the scorer from
+// waiting long. A source that is added or evicted between calls may be missed.
+func (s *Scorer) EachKnown(from, n int, _ time.Time, visit func(netip.Prefix)) (next int) {
+	for slot := from; slot < s.sources.used; slot++ {
+		if slot == from+n {
+			return slot
+		}
+		if s.sources.recordAt(slot).acceptedMessages() > 0 {
+			visit(s.keys.prefix(s.sources.keyAt(slot)))
+		}
+	}
+	return 0
+}

@@ -1,0 +1,239 @@
+package score
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// A stored source has the following key (sizes in bytes):
+//
+//	prefix length (1), address (4 or 16)
+//
+// Its value is little endian:
+//
+//	version (1), updatedAt (4), scores (float32 each), dnsblPoints (float32), triedNames (8), recipients (16),
+//	setsDay (2), priorBlocks, burstLen, unresolvedMail, unused (1 each)
+//
+// Version 3 adds the two floors and savedFlags (1 each). If these are all zero, the record is written as version 2,
+// which older releases can read. The source's offenceHistory follows, if it has one:
+//
+//	first, last (4 each), initial scores (float32 each),
+//	number of rules (1), and for each its number (1) and count (2), then the same for event kinds
+//
+// All other records have keys that start with 0xff, and are described in networks.go, recentset.go, mailvolume.go and
+// sharedaddr.go. The last two still use the format of 0.1.0 and are read by LoadLegacy.
+const (
+	storeVersion           = 2
+	storeVersionWithFloors = 3
+	storedFloorsSize       = 3 // bytes that version 3 adds
+	savedFlags             = flagLoginToday | flagUnknownNeighbor
+	storedRecordSize       = 1 + 4 + 4*5 + 3*8 + 2 + 4
+	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
+)
+
+var errInvalidRecord = errors.New("not a record of the score")
+
+// SaveChanges passes each record that has changed since the last call to fn if Load reads it, or to legacy if
+// LoadLegacy does. A nil val means that the record must be deleted. key and val are valid only during the callback. For
+// sources and networks, legacy receives only deletions.
+func (s *Scorer) Changed(fn, legacy func(key, val []byte)) {
+	s.site.save(fn, legacy)
+	s.networks.save(fn, legacy)
+	s.sources.save(fn, legacy)
+}
+
+// Unsaved returns the number of sources that have changed since the last call of SaveChanges.
+func (s *Scorer) Unsaved() int { return len(s.sources.evicted) + s.sources.dirty.len() }
+
+// Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
+// has an unknown version, or uses another prefix length than the configured one, Load returns an error and changes
+// nothing. That source then starts without history.
+func (s *Scorer) Load(key, val []byte) error {
+	switch {
+	case len(key) < 2 || key[0] != auxKeyPrefix:
+		return s.sources.load(key, val)
+	case key[1] == networkKeyTag:
+		return s.networks.load(key[2:], val)
+	}
+	return s.site.load(key[1], key[2:], val)
+}
+
+// save calls fn and legacy for each changed or evicted source, as described at Scorer.SaveChanges.
+func (t *sourceTable) save(fn, legacy func(key, val []byte)) {
+	var kb [17]byte
+	var vb [storedRecordSize + storedFloorsSize + 8 + 16 + 2 + 3*(int(numRules)+numCountedKinds)]byte
+	for _, k := range t.evicted {
+		if _, back := t.lookup(k); !back {
+			fn(t.keys.append(kb[:0], k), nil)
+		}
+		legacy(t.keys.append(kb[:0], k), nil) // also if the source has returned, because eviction cleared flagLegacy
+	}
+	t.evicted = t.evicted[:0]
+	t.dirty.drain(func(slot int) {
+		r, k := t.recordAt(slot), t.keyAt(slot)
+		key := t.keys.append(kb[:0], k)
+		if r.flags&flagLegacy != 0 {
+			legacy(key, nil)
+		}
+		r.flags = r.flags&^flagLegacy | flagStored
+		fn(key, t.appendRecord(vb[:0], slot, k, r))
+	})
+}
+
+// load restores a source record that save passed to fn.
+func (t *sourceTable) load(key, val []byte) error {
+	k, err := t.keys.parse(key)
+	if err != nil {
+		return err
+	}
+	r, rest, err := parseRecord(k, val)
+	if err != nil {
+		return err
+	}
+	hist, ok := parseHistory(rest)
+	if !ok {
+		return fmt.Errorf("%w: a damaged ledger", errInvalidRecord)
+	}
+	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
+		return nil // release 0.1.0 has written a newer record in the meantime
+	}
+	t.restore(k, r, hist)
+	return nil
+}
+
+func (t *sourceTable) appendRecord(b []byte, slot int, k key, r *record) []byte {
+	le := binary.LittleEndian
+	version := byte(storeVersion)
+	if r.floors != [2]uint8{} || r.flags&savedFlags != 0 {
+		version = storeVersionWithFloors
+	}
+	b = le.AppendUint32(append(b, version), r.updatedAt)
+	for _, v := range r.scores {
+		b = le.AppendUint32(b, math.Float32bits(v))
+	}
+	b = le.AppendUint32(b, math.Float32bits(r.dnsblPoints))
+	for _, v := range [...]uint64{uint64(r.triedNames), r.recipients[0], r.recipients[1]} {
+		b = le.AppendUint64(b, v)
+	}
+	day := uint16(r.updatedAt / 86400)
+	b = append(le.AppendUint16(b, day-uint16(uint8(day)-r.setsDay)), r.priorBlocks, r.burstLen, r.unresolvedMail, 0)
+	if version == storeVersionWithFloors {
+		b = append(b, r.floors[0], r.floors[1], r.flags&savedFlags)
+	}
+	hist := t.history(slot, t.keys.hash(k), r)
+	if hist == nil {
+		return b
+	}
+	b = le.AppendUint32(le.AppendUint32(b, hist.firstOffence), hist.lastOffence)
+	for _, v := range hist.initialScores {
+		b = le.AppendUint32(b, math.Float32bits(v))
+	}
+	return appendCounters(appendCounters(b, hist.ruleCounts[:]), hist.counts[:])
+}
+
+// appendCounters appends the non-zero counters to b: first their number, then the index and value of each.
+func appendCounters(b []byte, times []uint16) []byte {
+	at := len(b)
+	b = append(b, 0)
+	for i, n := range times {
+		if n > 0 {
+			b[at]++
+			b = binary.LittleEndian.AppendUint16(append(b, byte(i)), n)
+		}
+	}
+	return b
+}
+
+// parseCounters decodes the output of appendCounters into times, and returns the remaining bytes.
+func parseCounters(b []byte, times []uint16) ([]byte, bool) {
+	if len(b) == 0 || len(b) < 1+3*int(b[0]) {
+		return nil, false
+	}
+	n, b := int(b[0]), b[1:]
+	for ; n > 0; n, b = n-1, b[3:] {
+		if int(b[0]) >= len(times) {
+			return nil, false
+		}
+		times[b[0]] = binary.LittleEndian.Uint16(b[1:])
+	}
+	return b, true
+}
+
+// parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
+func parseRecord(k key, val []byte) (r record, rest []byte, err error) {
+	if len(val) < storedRecordSize || val[0] != storeVersion && (val[0] != storeVersionWithFloors || len(val) < storedRecordSize+storedFloorsSize) {
+		return record{}, nil, fmt.Errorf("%w of this version", errInvalidRecord)
+	}
+	le := binary.LittleEndian
+	r = record{
+		key: k.hi, updatedAt: le.Uint32(val[1:]), triedNames: sketch.Hashes64(le.Uint64(val[25:])),
+		recipients: sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
+		setsDay:    val[49], priorBlocks: val[51], burstLen: val[52], unresolvedMail: val[53], flags: flagStored,
+	}
+	if rest = val[storedRecordSize:]; val[0] == storeVersionWithFloors {
+		r.floors, r.flags, rest = [2]uint8(rest), r.flags|rest[2]&savedFlags, rest[storedFloorsSize:]
+	}
+	for c := range r.scores {
+		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
+		if !isValidScore(r.scores[c]) {
+			return record{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.scores[c])
+		}
+	}
+	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*numCategories:]))
+	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
+		return record{}, nil, fmt.Errorf("%w: impossible number %v", errInvalidRecord, r.dnsblPoints)
+	}
+	if !isValidTime(r.updatedAt) {
+		return record{}, nil, fmt.Errorf("%w: impossible field", errInvalidRecord)
+	}
+	return r, rest, nil
+}
+
+func isValidScore(v float32) bool { return v >= minScore && v <= 1e6 } // also rejects NaN
+
+func isValidTime(at uint32) bool { return at != 0 && at <= math.MaxUint32-1<<19 }
+
+// parseHistory decodes a stored offenceHistory. It returns nil and true for empty input.
+func parseHistory(b []byte) (hist *offenceHistory, ok bool) {
+	if len(b) == 0 {
+		return nil, true
+	}
+	if len(b) <= 24 {
+		return nil, false
+	}
+	le := binary.LittleEndian
+	hist = &offenceHistory{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
+	for c := range hist.initialScores {
+		if hist.initialScores[c] = math.Float32frombits(le.Uint32(b[8+4*c:])); !isValidScore(hist.initialScores[c]) {
+			return nil, false
+		}
+	}
+	if b, ok = parseCounters(b[24:], hist.ruleCounts[:]); ok {
+		b, ok = parseCounters(b, hist.counts[:])
+	}
+	return hist, ok && len(b) == 0 && hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
+}
+
+// restore inserts a decoded record and its history into the table.
+func (t *sourceTable) restore(k key, r record, hist *offenceHistory) {
+	slot, known := t.lookup(k)
+	if !known {
+		slot = t.insert(k, r.updatedAt)
+	}
+	r.flags |= t.recordAt(slot).flags & flagLegacy
+	if r.flags |= 1; r.acceptedMessages() > 0 || r.loginCredit() > 0 {
+		r.flags |= clockCountMask
+	}
+	h := t.keys.hash(k)
+	t.histories.remove(slot, h)
+	if hist != nil {
+		r.flags |= flagHistory
+		t.histories.put(slot, h, *hist)
+	}
+	*t.recordAt(slot) = r
+	t.dirty.remove(slot)
+}

@@ -1,0 +1,21 @@
+package score
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"testing"
+)
+
+// TestRecentFilterFormat checks that the state file encoding of a recentSet does not change.
+func TestRecentFilterFormat(t *testing.T) {
+	var r recentSet
+	for x := range uint32(20_000) {
+		r.add(x*7919, 1_800_000_000)
+	}
+	h := sha256.New()
+	r.save(func(key, val []byte) { fmt.Fprint(h, key, val) })
+	const want = "dab08ff2275c064b"
+	if got := fmt.Sprintf("%x", h.Sum(nil))[:16]; got != want {
+		t.Errorf("checksum %s, want %s", got, want)
+	}
+}

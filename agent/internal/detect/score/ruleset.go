@@ -1,0 +1,110 @@
+package score
+
+import (
+	"math"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A ruleSet holds the scoring rules with their configured points, and applies them to records.
+type ruleSet struct {
+	cfg          *Config
+	defs         [numRules]ruleDef
+	penaltyDecay halfLife // decay of positive scores
+	creditDecay  halfLife // decay of negative scores
+}
+
+func (rs *ruleSet) init(cfg *Config) {
+	rs.cfg, rs.defs = cfg, configuredRules(cfg.Weights, cfg.Points)
+	rs.penaltyDecay.init(cfg.HalfLife)
+	rs.creditDecay.init(creditHalfLife)
+}
+
+// affectsScore reports whether events of kind k can change a score.
+func (rs *ruleSet) affectsScore(k maillog.Kind) bool {
+	rule := defaultRuleFor[k]
+	return rule != noRule && rs.defs[rule].points != [numCategories]float32{} || rule == noRule && rs.cfg.Weights[k] > 0
+}
+
+// reachesThreshold reports whether points are enough for a block.
+func (rs *ruleSet) reachesThreshold(points float64) bool {
+	return points >= rs.cfg.Threshold*(1-thresholdTolerance)
+}
+
+// apply adds the points of a rule to the scores in r, and records the rule in the history. decayFactor is below 1 for
+// an event that arrives late. apply returns the category of the rule.
+func (rs *ruleSet) apply(r *record, hist *offenceHistory, rule Rule, times, decayFactor float64) (category Category) {
+	hist.addRule(rule, times)
+	for c, p := range rs.defs[rule].points {
+		if p != 0 {
+			r.add(Category(c), float64(p)*times*decayFactor)
+			category = Category(c)
+		}
+	}
+	return category
+}
+
+// decay applies the decay of the scores in r up to the time at. If r has already been decayed beyond that time, it
+// returns by how many seconds the event is late, so that the caller can discount it. A record dated in the future,
+// because the wall clock was wrong, is moved back without decay.
+func (rs *ruleSet) decay(r *record, at, now uint32) (late uint32) {
+	if r.updatedAt > now+maxClockSkew {
+		r.updatedAt, r.flags = now, r.flags&^(flagMailToday|flagLoginToday)
+	}
+	if at <= r.updatedAt {
+		return r.updatedAt - at
+	}
+	if days := at/86400 - r.updatedAt/86400; days > 0 {
+		r.flags &^= flagMailToday | flagLoginToday
+		r.decayFloors(days)
+	}
+	dt := at - r.updatedAt
+	r.updatedAt = at
+	for c, p := range r.scores {
+		switch {
+		case p > 0:
+			r.scores[c] = max(decayPoints(p, rs.penaltyDecay.factor(dt)), min(p, rs.floor(r, Category(c))))
+		case p < 0:
+			r.scores[c] = -decayPoints(-p, rs.creditDecay.factor(dt))
+		}
+	}
+	if r.dnsblPoints > 0 {
+		r.dnsblPoints = decayPoints(r.dnsblPoints, rs.penaltyDecay.factor(dt))
+	}
+	if day := uint8(at / 86400); day-r.setsDay >= nameRetentionDays || dt >= nameRetentionDays*86400 {
+		r.setsDay, r.triedNames, r.recipients = day, 0, sketch.Hashes128{}
+	}
+	return 0
+}
+
+// decayPoints multiplies points by a factor below 1, and rounds a result below 0.01 down to 0.
+func decayPoints(points float32, factor float64) float32 {
+	if points = float32(float64(points) * factor); points < 0.01 {
+		return 0
+	}
+	return points
+}
+
+// halfLife computes the decay factor 2^(-seconds/half-life). It uses two lookup tables for intervals of up to 18 hours.
+type halfLife struct {
+	rate   float64 // reciprocal of the half-life in seconds
+	fine   [256]float64
+	coarse [256]float64
+}
+
+func (h *halfLife) init(half time.Duration) {
+	h.rate = 1 / half.Seconds()
+	for i := range h.fine {
+		h.fine[i], h.coarse[i] = math.Exp2(-float64(i)*h.rate), math.Exp2(-float64(i<<8)*h.rate)
+	}
+}
+
+// factor returns the fraction of a score that remains after the given number of seconds.
+func (h *halfLife) factor(seconds uint32) float64 {
+	if seconds < 1<<16 {
+		return h.fine[seconds&0xff] * h.coarse[seconds>>8]
+	}
+	return math.Exp2(-float64(seconds) * h.rate)
+}

@@ -1,0 +1,314 @@
+package score
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A Summary is the part of the Evidence for a block that is replicated to all nodes: the category and its points, the
+// contributing rules, and the numbers of the DNSBLs. It contains no text. The block table stores it in the following
+// encoding, using unsigned varints (encoding/binary), or signed ones where marked zigzag:
+//
+//	form (3 bits), number of lists (2 bits), has initial (1 bit), has points (1 bit), truncated (1 bit), in one byte
+//	form 0 to 3   points | initial, zigzag | { list } | { rule (7 bits), has points (1 bit) | times | points, zigzag }
+//	form 4        approximate number of addresses in a brute-force attack on the same account
+//	form 5        number of offending hosts or subnets in a network
+//
+// Forms 0 to 3 are the category. If the total points are omitted, they are the sum of the other values. If the points
+// of a rule are omitted, they follow from impliedPoints.
+type Summary struct {
+	Category  Category
+	Points    int           // score of the category
+	Initial   int           // score of the category before the first offence
+	Rules     []SummaryRule // contributing rules, largest penalty first
+	Truncated bool          // further rules contributed but were omitted
+	Lists     []uint16      // DNSBLs whose listings added points; see dnslist.ListByNumber
+
+	// If one of the following fields is set, it is the reason for the block and the fields above are empty.
+	BruteForceSources int // approximate number of addresses attacking one account
+	Offenders         int // number of offending hosts or subnets in a network
+}
+
+// A SummaryRule holds the points that one rule contributed to a Summary.
+type SummaryRule struct {
+	Rule   Rule
+	Times  int // how often the rule matched; 0 for uncounted points, such as those from peers
+	Points int
+}
+
+const (
+	formBruteForce  = 4
+	formNetwork     = 5
+	flagHasInitial  = 1 << 5
+	flagHasPoints   = 1 << 6
+	flagTruncated   = 1 << 7
+	maxSummaryLists = 3
+)
+
+// Summary returns the part of the evidence that is replicated to peers.
+func (e *Evidence) Grounds() (g Summary) {
+	switch x := &e.snapshot; {
+	case e.GuessedFrom > 0:
+		g.BruteForceSources = e.GuessedFrom
+	case e.Parts > 0:
+		g.Offenders = e.Parts
+	case x.rules != nil:
+		c := x.highestCategory(CategoryBruteForce)
+		g.Category, g.Points, g.Initial = c, roundPoints(x.localPoints(c)+x.peerPointsFor(c)), roundPoints(x.history.initialScores[c])
+		for i := range numRules {
+			if points, times := x.rulePoints(i, c); points != 0 {
+				g.Rules = append(g.Rules, SummaryRule{i, times, roundPoints(points)})
+			}
+		}
+		slices.SortStableFunc(g.Rules, func(a, b SummaryRule) int {
+			if accuses := a.isPenalty(); accuses != b.isPenalty() {
+				if accuses {
+					return -1
+				}
+				return 1
+			}
+			return cmp.Compare(b.Points, a.Points)
+		})
+		if slices.ContainsFunc(g.Rules, func(r SummaryRule) bool { return r.Rule == ruleDNSBLListed }) {
+			g.Lists = e.ListNumbers[:min(len(e.ListNumbers), maxSummaryLists)]
+		}
+	}
+	return g
+}
+
+// rulePoints returns the points that a rule added to a category, and how often the rule matched.
+func (s *snapshot) rulePoints(i Rule, c Category) (points float32, times int) {
+	times = int(s.history.ruleCounts[i])
+	points = s.rules[i].points[c] * float32(times)
+	switch {
+	case i == rulePeerScore:
+		return s.peerPointsFor(c), 0
+	case i == ruleDNSBLListed && c == CategorySpam:
+		points += s.dnsblPoints
+	case i == ruleComplaint && c == CategorySpam:
+		return s.complaintPoints, int(s.reporters)
+	}
+	return points, times
+}
+
+// isPenalty reports whether the rule penalized the source, as opposed to giving or cancelling credit.
+func (r *SummaryRule) isPenalty() bool {
+	return r.Points > 0 && (r.Rule >= numRules || defaultRules[r.Rule].cause != block.NoCause)
+}
+
+// impliedPoints holds the points per rule that the Summary encoding omits. Stored blocks and older peers rely on these
+// values, so they must remain those of release 0.3.0 even if defaultRules changes. Rules that are not listed imply zero
+// points.
+var impliedPoints = [numRules][numCategories]float32{
+	ruleUnknownRecipient: pointsIn(CategoryDictionary, 10), ruleUnknownWithValid: pointsIn(CategoryDictionary, 5), ruleFormerRecipient: pointsIn(CategoryDictionary, 3),
+	ruleBounceToUnknown: pointsIn(CategoryDictionary, 0.5), ruleUnknownFromCorrespondent: pointsIn(CategoryDictionary, 0.5), ruleBounceBurst: pointsIn(CategoryDictionary, 5),
+	ruleSpamtrap: pointsIn(CategoryDictionary, 1000), ruleRapidRecipientRetry: pointsIn(CategoryDictionary, 5), ruleRecipientLoggedLate: pointsIn(CategoryDictionary, 8),
+
+	ruleSpam: pointsIn(CategorySpam, 10), ruleDNSBLListed: pointsIn(CategorySpam, 1), ruleComplaint: pointsIn(CategorySpam, 5),
+
+	rulePregreet: pointsIn(CategoryProtocol, 50), ruleRelayAttempt: pointsIn(CategoryProtocol, 25), ruleRelaySameDomain: pointsIn(CategoryProtocol, 12),
+	ruleRelayFormerDomain: pointsIn(CategoryProtocol, 1), ruleTooManyErrors: pointsIn(CategoryProtocol, 20), ruleProtocolError: pointsIn(CategoryProtocol, 10),
+	ruleMissingPTR: pointsIn(CategoryProtocol, 1), rulePTRRejected: pointsIn(CategoryProtocol, 1), ruleHeloRejected: pointsIn(CategoryProtocol, 1),
+	ruleSenderRejected: pointsIn(CategoryProtocol, 1), ruleRateLimit: pointsIn(CategoryProtocol, 0.5), ruleAuthNotOffered: pointsIn(CategoryProtocol, 2),
+	ruleCustomWeight: pointsIn(CategoryProtocol, 1), ruleViolationForgiven: pointsIn(CategoryProtocol, -1),
+
+	ruleAuthBeforeTLS: pointsIn(CategoryBruteForce, 2), ruleFailedLogin: pointsIn(CategoryBruteForce, 15), ruleFailedLoginNoName: pointsIn(CategoryBruteForce, 0.7),
+	ruleRapidLoginRetry: pointsIn(CategoryBruteForce, 5), ruleLoginSuccess: pointsIn(CategoryBruteForce, -20), ruleMistypedPassword: pointsIn(CategoryBruteForce, -15),
+
+	rulePeerScore:          {CategoryDictionary: 1, CategorySpam: 1, CategoryProtocol: 1},
+	ruleAccepted:           {CategoryDictionary: -24, CategorySpam: -20, CategoryProtocol: -15},
+	ruleAcceptedUnresolved: {CategoryDictionary: -8, CategorySpam: -20},
+	ruleNewRecipient:       {CategoryDictionary: -24, CategoryProtocol: -15},
+	ruleSameRecipient:      {CategoryDictionary: 24, CategoryProtocol: 15},
+	ruleRegularRecipient:   {CategoryDictionary: 22, CategoryProtocol: 14},
+	ruleCreditRevoked:      {CategoryDictionary: 24, CategorySpam: 20, CategoryProtocol: 15},
+}
+
+// defaultPoints returns the points that the encoding implies for r if it omits them.
+func (r *SummaryRule) defaultPoints(c Category) int {
+	if r.Rule >= numRules {
+		return 0
+	}
+	return roundPoints(impliedPoints[r.Rule][c] * float32(r.Times))
+}
+
+// pointsWithoutDecay returns the initial score plus the points of all rules.
+func (sm *Summary) pointsWithoutDecay() int {
+	sum := sm.Initial
+	for _, r := range sm.Rules {
+		sum += r.Points
+	}
+	return sum
+}
+
+func roundPoints(points float32) int { return int(math.Round(float64(min(max(points, -1e9), 1e9)))) }
+
+// Encode returns the summary in the encoding that the block table stores. It omits rules that exceed the size limit.
+func (sm *Summary) Encode() block.Grounds {
+	switch {
+	case sm.BruteForceSources > 0:
+		return block.Grounds(binary.AppendUvarint([]byte{formBruteForce}, uint64(sm.BruteForceSources)))
+	case sm.Offenders > 0:
+		return block.Grounds(binary.AppendUvarint([]byte{formNetwork}, uint64(sm.Offenders)))
+	case sm.Points == 0:
+		return ""
+	}
+	lists := sm.Lists[:min(len(sm.Lists), maxSummaryLists)]
+	head, points := byte(sm.Category)|byte(len(lists))<<3, binary.AppendUvarint(nil, uint64(max(0, sm.Points)))
+	var rest []byte
+	if sm.Initial != 0 {
+		head |= flagHasInitial
+		rest = binary.AppendVarint(rest, int64(sm.Initial))
+	}
+	for _, l := range lists {
+		rest = binary.AppendUvarint(rest, uint64(l))
+	}
+	more := sm.Truncated
+	for _, r := range sm.Rules {
+		at := len(rest)
+		rest = binary.AppendUvarint(append(rest, byte(r.Rule)<<1), uint64(r.Times))
+		if r.Points != r.defaultPoints(sm.Category) {
+			rest[at] |= 1
+			rest = binary.AppendVarint(rest, int64(r.Points))
+		}
+		if 1+len(points)+len(rest) > block.MaxGrounds {
+			rest, more = rest[:at], true
+			break
+		}
+	}
+	if more {
+		head |= flagTruncated
+	}
+	if more || sm.Points != sm.pointsWithoutDecay() {
+		head |= flagHasPoints
+	} else {
+		points = nil
+	}
+	return block.Grounds(slices.Concat([]byte{head}, points, rest))
+}
+
+var errMalformedSummary = errors.New("malformed grounds of a block")
+
+// DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
+func DecodeSummary(s block.Grounds) (g Summary, err error) {
+	b, bad := []byte(s), s == ""
+	number := func() int {
+		v, n := binary.Uvarint(b)
+		if bad = bad || n <= 0 || v > 1e9; bad {
+			return 0
+		}
+		b = b[n:]
+		return int(v)
+	}
+	signed := func() int {
+		v, n := binary.Varint(b)
+		if bad = bad || n <= 0 || v < -1e9 || v > 1e9; bad {
+			return 0
+		}
+		b = b[n:]
+		return int(v)
+	}
+	if bad {
+		return g, errMalformedSummary
+	}
+	head := b[0]
+	b = b[1:]
+	switch form := head & 7; {
+	case form == formBruteForce:
+		g.BruteForceSources = max(1, number())
+	case form == formNetwork:
+		g.Offenders = max(1, number())
+	case form >= byte(numCategories):
+		bad = true
+	default:
+		if g.Category, g.Truncated = Category(form), head&flagTruncated != 0; head&flagHasPoints != 0 {
+			g.Points = number()
+		}
+		if head&flagHasInitial != 0 {
+			g.Initial = signed()
+		}
+		for range head >> 3 & maxSummaryLists {
+			g.Lists = append(g.Lists, uint16(min(number(), math.MaxUint16)))
+		}
+		for !bad && len(b) > 0 {
+			r := SummaryRule{Rule: Rule(b[0] >> 1)}
+			hasPoints := b[0]&1 != 0
+			b = b[1:]
+			if r.Times = number(); hasPoints {
+				r.Points = signed()
+			} else {
+				r.Points = r.defaultPoints(g.Category)
+			}
+			if r.Rule == noRule || r.Rule >= numRules { // a rule from a later release
+				g.Truncated = true
+				continue
+			}
+			g.Rules = append(g.Rules, r)
+		}
+	}
+	if bad {
+		return Summary{}, errMalformedSummary
+	}
+	if head&flagHasPoints == 0 {
+		g.Points = max(0, g.pointsWithoutDecay())
+	}
+	return g, nil
+}
+
+// Reason names the three rules that contributed the most points, such as "unknown-recipient 12x, trap 1x". It omits
+// rules that only cancel credit.
+func (sm *Summary) Reason() string {
+	if sm.BruteForceSources > 0 {
+		return "guessed-account"
+	}
+	b := make([]byte, 0, 64)
+	for i := range sm.Rules[:min(3, len(sm.Rules))] {
+		r := &sm.Rules[i]
+		if !r.isPenalty() {
+			break
+		}
+		if len(b) > 0 {
+			b = append(b, ", "...)
+		}
+		if b = append(b, r.Rule.String()...); r.Times > 0 {
+			b = append(strconv.AppendUint(append(b, ' '), uint64(r.Times), 10), 'x')
+		}
+	}
+	return string(b)
+}
+
+// Breakdown returns the points of the summary's category, itemized by rule.
+func (sm *Summary) Breakdown() Breakdown {
+	s := Breakdown{Category: sm.Category.String(), Points: float64(sm.Points), Initial: float64(sm.Initial)}
+	left := sm.Points - sm.Initial
+	for _, r := range sm.Rules {
+		s.Rules = append(s.Rules, BreakdownItem{r.Rule.String(), uint32(max(1, r.Times)), float64(r.Points)})
+		left -= r.Points
+	}
+	if !sm.Truncated {
+		s.Decayed = float64(left)
+	}
+	return s
+}
+
+// Describe returns the summary in human-readable form, such as "guesses recipients, 100 points: unknown-recipient 12x
+// +120, faded -20".
+func (sm *Summary) Describe() string {
+	switch {
+	case sm.BruteForceSources > 0:
+		return "failed on an account that is guessed from about " + strconv.Itoa(sm.BruteForceSources) + " addresses"
+	case sm.Offenders > 0:
+		return strconv.Itoa(sm.Offenders) + " parts of it offend"
+	case sm.Points == 0:
+		return ""
+	case sm.Truncated:
+		return sm.Breakdown().Words() + ", and more"
+	}
+	return sm.Breakdown().Words()
+}

@@ -1,0 +1,112 @@
+package score
+
+import (
+	"encoding/hex"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// TestSummaryMatchesEvidence checks that the summary replicated to peers has the same category, points and rules as the
+// original evidence.
+func TestSummaryMatchesEvidence(t *testing.T) {
+	for _, c := range []struct {
+		name, short, words, reason string
+		run                        func(x *server)
+	}{
+		{"guesses", "00020a", "guesses recipients, 100 points: unknown-recipient 10x +100", "unknown-recipient 10x", func(x *server) {
+			x.emit(maillog.UnknownRecipient, 11, time.Second)
+		}},
+		{"listed", "09091300c801", "sends spam, 100 points: listed 1x +100", "listed", func(x *server) {
+			x.enforceIf(x.Listed(src, 100, "bl.example.net", x.now))
+		}},
+		{"relays, and is known elsewhere", "", "is no mail server, 110 points: relay 4x +60, elsewhere 1x +50", "relay 4x, elsewhere", func(x *server) {
+			x.emit(maillog.RelayDenied, 4, 0)
+			x.enforceIf(x.Elsewhere(src, 50, 0, x.now))
+		}},
+	} {
+		x := newServer()
+		x.addBackgroundMail(300)
+		if c.run(x); len(x.blocks) != 1 {
+			t.Errorf("%s: %d blocks: %s", c.name, len(x.blocks), x.explain())
+			continue
+		}
+		e := &x.blocks[0].Evidence
+		e.ListNumbers = []uint16{9}
+		g := e.Grounds()
+		short := g.Encode()
+		read, err := DecodeSummary(short)
+		if err != nil || read.Describe() != c.words || read.Reason() != c.reason || e.Reason() != c.reason {
+			t.Errorf("%s: %x decodes to %q (reason %q, original reason %q), error %v; the breakdown is %q", c.name, string(short), read.Describe(), read.Reason(), e.Reason(), err, e.Charges()[0].Words())
+		}
+		if c.short != "" && hex.EncodeToString([]byte(short)) != c.short {
+			t.Errorf("%s: %x, want %s", c.name, string(short), c.short)
+		}
+	}
+	for want, g := range map[string]Summary{
+		"failed on an account that is guessed from about 300 addresses": {BruteForceSources: 300}, "7 parts of it offend": {Offenders: 7},
+	} {
+		if read, err := DecodeSummary(g.Encode()); err != nil || read.Describe() != want {
+			t.Errorf("%+v: %q, %v", g, read.Describe(), err)
+		}
+	}
+}
+
+// TestEncodedSummaryFitsSizeLimit checks that any summary fits the size limit, and that it is marked as truncated if
+// rules are omitted.
+func TestEncodedSummaryFitsSizeLimit(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		g := Summary{
+			Category: Category(rapid.IntRange(0, int(numCategories)-1).Draw(t, "charge")), Points: rapid.IntRange(1, 5000).Draw(t, "points"),
+			Initial: rapid.IntRange(-5000, 5000).Draw(t, "before"), Lists: rapid.SliceOfN(rapid.Uint16Min(1), 0, maxSummaryLists).Draw(t, "lists"),
+		}
+		for range rapid.IntRange(0, 12).Draw(t, "rules") {
+			r := SummaryRule{Rule: Rule(rapid.IntRange(1, int(numRules)-1).Draw(t, "rule")), Times: rapid.IntRange(0, 65535).Draw(t, "times")}
+			if r.Points = r.defaultPoints(g.Category); rapid.Bool().Draw(t, "unusual") {
+				r.Points = rapid.IntRange(-10_000, 10_000).Draw(t, "of rule")
+			}
+			g.Rules = append(g.Rules, r)
+		}
+		short := g.Encode()
+		read, err := DecodeSummary(short)
+		if err != nil || len(short) > block.MaxGrounds {
+			t.Fatalf("%x: %v", string(short), err)
+		}
+		if n := len(read.Rules); read.Truncated != (n < len(g.Rules)) || n < min(1, len(g.Rules)) {
+			t.Fatalf("decoded %d of %d rules, truncated: %v", n, len(g.Rules), read.Truncated)
+		} else if g.Rules, g.Truncated = g.Rules[:n], read.Truncated; fmt.Sprint(g) != fmt.Sprint(read) {
+			t.Fatalf("%+v became %+v", g, read)
+		}
+	})
+}
+
+// FuzzGrounds checks that an arbitrary summary from a peer can neither cause a panic nor inject text.
+func FuzzGrounds(f *testing.F) {
+	for _, g := range []Summary{{BruteForceSources: 3}, {Offenders: 4}, {Points: 100, Initial: -3, Lists: []uint16{1, 40_000}, Rules: []SummaryRule{{ruleUnknownRecipient, 10, 100}, {ruleSpamtrap, 1, 7}}}} {
+		f.Add(string(g.Encode()))
+	}
+	f.Fuzz(func(t *testing.T, s string) {
+		if len(s) > block.MaxGrounds {
+			return
+		}
+		g, err := DecodeSummary(block.Grounds(s))
+		if err != nil {
+			if !reflect.DeepEqual(g, Summary{}) {
+				t.Fatalf("DecodeSummary returned %+v together with an error", g)
+			}
+			return
+		}
+		for _, words := range []string{g.Describe(), g.Reason()} {
+			if strings.Trim(words, "abcdefghijklmnopqrstuvwxyz0123456789-+,: ") != "" || len(words) > 1000 {
+				t.Fatalf("%x is %q", s, words)
+			}
+		}
+	})
+}
