@@ -12,132 +12,133 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// blockSize is what one packed block record takes on the wire, in bytes.
-const blockSize = 20
+// blockRecordSize is the size in bytes of one encoded block record on the wire.
+const blockRecordSize = 20
 
-// arrivals notes when each message reached each receiver.
-type arrivals struct {
-	mu   sync.Mutex
-	sent map[string]time.Time
-	took []time.Duration
-	seen map[string]bool
+// latencyRecorder records how long each message took to reach each receiver.
+type latencyRecorder struct {
+	mu        sync.Mutex
+	sentAt    map[string]time.Time
+	latencies []time.Duration
+	delivered map[string]bool
 }
 
-func newArrivals() *arrivals {
-	return &arrivals{sent: map[string]time.Time{}, seen: map[string]bool{}}
+func newLatencyRecorder() *latencyRecorder {
+	return &latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
 }
 
-func (a *arrivals) send(id string) {
+func (a *latencyRecorder) recordSend(id string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.sent[id] = time.Now()
+	a.sentAt[id] = time.Now()
 }
 
-func (a *arrivals) got(who string, msg []byte) {
+func (a *latencyRecorder) recordArrival(receiver string, msg []byte) {
 	now := time.Now()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	id := string(msg)
-	if k := who + id; !a.seen[k] && !a.sent[id].IsZero() {
-		a.seen[k] = true
-		a.took = append(a.took, now.Sub(a.sent[id]))
+	if k := receiver + id; !a.delivered[k] && !a.sentAt[id].IsZero() {
+		a.delivered[k] = true
+		a.latencies = append(a.latencies, now.Sub(a.sentAt[id]))
 	}
 }
 
-func (a *arrivals) count() int {
+func (a *latencyRecorder) count() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.took)
+	return len(a.latencies)
 }
 
-// wait is over when all came, or nothing more did for a while.
-func (a *arrivals) wait(all int, patience time.Duration) {
+// waitForDeliveries returns when want messages have arrived, or when none has arrived for idleTimeout.
+func (a *latencyRecorder) waitForDeliveries(want int, idleTimeout time.Duration) {
 	last, since := -1, time.Now()
 	for {
 		n := a.count()
-		if n == all {
+		if n == want {
 			return
 		}
 		if n != last {
 			last, since = n, time.Now()
 		}
-		if time.Since(since) > patience {
+		if time.Since(since) > idleTimeout {
 			return
 		}
 		time.Sleep(time.Millisecond)
 	}
 }
 
-// result is what one way of spreading came to.
-type result struct {
-	delivered      float64 // of single messages
-	p50, p99       time.Duration
-	burst, perSecs float64 // of a burst: the part that arrived, and messages/s at each node until the last of them
+// fanoutResult holds the measurements for one broadcast method.
+type fanoutResult struct {
+	delivered                 float64 // fraction of the single messages that arrived
+	p50, p99                  time.Duration
+	burstDelivered, burstRate float64 // fraction of a burst that arrived, and its rate per node in messages/s
 }
 
-// spread measures single messages, each after the one before arrived or 3 s, then a burst.
-func spread(a *arrivals, receivers, singles, burst int, send func(msg []byte)) (r result) {
+// measureFanout first sends single messages, waiting up to 3 s for each to arrive, and then a burst.
+func measureFanout(a *latencyRecorder, receivers, singles, burst int, send func(msg []byte)) (r fanoutResult) {
 	for i := range singles {
-		id := fmt.Sprintf("%-*d", blockSize, i)
-		a.send(id)
+		id := fmt.Sprintf("%-*d", blockRecordSize, i)
+		a.recordSend(id)
 		send([]byte(id))
-		a.wait((i+1)*receivers, 3*time.Second)
+		a.waitForDeliveries((i+1)*receivers, 3*time.Second)
 	}
-	slices.Sort(a.took)
-	n := len(a.took)
+	slices.Sort(a.latencies)
+	n := len(a.latencies)
 	r.delivered = float64(n) / float64(singles*receivers)
-	r.p50, r.p99 = a.took[n/2], a.took[n*99/100]
-	began := time.Now()
+	r.p50, r.p99 = a.latencies[n/2], a.latencies[n*99/100]
+	startedAt := time.Now()
 	for i := range burst {
-		id := fmt.Sprintf("b%-*d", blockSize-1, i)
-		a.send(id)
+		id := fmt.Sprintf("b%-*d", blockRecordSize-1, i)
+		a.recordSend(id)
 		send([]byte(id))
 	}
-	a.wait(n+burst*receivers, 3*time.Second)
+	a.waitForDeliveries(n+burst*receivers, 3*time.Second)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	came := a.took[n:]
-	r.burst = float64(len(came)) / float64(burst*receivers)
-	// The last arrival is the latest send time plus its way; waiting in vain does not count.
-	end := began
-	for _, t := range a.sent {
+	burstLatencies := a.latencies[n:]
+	r.burstDelivered = float64(len(burstLatencies)) / float64(burst*receivers)
+	// The burst ends at the last send time plus the highest latency. Time spent waiting for lost messages is not
+	// counted.
+	end := startedAt
+	for _, t := range a.sentAt {
 		if t.After(end) {
 			end = t
 		}
 	}
-	if len(came) > 0 {
-		end = end.Add(slices.Max(came))
+	if len(burstLatencies) > 0 {
+		end = end.Add(slices.Max(burstLatencies))
 	}
-	r.perSecs = float64(len(came)) / float64(receivers) / end.Sub(began).Seconds()
+	r.burstRate = float64(len(burstLatencies)) / float64(receivers) / end.Sub(startedAt).Seconds()
 	return r
 }
 
 type queueDelegate struct {
-	name string
-	a    *arrivals
-	q    *memberlist.TransmitLimitedQueue
+	name     string
+	recorder *latencyRecorder
+	queue    *memberlist.TransmitLimitedQueue
 }
 
 func (d *queueDelegate) NodeMeta(int) []byte { return nil }
-func (d *queueDelegate) NotifyMsg(b []byte)  { d.got(b); d.again(b) }
+func (d *queueDelegate) NotifyMsg(b []byte)  { d.recordArrival(b); d.rebroadcast(b) }
 func (d *queueDelegate) GetBroadcasts(overhead, limit int) [][]byte {
-	return d.q.GetBroadcasts(overhead, limit)
+	return d.queue.GetBroadcasts(overhead, limit)
 }
 func (d *queueDelegate) LocalState(bool) []byte        { return nil }
 func (d *queueDelegate) MergeRemoteState([]byte, bool) {}
 
-func (d *queueDelegate) got(b []byte) {
-	if d.name != "n0" { // the origin hears its own
-		d.a.got(d.name, b)
+func (d *queueDelegate) recordArrival(b []byte) {
+	if d.name != "n0" { // the origin also receives its own broadcasts
+		d.recorder.recordArrival(d.name, b)
 	}
 }
 
 var forwarded sync.Map
 
-// again passes on what is new, as users of the queue do.
-func (d *queueDelegate) again(b []byte) {
-	if _, old := forwarded.LoadOrStore(fmt.Sprintf("%p", d.a)+d.name+string(b), true); !old {
-		d.q.QueueBroadcast(broadcast(slices.Clone(b)))
+// rebroadcast forwards a message that is new to this node, as users of memberlist's queue do.
+func (d *queueDelegate) rebroadcast(b []byte) {
+	if _, old := forwarded.LoadOrStore(fmt.Sprintf("%p", d.recorder)+d.name+string(b), true); !old {
+		d.queue.QueueBroadcast(broadcast(slices.Clone(b)))
 	}
 }
 
@@ -148,34 +149,35 @@ func (b broadcast) Message() []byte                       { return b }
 func (b broadcast) Finished()                             {}
 func (b broadcast) UniqueBroadcast()                      {}
 
-// BenchmarkFanout spreads block-sized messages, one message each, from one node to all: by this package, packet by packet
-// to every member, and by memberlist's own broadcast queue at its LAN defaults with encryption. Ratios are queue to ours.
+// BenchmarkFanout sends block-sized messages from one node to all others by two methods: with this package, as one
+// packet per message and member, and with memberlist's broadcast queue, using its LAN defaults and encryption. The
+// latency ratios are the queue's values divided by this package's.
 func BenchmarkFanout(b *testing.B) {
 	for _, nodes := range []int{5, 20} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			var names []string
-			ours, theirs := newArrivals(), newArrivals()
-			var members []*node
+			ours, theirs := newLatencyRecorder(), newLatencyRecorder()
+			var members []*testNode
 			for i := range nodes {
 				name := fmt.Sprintf("n%d", i)
 				names = append(names, name)
-				members = append(members, open(b, name, testKey(1), func(o *Options) {
-					o.tune = tuning{}
-					o.Handler = func(_ string, m []byte) { ours.got(name, m) }
+				members = append(members, startNode(b, name, testKey(1), func(o *Options) {
+					o.tuning = tuning{}
+					o.Handler = func(_ string, m []byte) { ours.recordArrival(name, m) }
 					if i > 0 {
 						o.Peers = []string{members[0].Addr().String()}
 					}
 				}))
 			}
-			meet(b, members...)
+			waitForMembership(b, members...)
 			key, _ := ParseKey(testKey(1))
 			var lists []*memberlist.Memberlist
 			var first *queueDelegate
 			for i := range nodes {
 				c := memberlist.DefaultLANConfig()
-				c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = names[i], newHost(), 0, "", key
+				c.Name, c.BindAddr, c.BindPort, c.AdvertiseAddr, c.SecretKey = names[i], nextLoopbackAddr(), 0, "", key
 				c.Logger = log.New(io.Discard, "", 0)
-				d := &queueDelegate{name: names[i], a: theirs, q: &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return nodes }}}
+				d := &queueDelegate{name: names[i], recorder: theirs, queue: &memberlist.TransmitLimitedQueue{RetransmitMult: c.RetransmitMult, NumNodes: func() int { return nodes }}}
 				c.Delegate = d
 				l, err := memberlist.Create(c)
 				if err != nil {
@@ -190,30 +192,30 @@ func BenchmarkFanout(b *testing.B) {
 				lists = append(lists, l)
 			}
 			for _, l := range lists {
-				until(b, "the queue's members meet", func() bool { return l.NumMembers() == nodes })
+				waitFor(b, "all memberlist nodes have joined", func() bool { return l.NumMembers() == nodes })
 			}
 			const singles, burst = 20, 500
 			for b.Loop() {
 				b.StopTimer()
-				*ours, *theirs = arrivals{sent: map[string]time.Time{}, seen: map[string]bool{}}, arrivals{sent: map[string]time.Time{}, seen: map[string]bool{}}
+				*ours, *theirs = latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}, latencyRecorder{sentAt: map[string]time.Time{}, delivered: map[string]bool{}}
 				forwarded.Clear()
 				b.StartTimer()
-				a := spread(ours, nodes-1, singles, burst, func(m []byte) {
+				a := measureFanout(ours, nodes-1, singles, burst, func(m []byte) {
 					for _, p := range names[1:] {
 						members[0].Send(p, m)
 					}
 				})
-				q := spread(theirs, nodes-1, singles, burst, func(m []byte) {
+				q := measureFanout(theirs, nodes-1, singles, burst, func(m []byte) {
 					forwarded.Store(fmt.Sprintf("%p", theirs)+names[0]+string(m), true)
-					first.q.QueueBroadcast(broadcast(m))
+					first.queue.QueueBroadcast(broadcast(m))
 				})
 				b.ReportMetric(a.delivered, "delivered")
 				b.ReportMetric(q.delivered, "queue-delivered")
-				b.ReportMetric(a.burst, "burst-delivered")
-				b.ReportMetric(q.burst, "queue-burst-delivered")
+				b.ReportMetric(a.burstDelivered, "burst-delivered")
+				b.ReportMetric(q.burstDelivered, "queue-burst-delivered")
 				b.ReportMetric(float64(q.p50)/float64(a.p50), "p50-ratio")
 				b.ReportMetric(float64(q.p99)/float64(a.p99), "p99-ratio")
-				b.ReportMetric(a.perSecs/q.perSecs, "rate-ratio")
+				b.ReportMetric(a.burstRate/q.burstRate, "rate-ratio")
 			}
 			b.ReportMetric(0, "ns/op")
 		})

@@ -1,21 +1,22 @@
-// Package gossip connects the nodes of a cluster. It knows which nodes are members and which of them are alive, and it
-// carries messages between them. Package replica decides what the messages say.
+// Package gossip connects the nodes of a cluster. It tracks membership, detects failed nodes and transports messages
+// between members. Package replica defines the content of the messages.
 //
 //	c, err := gossip.Open(gossip.Options{
 //		Name: "mx1", Bind: "0.0.0.0:7946", Peers: []string{"mx2.example.org"}, KeyFile: "/etc/mxshield/cluster.key",
 //		Handler: func(peer string, msg []byte) { ... },
 //	})
-//	c.Send("mx2", msg)      // by UDP: fast, but the message may be lost; by TCP if UDP does not work
-//	c.Stream("mx2", msg)    // by TCP: queued, and sent again if that fails
+//	c.Send("mx2", msg)      // UDP: fast but unreliable; falls back to TCP if UDP does not work
+//	c.Stream("mx2", msg)    // TCP: queued and retried
 //
-// The library github.com/hashicorp/memberlist does membership, failure detection and encryption. Our messages do not use
-// its broadcast queue. Its periodic exchange between two members (push/pull) carries a digest of ours, of at most 8 KB.
+// Membership, failure detection and encryption are provided by github.com/hashicorp/memberlist. Application messages do
+// not use its broadcast queue. Its periodic state exchange between two members (push/pull) carries an application
+// digest of at most 8 KB.
 //
-// A guard (transport.go) decrypts and checks everything before memberlist sees it. Whoever does not have the cluster's key
-// gets no answer.
+// A custom transport (transport.go) decrypts and validates all input before memberlist sees it. A host without the
+// cluster key gets no response.
 //
-// Nobody tells whether a datagram arrived. Messages may arrive out of order or twice. A member can send messages in another member's
-// name, and anybody can send a recorded packet again. The receiver must cope with both.
+// Delivery of a datagram is not reported to the sender, and messages may be reordered or duplicated. A member can
+// impersonate another member, and any host can replay a captured packet. The receiver must tolerate both.
 package gossip
 
 import (
@@ -36,90 +37,92 @@ import (
 // Options configure a node. Only Name is required.
 type Options struct {
 	Name      string   // unique in the cluster: 1 to 64 letters, digits, dots, dashes, underscores
-	Bind      string   // host:port to listen at, TCP and UDP; default 0.0.0.0:7946 with a key, 127.0.0.1:7946 without
-	Advertise string   // address or address:port at which others reach this node; default: found by itself
-	Peers     []string // addresses and names, with :port if it differs from Bind's; this node may be among them
-	KeyFile   string   // one base64 key per line, the one in use first; without a key only loopback is allowed
+	Bind      string   // TCP and UDP listen address; default 0.0.0.0:7946 with a key, 127.0.0.1:7946 without
+	Advertise string   // address or address:port at which peers reach this node; detected by default
+	Peers     []string // addresses or host names, with :port if it differs from Bind's; may include this node
+	KeyFile   string   // file with one base64 key per line, active key first; without it, only loopback is allowed
 	Label     string   // nodes with different labels ignore each other; default "mxshield"
-	Wire      Wire     // versions of the replication protocol that this node speaks; default 1 to 1
-	Version   string   // of the agent, for `mxshieldctl peers`
+	Wire      Wire     // replication protocol versions that this node supports; default 1 to 1
+	Version   string   // agent version, shown by `mxshieldctl peers`
 	Log       *slog.Logger
 
-	// Handler gets each message and the name of the member that sent it. It may keep msg.
+	// Handler is called with each message and the name of the member that sent it. It may retain msg.
 	//
-	// One goroutine calls Handler, Merge, Join and Leave, one after the other. The first call may come before Open returns.
-	// While one of them blocks, up to 16 MiB of messages wait; after that, datagrams are dropped and streams are held up.
-	// None of them may call Close. A panic in one of them is logged and counted (Counters.Crashed), and the next message is
-	// handled: so they must unlock by defer what they lock.
+	// Handler, Merge, Join and Leave are called sequentially from one goroutine. The first call may occur before Open
+	// returns. While a callback blocks, up to 16 MiB of messages are queued; beyond that, datagrams are dropped and
+	// streams block. The callbacks must not call Close. A panic in a callback is logged and counted (Counters.Crashed),
+	// and the next message is handled, so callbacks must release their locks with defer.
 	Handler func(peer string, msg []byte)
-	// Digest returns at most 8 KB that another member's Merge gets. Each member exchanges digests with one other member
-	// every minute, and when it joins. Digest may be called from several goroutines.
+	// Digest returns up to 8 KB of state, which is passed to Merge on another member. Each member exchanges digests
+	// with one other member when it joins and once a minute. Digest may be called concurrently.
 	Digest func() []byte
 	Merge  func(peer string, digest []byte)
-	// Join is called when a member is alive again or for the first time, and Leave when it is gone. left is true if the
-	// member said good-bye, and false if it failed.
+	// Join is called when a member joins or rejoins, and Leave when it is lost. left is true if the member left
+	// gracefully and false if it failed.
 	Join  func(peer string)
 	Leave func(peer string, left bool)
 
-	// Query, if set, answers the Query of another member with at most MaxQuery bytes. Up to two calls run at the same time, each in a
-	// goroutine of its own. It must return when ctx ends.
+	// Query, if set, handles another member's Cluster.Query and returns at most MaxQuery bytes. Up to two calls run
+	// concurrently, each in its own goroutine. It must return when ctx is done.
 	Query func(ctx context.Context, peer string, request []byte) (response []byte)
 
-	// SaveKeys, if set, gets the new content of KeyFile when this process may not write the file. See ReplaceKeyFile.
+	// SaveKeys, if set, is called with the new content of KeyFile when this process lacks permission to write the file.
+	// See ReplaceKeyFile.
 	SaveKeys func(text []byte) error
 
-	// Now is the wall clock. Members compare their clocks. Default time.Now.
+	// Now returns the wall clock time, which members compare with each other. The default is time.Now.
 	Now func() time.Time
 
-	// ListenTCP and ListenUDP open the sockets, for example those that systemd holds. Default: those of package net.
+	// ListenTCP and ListenUDP open the sockets, for example by reusing those that systemd holds. They default to the
+	// functions of package net.
 	ListenTCP func(network string, at *net.TCPAddr) (*net.TCPListener, error)
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 
-	tune tuning
+	tuning tuning
 }
 
-// tuning has the intervals that tests shorten.
+// tuning holds the intervals and hooks that tests override.
 type tuning struct {
-	rejoin, settle, probe, pushPull, dead time.Duration
-	lookup                                func(ctx context.Context, host string) ([]netip.Addr, error)
-	tap                                   func(packet []byte)
+	rejoinInterval, keyRemovalDelay, probeInterval, pushPullInterval, gossipToDeadTime time.Duration
+	lookup                                                                             func(ctx context.Context, host string) ([]netip.Addr, error)
+	onPacket                                                                           func(packet []byte)
 }
 
 // Cluster is this node's membership in the cluster. It is safe for concurrent use.
 type Cluster struct {
-	opt   Options
-	tune  tuning
-	log   *slog.Logger
-	count counters
-	crash *crashes
-	seal  *seal
-	ring  *memberlist.Keyring // nil: not encrypted
-	trans *transport
-	list  *memberlist.Memberlist
-	table *table
-	in    *inbox
-	out   *outbox
-	seek  *seeker
-	udp   *udpPaths
-	room  int
+	opt            Options
+	tuning         tuning
+	log            *slog.Logger
+	counters       counters
+	panics         *panicHandler
+	codec          *frameCodec
+	keyring        *memberlist.Keyring // nil if traffic is not encrypted
+	transport      *transport
+	memberlist     *memberlist.Memberlist
+	members        *memberTable
+	inbox          *inbox
+	outbox         *outbox
+	rejoiner       *rejoiner
+	udpMonitor     *udpMonitor
+	safePacketSize int
 
-	queries *queries
+	queries *queryTracker
 
-	session session
+	session sessionID
 
-	keyMu sync.Mutex
-	told  []uint32 // guarded by keyMu: both are in what the others know of us
-	keys  [][]byte
+	keyMu      sync.Mutex
+	sentAlerts []uint32 // see Member.Told; guarded by keyMu like keys, as both are in the node metadata
+	keys       [][]byte
 
-	tell  chan struct{} // this node's meta changed
-	stop  context.CancelFunc
-	wg    sync.WaitGroup
-	state sync.Mutex // held by Leave and Close
-	shut  bool
+	metaChanged chan struct{} // signals that this node's metadata changed
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
+	closeMu     sync.Mutex // held by Leave and Close
+	closed      bool
 }
 
-// HintError is an error that also says what to do about it. It does the same as hint.Error, and stays because release 0.1.0
-// exported it. hint.Of finds the hints of both.
+// HintError is an error with advice on how to fix it. It duplicates hint.Error and remains because release 0.1.0
+// exported it. hint.Of recognizes both types.
 type HintError struct {
 	Err  error
 	Hint string
@@ -131,52 +134,52 @@ func (e *HintError) Unwrap() error { return e.Err }
 // HintText returns the hint.
 func (e *HintError) HintText() string { return e.Hint }
 
-func hint(err error, text string) error { return &HintError{err, text} }
+func withHint(err error, text string) error { return &HintError{err, text} }
 
-// ErrNetwork marks errors of Open that may pass, so that it is worth trying again. While a host boots, its address or its
-// route may be missing.
+// ErrNetwork matches errors from Open that may be temporary, so the caller should retry. For example, an address or
+// route may be missing while the host boots.
 var ErrNetwork = errors.New("the network is not ready for the cluster")
 
-// networkError marks an error with ErrNetwork and keeps its text.
+// networkError makes an error match ErrNetwork without changing its message.
 type networkError struct{ error }
 
 func (n networkError) Unwrap() error        { return n.error }
 func (n networkError) Is(target error) bool { return target == ErrNetwork }
 
-// Open listens and begins to call the peers. It does not wait for them: a node whose peers do not answer is a cluster of
-// one. The caller must call Close.
+// Open starts listening and connects to the peers in the background. A node whose peers are unreachable forms a cluster
+// of one. The caller must call Close.
 func Open(o Options) (*Cluster, error) {
-	c := &Cluster{opt: o, tell: make(chan struct{}, 1), queries: newQueries()}
-	_, _ = rand.Read(c.session[:]) // never fails
-	if err := c.settings(); err != nil {
+	c := &Cluster{opt: o, metaChanged: make(chan struct{}, 1), queries: newQueryTracker()}
+	_, _ = rand.Read(c.session[:]) // rand.Read never fails
+	if err := c.applyOptions(); err != nil {
 		return nil, err
 	}
 	if err := c.listen(); err != nil {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	c.stop = stop
-	c.in = newInbox()
-	c.out = &outbox{
-		send: c.sendBatch, alive: func(p string) bool { return c.table.wireOf(p) != 0 }, delay: c.udp.batchDelay,
-		start: appendEnvelope(nil, kindBatch, o.Name), count: &c.count, ctx: ctx, peers: map[string]*lane{},
+	c.cancel = stop
+	c.inbox = newInbox()
+	c.outbox = &outbox{
+		send: c.sendBatch, isAlive: func(p string) bool { return c.members.wireVersion(p) != 0 }, batchDelay: c.udpMonitor.batchDelay,
+		batchHeader: appendEnvelope(nil, kindBatch, o.Name), counters: &c.counters, ctx: ctx, queues: map[string]*sendQueue{},
 	}
-	c.trans.start()
+	c.transport.start()
 	list, err := memberlist.Create(c.memberlistConfig())
 	if err != nil {
 		stop()
-		_ = c.trans.Shutdown()
+		_ = c.transport.Shutdown()
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
-	c.list = list
-	c.run(func() { c.in.run(c.deliver) })
-	c.run(func() { c.seek.run(ctx) })
-	c.run(func() { c.announcer(ctx) })
-	c.run(func() { c.udp.run(ctx) })
+	c.memberlist = list
+	c.spawn(func() { c.inbox.run(c.runCallback) })
+	c.spawn(func() { c.rejoiner.run(ctx) })
+	c.spawn(func() { c.publishMetaLoop(ctx) })
+	c.spawn(func() { c.udpMonitor.run(ctx) })
 	return c, nil
 }
 
-func (c *Cluster) run(f func()) {
+func (c *Cluster) spawn(f func()) {
 	c.wg.Add(1)
 	go func() {
 		defer c.wg.Done()
@@ -184,158 +187,161 @@ func (c *Cluster) run(f func()) {
 	}()
 }
 
-// Leave tells the others that this node leaves, so that they do not take it for failed. It waits until one of them knows, at
-// most for timeout. The caller must still call Close.
+// Leave announces that this node is leaving, so that peers do not consider it failed. It waits until one peer has been
+// notified or timeout has passed. The caller must still call Close.
 func (c *Cluster) Leave(timeout time.Duration) error {
-	c.state.Lock()
-	defer c.state.Unlock()
-	if c.shut {
+	c.closeMu.Lock()
+	defer c.closeMu.Unlock()
+	if c.closed {
 		return nil
 	}
-	// memberlist spreads that this node is gone, but does not say whether it left or failed. Our good-bye says so. It is a
-	// datagram and may be lost, so it is sent twice.
-	c.goodBye()
-	defer c.goodBye()
-	if err := c.list.Leave(max(timeout, time.Millisecond)); err != nil {
+	// memberlist announces that this node is gone, but not whether it left or failed. The goodbye message makes that
+	// distinction. It is sent twice because a datagram may be lost.
+	c.sendGoodbye()
+	defer c.sendGoodbye()
+	if err := c.memberlist.Leave(max(timeout, time.Millisecond)); err != nil {
 		return fmt.Errorf("leave the cluster: %w", err)
 	}
 	return nil
 }
 
-func (c *Cluster) goodBye() {
+func (c *Cluster) sendGoodbye() {
 	for _, p := range c.Peers() {
-		if n, ok := c.table.node(p); ok {
-			_ = c.list.SendBestEffort(&n, append(appendEnvelope(nil, kindBye, c.opt.Name), c.session[:]...))
+		if n, ok := c.members.liveNode(p); ok {
+			_ = c.memberlist.SendBestEffort(&n, append(appendEnvelope(nil, kindGoodbye, c.opt.Name), c.session[:]...))
 		}
 	}
 }
 
-// Close ends the membership. Without a Leave before it, the others take this node for failed and go on calling it.
+// Close shuts this node down. Unless Leave was called first, peers consider the node failed and keep trying to
+// reconnect.
 func (c *Cluster) Close() error {
-	c.state.Lock()
-	defer c.state.Unlock()
-	if c.shut {
+	c.closeMu.Lock()
+	defer c.closeMu.Unlock()
+	if c.closed {
 		return nil
 	}
-	c.shut = true
-	c.stop()
-	c.in.close()
-	err := c.list.Shutdown() // also ends the connections that the workers wait for
-	c.out.wait()
+	c.closed = true
+	c.cancel()
+	c.inbox.close()
+	err := c.memberlist.Shutdown() // also closes the connections on which the workers block
+	c.outbox.wait()
 	c.queries.wait()
 	c.wg.Wait()
 	return err
 }
 
-// Addr is the address at which others reach this node.
-func (c *Cluster) Addr() netip.AddrPort { return c.trans.advertise }
+// Addr returns the address at which peers reach this node.
+func (c *Cluster) Addr() netip.AddrPort { return c.transport.advertise }
 
-// Name is the name of this node.
+// Name returns the name of this node.
 func (c *Cluster) Name() string { return c.opt.Name }
 
 // Peers lists the other members that are alive and share a protocol version with this node, sorted by name.
-func (c *Cluster) Peers() []string { return c.table.peers() }
+func (c *Cluster) Peers() []string { return c.members.peers() }
 
-// WireVersion is the version of the replication protocol to use with a peer. It is 0 if the peer is not one of Peers.
-func (c *Cluster) WireVersion(peer string) uint32 { return c.table.wireOf(peer) }
+// WireVersion returns the replication protocol version to use with a peer, or 0 if the peer is not listed by Peers.
+func (c *Cluster) WireVersion(peer string) uint32 { return c.members.wireVersion(peer) }
 
-// PacketRoom is the size in bytes up to which a message surely fits into one packet. Send takes larger messages too, up to
-// MaxPacket, but a tunnel on the way may drop them. The limits are 1,400 bytes of UDP payload on IPv4 and 1,232 on IPv6,
-// headers included.
-func (c *Cluster) PacketRoom() int { return c.room }
+// SafePacketSize returns the size in bytes of the largest message that is guaranteed to fit into one packet. Send
+// accepts larger messages, up to MaxPacket, but a tunnel on the path may drop them. The UDP payload is limited to 1,400
+// bytes on IPv4 and 1,232 on IPv6, including the protocol's headers.
+func (c *Cluster) PacketRoom() int { return c.safePacketSize }
 
-// Send sends a message of at most MaxPacket bytes by UDP, or like Stream if UDP to the peer does not work. It returns false
-// if the message was not sent. The caller may reuse msg.
+// Send sends a message of at most MaxPacket bytes by UDP, or like Stream if UDP to the peer does not work. It returns
+// false if the message was not sent. The caller may reuse msg.
 func (c *Cluster) Send(peer string, msg []byte) bool {
 	if len(msg) == 0 || len(msg) > MaxPacket {
 		return false
 	}
-	n, ok := c.table.node(peer)
+	n, ok := c.members.liveNode(peer)
 	if !ok {
 		return false
 	}
-	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindOne, c.opt.Name), msg...)
+	b := append(appendEnvelope(make([]byte, 0, maxEnvelope+len(msg)), kindMessage, c.opt.Name), msg...)
 	msg = b[len(b)-len(msg):]
-	if c.udp.usesTCP(peer) {
+	if c.udpMonitor.usesTCP(peer) {
 		return c.Stream(peer, msg)
 	}
-	c.udp.sent(peer, msg, packetOverhead+len(c.opt.Label)+len(b)) // also after an error, which a local firewall rule causes
-	if err := c.list.SendBestEffort(&n, b); err != nil {
-		c.count.sendErrors.Add(1)
+	// The datagram is recorded even if sending fails, which happens when a local firewall rule blocks it.
+	c.udpMonitor.recordSent(peer, msg, packetOverhead+len(c.opt.Label)+len(b))
+	if err := c.memberlist.SendBestEffort(&n, b); err != nil {
+		c.counters.sendErrors.Add(1)
 		return false
 	}
-	c.count.sentPackets.Add(1)
+	c.counters.sentPackets.Add(1)
 	return true
 }
 
-// Stream queues a message for sending by TCP. With its envelope it may have MaxStream bytes. Stream returns false if the peer
-// is not one of Peers, or if its queue is full. The caller must not change msg afterwards. A queued message is lost only if the peer
-// leaves, or takes none for half a minute (Counters.Unsent). It may arrive twice.
+// Stream queues a message for delivery over TCP. The message and its envelope may total MaxStream bytes. Stream returns
+// false if the peer is not listed by Peers or its queue is full. The caller must not modify msg afterwards. A queued
+// message is lost only if the peer leaves or accepts nothing for 30 seconds (see Counters.Unsent). It may be delivered
+// twice.
 func (c *Cluster) Stream(peer string, msg []byte) bool {
-	if len(msg) == 0 || len(msg) > MaxStream-binaryMax || c.table.wireOf(peer) == 0 {
+	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.members.wireVersion(peer) == 0 {
 		return false
 	}
-	return c.out.push(peer, msg)
+	return c.outbox.push(peer, msg)
 }
 
-// binaryMax is the largest overhead of a batch with one message: the envelope and a length.
-const binaryMax = maxEnvelope + 5
+// maxBatchOverhead is the largest overhead of a batch with one message, which is the envelope plus a length prefix.
+const maxBatchOverhead = maxEnvelope + 5
 
 func (c *Cluster) sendBatch(peer string, batch []byte) error {
-	n, ok := c.table.node(peer)
+	n, ok := c.members.liveNode(peer)
 	if !ok {
 		return errors.New("gone")
 	}
-	return c.trans.deliver(addrOf(&n), batch)
+	return c.transport.sendReliable(addrOf(&n), batch)
 }
 
-// Behind is the age of the oldest message that was received and is not handled yet. The one that Handler works on counts.
-// It is 0 if there is none.
-func (c *Cluster) Behind() time.Duration { return c.in.behind(time.Now()) }
+// Behind returns the age of the oldest received message that has not been handled, including the one that Handler is
+// processing. It returns 0 if there is none.
+func (c *Cluster) Behind() time.Duration { return c.inbox.oldestAge(time.Now()) }
 
 // Members lists all present and former members, this node included, and the configured peers that were never reached.
 func (c *Cluster) Members() []Member {
-	list := c.table.snapshot()
+	list := c.members.snapshot()
 	for i := range list {
-		list[i].Queued = c.out.queued(list[i].Name)
+		list[i].Queued = c.outbox.queuedBytes(list[i].Name)
 		if list[i].State == Alive {
-			list[i].UDP = c.udp.fault(list[i].Name, time.Now())
+			list[i].UDP = c.udpMonitor.pathFault(list[i].Name, time.Now())
 		}
 	}
-	return append(list, c.seek.unreached(list)...)
+	return append(list, c.rejoiner.unreachedPeers(list)...)
 }
 
 // Addrs returns the known addresses of the other members and of the configured peers, with their names.
 func (c *Cluster) Addrs() map[netip.Addr]string {
 	list := map[netip.Addr]string{}
-	c.seek.addrs(list)
-	c.table.hosts(list)
+	c.rejoiner.collectAddrs(list)
+	c.members.collectAddrs(list)
 	return list
 }
 
-// ClockOffset is how far this node's clock is ahead of the median of its peers' clocks. It is negative if it is behind.
-// peers is the number of clocks that were compared.
+// ClockOffset returns how far this node's clock is ahead of the median of its peers' clocks, and the number of clocks
+// compared. The offset is negative if this node's clock is slow.
 func (c *Cluster) ClockOffset() (ahead time.Duration, peers int) {
-	d, n := c.table.medianOffset()
+	d, n := c.members.medianOffset()
 	return -d, n
 }
 
 // Counters returns the totals since Open.
-func (c *Cluster) Counters() Counters { return c.count.read() }
+func (c *Cluster) Counters() Counters { return c.counters.snapshot() }
 
-// fromPacket gets user messages from the guard.
-func (c *Cluster) fromPacket(b []byte) { c.accept(b, false) }
+// receiveDatagram handles a user message that the transport received over UDP.
+func (c *Cluster) receiveDatagram(b []byte) { c.enqueueEnvelope(b, false) }
 
-// accept opens an envelope and queues its messages for the callbacks. If the inbox is full, it waits or drops them. It does
-// not keep b.
-func (c *Cluster) accept(b []byte, wait bool) {
-	e, err := openEnvelope(b)
+// enqueueEnvelope parses an envelope and queues its messages for the callbacks. If the inbox is full, it blocks if wait
+// is set and otherwise drops the messages. It does not retain b.
+func (c *Cluster) enqueueEnvelope(b []byte, wait bool) {
+	e, err := parseEnvelope(b)
 	if err != nil {
-		c.count.malformed.Add(1)
+		c.counters.malformed.Add(1)
 		return
 	}
-	if !c.table.speaks(e.from) {
-		c.count.stranger.Add(1)
+	if !c.members.acceptsFrom(e.from) {
+		c.counters.unknownSender.Add(1)
 		return
 	}
 	if len(e.payload) == 0 {
@@ -345,14 +351,14 @@ func (c *Cluster) accept(b []byte, wait bool) {
 	list := [][]byte{payload}
 	switch e.kind {
 	case kindBatch:
-		if list, err = openBatch(payload); err != nil {
-			c.count.malformed.Add(1)
+		if list, err = splitBatch(payload); err != nil {
+			c.counters.malformed.Add(1)
 			return
 		}
-		e.kind = kindOne
-	case kindBye:
-		if len(payload) == len(session{}) {
-			c.table.goodBye(e.from, session(payload))
+		e.kind = kindMessage
+	case kindGoodbye:
+		if len(payload) == len(sessionID{}) {
+			c.members.recordGoodbye(e.from, sessionID(payload))
 		}
 		return
 	case kindQuery:
@@ -363,23 +369,23 @@ func (c *Cluster) accept(b []byte, wait bool) {
 		return
 	case kindDigest:
 		if len(payload) > maxDigest {
-			c.count.malformed.Add(1)
+			c.counters.malformed.Add(1)
 			return
 		}
 	}
 	for _, m := range list {
-		if !c.in.push(delivery{kind: e.kind, peer: e.from, msg: m}, wait) {
-			c.count.inboxFull.Add(1)
+		if !c.inbox.push(delivery{kind: e.kind, peer: e.from, msg: m}, wait) {
+			c.counters.inboxFull.Add(1)
 		}
 	}
 }
 
-// deliver calls the callback for a message. If the callback panics, the message is not delivered again.
-func (c *Cluster) deliver(d delivery) {
-	defer c.crash.catch()
+// runCallback passes a delivery to its callback. If the callback panics, the message is not redelivered.
+func (c *Cluster) runCallback(d delivery) {
+	defer c.panics.recoverPanic()
 	o := &c.opt
 	switch d.kind {
-	case kindOne:
+	case kindMessage:
 		if o.Handler != nil {
 			o.Handler(d.peer, d.msg)
 		}
@@ -398,36 +404,36 @@ func (c *Cluster) deliver(d delivery) {
 	}
 }
 
-// Tell lets the other members know that this node sends messages to people, and what they were told: see [Member.Told]. At most 16 marks
-// are passed on.
-func (c *Cluster) Tell(marks []uint32) {
-	marks = append([]uint32{}, marks[:min(len(marks), maxTold)]...)
+// AdvertiseAlerts announces to peers that this node sends notifications, and which alerts it has sent; see
+// [Member.Told]. At most 16 alert IDs are advertised.
+func (c *Cluster) Tell(alertIDs []uint32) {
+	alertIDs = append([]uint32{}, alertIDs[:min(len(alertIDs), maxSentAlerts)]...)
 	c.keyMu.Lock()
-	same := c.told != nil && slices.Equal(c.told, marks)
-	c.told = marks
+	same := c.sentAlerts != nil && slices.Equal(c.sentAlerts, alertIDs)
+	c.sentAlerts = alertIDs
 	c.keyMu.Unlock()
 	if !same {
-		c.announce()
+		c.scheduleMetaUpdate()
 	}
 }
 
-// announce asks the announcer to send this node's meta to the others.
-func (c *Cluster) announce() {
+// scheduleMetaUpdate signals publishMetaLoop to send this node's metadata to its peers.
+func (c *Cluster) scheduleMetaUpdate() {
 	select {
-	case c.tell <- struct{}{}:
+	case c.metaChanged <- struct{}{}:
 	default:
 	}
 }
 
-func (c *Cluster) announcer(ctx context.Context) {
+func (c *Cluster) publishMetaLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.tell:
+		case <-c.metaChanged:
 		}
-		// UpdateNode changes our own state at once, and then waits until a packet has carried it.
-		if err := c.list.UpdateNode(2 * time.Second); err != nil {
+		// UpdateNode changes the local state immediately and then waits until the update has been broadcast.
+		if err := c.memberlist.UpdateNode(2 * time.Second); err != nil {
 			c.log.Debug("tell the cluster about us", "error", err)
 		}
 	}

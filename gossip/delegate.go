@@ -7,36 +7,36 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate has the callbacks of memberlist. Most of them run while memberlist holds its lock, so they must not call memberlist.
-// They run in its goroutines, which recover from no panic, so each callback does that itself.
+// delegate implements memberlist's callbacks. Most of them run with memberlist's lock held, so they must not call into
+// memberlist. Each one recovers from panics because memberlist's goroutines do not.
 type delegate struct{ c *Cluster }
 
 func (c *Cluster) selfMeta() []byte {
-	m := meta{session: c.session, wire: c.opt.Wire, keys: c.keyIDs(), version: c.opt.Version, told: c.told}
+	m := nodeMeta{session: c.session, wire: c.opt.Wire, keys: c.keyIDs(), version: c.opt.Version, sentAlerts: c.sentAlerts}
 	if c.opt.Query != nil {
 		m.features |= featureQuery
 	}
-	return m.append(nil)
+	return m.appendTo(nil)
 }
 
 func (d delegate) NodeMeta(int) []byte {
-	defer d.c.crash.catch()
+	defer d.c.panics.recoverPanic()
 	d.c.keyMu.Lock()
 	defer d.c.keyMu.Unlock()
 	return d.c.selfMeta()
 }
 
-// NotifyMsg gets user messages from streams only, since the guard handles those from packets. If the inbox is full, only this
-// stream waits.
+// NotifyMsg receives user messages from streams only, since the transport handles those from packets. If the inbox is
+// full, only the calling stream blocks.
 func (d delegate) NotifyMsg(b []byte) {
-	defer d.c.crash.catch()
-	d.c.accept(b, true)
+	defer d.c.panics.recoverPanic()
+	d.c.enqueueEnvelope(b, true)
 }
 
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 func (d delegate) LocalState(bool) []byte {
-	defer d.c.crash.catch()
+	defer d.c.panics.recoverPanic()
 	if d.c.opt.Digest == nil {
 		return nil
 	}
@@ -52,70 +52,71 @@ func (d delegate) LocalState(bool) []byte {
 }
 
 func (d delegate) MergeRemoteState(b []byte, _ bool) {
-	defer d.c.crash.catch()
-	d.c.accept(b, true)
+	defer d.c.panics.recoverPanic()
+	d.c.enqueueEnvelope(b, true)
 }
 
 func (d delegate) NotifyAlive(n *memberlist.Node) (err error) {
-	err = errCrashed // returned if admissible panics, so that the node is refused
-	defer d.c.crash.catch()
-	return d.c.table.admissible(n)
+	err = errPanicked // returned if checkAdmission panics, so that the node is rejected
+	defer d.c.panics.recoverPanic()
+	return d.c.members.checkAdmission(n)
 }
 
 func (d delegate) NotifyJoin(n *memberlist.Node) {
-	defer d.c.crash.catch()
-	joined := d.c.table.put(n, Alive)
+	defer d.c.panics.recoverPanic()
+	joined := d.c.members.update(n, Alive)
 	if !joined || n.Name == d.c.opt.Name {
 		return
 	}
 	d.c.log.Info("member joined", "member", n.Name, "address", n.Address())
-	d.c.in.push(delivery{kind: kindJoin, peer: n.Name}, true)
+	d.c.inbox.push(delivery{kind: kindJoin, peer: n.Name}, true)
 }
 
 func (d delegate) NotifyUpdate(n *memberlist.Node) {
-	defer d.c.crash.catch()
-	d.c.table.put(n, Alive)
+	defer d.c.panics.recoverPanic()
+	d.c.members.update(n, Alive)
 }
 
 func (d delegate) NotifyLeave(n *memberlist.Node) {
-	defer d.c.crash.catch()
-	// memberlist does not say whether the member left or failed.
-	state, word := Failed, []byte(nil)
-	if d.c.table.saidBye(n.Name) {
-		state, word = Left, []byte{1}
+	defer d.c.panics.recoverPanic()
+	// memberlist does not report whether the member left or failed.
+	state, leftFlag := Failed, []byte(nil)
+	if d.c.members.hasSentGoodbye(n.Name) {
+		state, leftFlag = Left, []byte{1}
 	}
-	d.c.table.put(n, state)
+	d.c.members.update(n, state)
 	if n.Name == d.c.opt.Name {
 		return
 	}
 	d.c.log.Info("member gone", "member", n.Name, "address", n.Address(), "state", state)
-	d.c.in.push(delivery{kind: kindLeave, peer: n.Name, msg: word}, true)
+	d.c.inbox.push(delivery{kind: kindLeave, peer: n.Name, msg: leftFlag}, true)
 }
 
 func (d delegate) NotifyConflict(have, other *memberlist.Node) {
-	defer d.c.crash.catch()
+	defer d.c.panics.recoverPanic()
 	d.c.log.Warn("two members of one name", "member", have.Name, "address", have.Address(), "other", other.Address())
-	d.c.table.conflict(have.Name, other.Address())
+	d.c.members.recordNameConflict(have.Name, other.Address())
 }
 
-// The answer to a ping carries the sender's clock and session: the version (1 byte), nanoseconds since 1970 (int64), and the
-// session (8 bytes). Readers accept an answer without the session.
+// ackVersion is the format version of a ping acknowledgement's payload. The payload is the version (1 byte), the
+// sender's clock in Unix nanoseconds (int64) and its session ID (8 bytes). Receivers also accept a payload without the
+// session ID.
 const ackVersion = 1
 
 func (d delegate) AckPayload() []byte {
-	defer d.c.crash.catch()
+	defer d.c.panics.recoverPanic()
 	b := binary.BigEndian.AppendUint64([]byte{ackVersion}, uint64(d.c.opt.Now().UnixNano()))
 	return append(b, d.c.session[:]...)
 }
 
 func (d delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, b []byte) {
-	defer d.c.crash.catch()
+	defer d.c.panics.recoverPanic()
 	if len(b) < 9 || b[0] != ackVersion || rtt < 0 {
 		return
 	}
-	theirs := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:9])))
-	d.c.table.addClock(n.Name, sample{theirs.Sub(d.c.opt.Now().Add(-rtt / 2)), rtt})
-	if b = b[9:]; len(b) >= len(session{}) && d.c.table.answered(n.Name, session(b[:len(session{})])) {
-		d.c.seek.look()
+	peerTime := time.Unix(0, int64(binary.BigEndian.Uint64(b[1:9])))
+	d.c.members.addClockSample(n.Name, clockSample{peerTime.Sub(d.c.opt.Now().Add(-rtt / 2)), rtt})
+	if b = b[9:]; len(b) >= len(sessionID{}) && d.c.members.recordAckSession(n.Name, sessionID(b[:len(sessionID{})])) {
+		d.c.rejoiner.notifyRestart()
 	}
 }

@@ -2,11 +2,11 @@ package gossip
 
 import "time"
 
-// Quicken makes a node of the namespace tests decide in seconds.
-func Quicken(o *Options) { o.tune = quick }
+// UseFastTuning shortens the membership timers of a node in the network namespace tests.
+func UseFastTuning(o *Options) { o.tuning = fastTuning }
 
-// FixedKey returns the n-th key that is the same in every run.
+// FixedKey returns the n-th deterministic test key.
 func FixedKey(n byte) string { return testKey(n) }
 
-// Quick is what Quicken sets for forgetting the dead.
-var Quick = struct{ Dead time.Duration }{quick.dead}
+// FastTuning exposes how long a node configured by UseFastTuning keeps gossiping to dead members.
+var FastTuning = struct{ Dead time.Duration }{fastTuning.gossipToDeadTime}

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// The message types of memberlist on the wire (its net.go).
+// These are memberlist's message types on the wire, as defined in its net.go.
 const (
 	typePing         = 0
 	typeIndirectPing = 1
@@ -34,48 +34,49 @@ const (
 )
 
 const (
-	// sealVersion is memberlist's encryption version 1, AES-GCM without padding. Version 0 is refused: memberlist does not
-	// check its padding.
-	sealVersion = 1
-	nonceSize   = 12
-	tagSize     = 16
-	sealed      = 1 + nonceSize + tagSize
-	frameHeader = 5 // type, 4 bytes of length
+	// encryptionVersion is memberlist's encryption version 1, AES-GCM without padding. Version 0 is rejected because
+	// memberlist does not validate its padding.
+	encryptionVersion  = 1
+	nonceSize          = 12
+	tagSize            = 16
+	encryptionOverhead = 1 + nonceSize + tagSize
+	frameHeaderSize    = 5 // 1 byte for the type and 4 for the length
 
-	// maxPacket is the largest UDP payload that is accepted. Members send less than 1400 bytes.
-	maxPacket = 2048
-	// maxFrame is the largest stream frame: a message of MaxStream bytes and its headers.
+	// maxUDPPayload is the size of the largest accepted datagram. Members send less than 1400 bytes.
+	maxUDPPayload = 2048
+	// maxFrame is the size of the largest stream frame, which is a message of MaxStream bytes plus its headers.
 	maxFrame = MaxStream + 4096
-	// maxNodes is the largest number of members in a push/pull. It is above maxMembers because a peer also lists dead ones.
-	maxNodes = 4 * maxMembers
+	// maxPushPullNodes is the maximum number of members in a push/pull. It exceeds maxMembers because a peer also lists
+	// dead members.
+	maxPushPullNodes = 4 * maxMembers
 )
 
 var (
-	errLabel   = errors.New("not our label")
-	errSeal    = errors.New("not sealed with a key of ours")
-	errShape   = errors.New("sealed with our key, but no message that a host of the cluster sends")
-	errHungUp  = errors.New("it hung up without an answer: has it the same key and label?")
-	errTooLong = errors.New("longer than any host of the cluster sends")
+	errWrongLabel = errors.New("not our label")
+	errDecrypt    = errors.New("not sealed with a key of ours")
+	errMalformed  = errors.New("sealed with our key, but no message that a host of the cluster sends")
+	errHungUp     = errors.New("it hung up without an answer: has it the same key and label?")
+	errTooLong    = errors.New("longer than any host of the cluster sends")
 )
 
-// seal decrypts and checks what comes from the network. A frame is
+// frameCodec decrypts and validates network input. A frame consists of:
 //
-//	label 244, length, label   (packets, and the caller's side of a stream)
+//	label 244, length, label   (packets, and the initiator's side of a stream)
 //	type 10, uint32 length     (streams only)
 //	version 1, nonce 12, AES-GCM ciphertext, tag 16
 //
-// The additional data of AES-GCM is the label; for streams it is type, length and label.
+// The AES-GCM additional data is the label for packets, and the type, length and label for streams.
 //
-// memberlist panics on some messages that are encrypted correctly, for example an empty stream. As that happens in one of its own
-// goroutines, it would end the agent. So everything is checked here first.
-type seal struct {
-	label string // never empty
-	plain bool   // no key: nothing is encrypted (loopback only)
-	aeads atomic.Pointer[[]cipher.AEAD]
+// memberlist panics on some correctly encrypted messages, such as an empty stream. The panic occurs in one of its own
+// goroutines and would crash the agent, so all input is validated here first.
+type frameCodec struct {
+	label       string // cluster label, never empty
+	unencrypted bool   // true if there is no key and nothing is encrypted (loopback only)
+	aeads       atomic.Pointer[[]cipher.AEAD]
 }
 
-// setKeys replaces the keys. The first one is the one in use.
-func (s *seal) setKeys(keys [][]byte) error {
+// setKeys replaces the keys. The first key is used for encryption.
+func (c *frameCodec) setKeys(keys [][]byte) error {
 	list := make([]cipher.AEAD, 0, len(keys))
 	for _, k := range keys {
 		b, err := aes.NewCipher(k)
@@ -88,132 +89,134 @@ func (s *seal) setKeys(keys [][]byte) error {
 		}
 		list = append(list, a)
 	}
-	s.aeads.Store(&list)
+	c.aeads.Store(&list)
 	return nil
 }
 
-func (s *seal) open(dst, b, extra []byte) ([]byte, error) {
-	if len(b) <= sealed || b[0] != sealVersion {
-		return nil, errSeal // also if the message is empty
+func (c *frameCodec) decrypt(dst, b, additionalData []byte) ([]byte, error) {
+	if len(b) <= encryptionOverhead || b[0] != encryptionVersion {
+		return nil, errDecrypt // an empty plaintext is rejected too
 	}
-	for _, a := range *s.aeads.Load() {
-		if p, err := a.Open(dst[:0], b[1:1+nonceSize], b[1+nonceSize:], extra); err == nil {
+	for _, a := range *c.aeads.Load() {
+		if p, err := a.Open(dst[:0], b[1:1+nonceSize], b[1+nonceSize:], additionalData); err == nil {
 			return p, nil
 		}
 	}
-	return nil, errSeal
+	return nil, errDecrypt
 }
 
-// callFrame is what a caller sends on a stream to deliver one user message: the same bytes that memberlist's SendReliable sends.
-func (s *seal) callFrame(msg []byte) ([]byte, error) {
+// encodeUserFrame returns the stream frame that delivers one user message. The format is the same as that of
+// memberlist's SendReliable.
+func (c *frameCodec) encodeUserFrame(msg []byte) ([]byte, error) {
 	plain := bytes.NewBuffer(make([]byte, 0, len(msg)+32))
 	plain.WriteByte(typeUser)
 	if err := codec.NewEncoder(plain, &codec.MsgpackHandle{}).Encode(userHeader{len(msg)}); err != nil {
 		return nil, err
 	}
 	plain.Write(msg)
-	label := append([]byte{typeLabel, byte(len(s.label))}, s.label...)
-	if s.plain {
+	label := append([]byte{typeLabel, byte(len(c.label))}, c.label...)
+	if c.unencrypted {
 		return append(label, plain.Bytes()...), nil
 	}
-	size := plain.Len() + sealed
+	size := plain.Len() + encryptionOverhead
 	header := binary.BigEndian.AppendUint32([]byte{typeEncrypt}, uint32(size))
 	b := append(append(make([]byte, 0, len(label)+len(header)+size), label...), header...)
-	b = append(b, sealVersion)
+	b = append(b, encryptionVersion)
 	b = append(b, make([]byte, nonceSize)...)
 	nonce := b[len(b)-nonceSize:]
-	_, _ = rand.Read(nonce) // never fails
-	return (*s.aeads.Load())[0].Seal(b, nonce, plain.Bytes(), append(header, s.label...)), nil
+	_, _ = rand.Read(nonce) // rand.Read never fails
+	return (*c.aeads.Load())[0].Seal(b, nonce, plain.Bytes(), append(header, c.label...)), nil
 }
 
 // cutLabel checks the label of a packet and returns what follows it.
-func (s *seal) cutLabel(b []byte) ([]byte, error) {
-	n := len(s.label)
-	if len(b) < 2+n || b[0] != typeLabel || int(b[1]) != n || string(b[2:2+n]) != s.label {
-		return nil, errLabel
+func (c *frameCodec) cutLabel(b []byte) ([]byte, error) {
+	n := len(c.label)
+	if len(b) < 2+n || b[0] != typeLabel || int(b[1]) != n || string(b[2:2+n]) != c.label {
+		return nil, errWrongLabel
 	}
 	return b[2+n:], nil
 }
 
-// openPacket decrypts a datagram into dst's memory, checks it, and returns the message. Its first byte is its type.
-func (s *seal) openPacket(dst, b []byte) ([]byte, error) {
-	if len(b) > maxPacket {
+// openPacket decrypts a datagram into dst's buffer, validates it and returns the message, whose first byte is its type.
+func (c *frameCodec) openPacket(dst, b []byte) ([]byte, error) {
+	if len(b) > maxUDPPayload {
 		return nil, errTooLong
 	}
-	b, err := s.cutLabel(b)
+	b, err := c.cutLabel(b)
 	if err != nil {
 		return nil, err
 	}
-	if !s.plain {
-		if b, err = s.open(dst, b, []byte(s.label)); err != nil {
+	if !c.unencrypted {
+		if b, err = c.decrypt(dst, b, []byte(c.label)); err != nil {
 			return nil, err
 		}
 	}
 	if len(b) >= 5 && b[0] == typeCRC {
 		if crc32.ChecksumIEEE(b[5:]) != binary.BigEndian.Uint32(b[1:5]) {
-			return nil, errShape
+			return nil, errMalformed
 		}
 		b = b[5:]
 	}
 	return b, checkPacket(b)
 }
 
-// checkPacket accepts what members send: one membership message, one compound of several, or one user message.
+// checkPacket returns an error unless b is a membership message, a compound of membership messages, or a user message.
 func checkPacket(b []byte) error {
 	if len(b) == 0 {
-		return errShape
+		return errMalformed
 	}
 	if b[0] != typeCompound {
-		if !membership(b) && b[0] != typeUser {
-			return errShape
+		if !isMembershipMessage(b) && b[0] != typeUser {
+			return errMalformed
 		}
 		return nil
 	}
-	// A compound has a count, the lengths of its parts and the parts. Members do not nest or compress them.
+	// A compound message consists of a count, the lengths of its parts, and the parts. Members never nest or compress
+	// the parts.
 	if len(b) < 2 {
-		return errShape
+		return errMalformed
 	}
 	n := int(b[1])
 	if len(b) < 2+2*n {
-		return errShape
+		return errMalformed
 	}
 	parts := b[2+2*n:]
 	for i := range n {
 		l := int(binary.BigEndian.Uint16(b[2+2*i:]))
-		if l == 0 || l > len(parts) || !membership(parts[:l]) {
-			return errShape
+		if l == 0 || l > len(parts) || !isMembershipMessage(parts[:l]) {
+			return errMalformed
 		}
 		parts = parts[l:]
 	}
 	if len(parts) > 0 {
-		return errShape
+		return errMalformed
 	}
 	return nil
 }
 
-// membership reports whether b is a message about membership.
-func membership(b []byte) bool {
+// isMembershipMessage reports whether b is a well-formed message of memberlist's membership protocol.
+func isMembershipMessage(b []byte) bool {
 	switch b[0] {
 	case typePing, typeIndirectPing, typeAck, typeNack, typeSuspect, typeAlive, typeDead:
-		return oneMap(b[1:])
+		return isSingleMap(b[1:])
 	}
 	return false
 }
 
-// readFrame reads one stream frame, checks it, and returns it still encrypted, since memberlist reads it again. asked says that
-// the frame comes from the caller's side of a stream, which begins with the label. headerRead, if not nil, is called after
-// the header was read.
-func (s *seal) readFrame(r io.Reader, asked bool, headerRead func()) ([]byte, error) {
+// readFrame reads and validates one stream frame. It returns the frame still encrypted, because memberlist reads it
+// again. fromInitiator indicates that the frame comes from the side that opened the stream, and therefore starts with
+// the label. If headerRead is not nil, it is called after the header has been read.
+func (c *frameCodec) readFrame(r io.Reader, fromInitiator bool, headerRead func()) ([]byte, error) {
 	skip := 0
-	if asked {
-		skip = 2 + len(s.label)
+	if fromInitiator {
+		skip = 2 + len(c.label)
 	}
-	head := make([]byte, skip+frameHeader)
+	head := make([]byte, skip+frameHeaderSize)
 	if _, err := io.ReadFull(r, head[:skip]); err != nil {
 		return nil, err
 	}
 	if skip > 0 {
-		if _, err := s.cutLabel(head[:skip]); err != nil {
+		if _, err := c.cutLabel(head[:skip]); err != nil {
 			return nil, err
 		}
 	}
@@ -221,14 +224,14 @@ func (s *seal) readFrame(r io.Reader, asked bool, headerRead func()) ([]byte, er
 		return nil, err
 	}
 	if head[skip] != typeEncrypt {
-		return nil, errSeal
+		return nil, errDecrypt
 	}
 	if _, err := io.ReadFull(r, head[skip+1:]); err != nil {
 		return nil, err
 	}
 	n := binary.BigEndian.Uint32(head[skip+1:])
-	if n <= sealed {
-		return nil, errShape
+	if n <= encryptionOverhead {
+		return nil, errMalformed
 	}
 	if n > maxFrame {
 		return nil, errTooLong
@@ -236,32 +239,32 @@ func (s *seal) readFrame(r io.Reader, asked bool, headerRead func()) ([]byte, er
 	if headerRead != nil {
 		headerRead()
 	}
-	// The buffer grows with the data, so a false length does not cost memory.
+	// The buffer grows as data arrives, so a forged length does not allocate memory.
 	buf := bytes.NewBuffer(head)
 	if _, err := io.CopyN(buf, r, int64(n)); err != nil {
 		return nil, err
 	}
 	frame := buf.Bytes()
-	extra := append(append(make([]byte, 0, frameHeader+len(s.label)), frame[skip:skip+frameHeader]...), s.label...)
-	plain, err := s.open(nil, frame[skip+frameHeader:], extra)
+	additionalData := append(append(make([]byte, 0, frameHeaderSize+len(c.label)), frame[skip:skip+frameHeaderSize]...), c.label...)
+	plain, err := c.decrypt(nil, frame[skip+frameHeaderSize:], additionalData)
 	if err != nil {
 		return nil, err
 	}
-	return frame, checkStream(plain, asked)
+	return frame, checkStream(plain, fromInitiator)
 }
 
-// readPlain reads and checks the beginning of an unencrypted stream: the label and the message type.
-func (s *seal) readPlain(r io.Reader) ([]byte, error) {
-	head := make([]byte, 2+len(s.label)+1)
+// readPlainHeader reads and validates the label and message type at the start of an unencrypted stream.
+func (c *frameCodec) readPlainHeader(r io.Reader) ([]byte, error) {
+	head := make([]byte, 2+len(c.label)+1)
 	if _, err := io.ReadFull(r, head); err != nil {
 		return nil, err
 	}
-	t, err := s.cutLabel(head)
+	t, err := c.cutLabel(head)
 	if err != nil {
 		return nil, err
 	}
 	if t[0] != typePushPull && t[0] != typeUser && t[0] != typePing {
-		return nil, errSeal
+		return nil, errDecrypt
 	}
 	return head, nil
 }
@@ -276,58 +279,60 @@ type userHeader struct {
 	UserMsgLen int
 }
 
-// checkStream accepts what members send on a stream; asked is as for readFrame. memberlist allocates memory by the lengths in
-// a message before it reads, so these must agree with the message.
-func checkStream(b []byte, asked bool) error {
+// checkStream returns an error unless b is a message that members send on a stream. fromInitiator indicates that the
+// sender opened the stream. memberlist allocates memory for the lengths declared in a message before it reads the data,
+// so they must match the actual sizes.
+func checkStream(b []byte, fromInitiator bool) error {
 	if len(b) == 0 {
-		return errShape
+		return errMalformed
 	}
 	body := b[1:]
 	switch {
 	case b[0] == typePushPull:
 		return checkPushPull(body)
-	case asked && b[0] == typeUser:
+	case fromInitiator && b[0] == typeUser:
 		var h userHeader
 		rest, ok := skipMap(body)
 		if !ok || decodeHeader(body, &h) != nil || h.UserMsgLen != len(rest) {
-			return errShape
+			return errMalformed
 		}
 		return nil
-	case asked && b[0] == typePing, !asked && (b[0] == typeAck || b[0] == typeError):
-		if oneMap(body) {
+	case fromInitiator && b[0] == typePing, !fromInitiator && (b[0] == typeAck || b[0] == typeError):
+		if isSingleMap(body) {
 			return nil
 		}
 	}
-	return errShape
+	return errMalformed
 }
 
-// checkPushPull checks a header, the nodes that it announces, and the digest behind them.
+// checkPushPull validates the header of a push/pull message, the nodes that it declares, and the digest that follows
+// them.
 func checkPushPull(body []byte) error {
 	var h pushPullHeader
 	rest, ok := skipMap(body)
-	if !ok || decodeHeader(body, &h) != nil || h.Nodes < 0 || h.Nodes > maxNodes || h.UserStateLen > maxDigest+maxEnvelope {
-		return errShape
+	if !ok || decodeHeader(body, &h) != nil || h.Nodes < 0 || h.Nodes > maxPushPullNodes || h.UserStateLen > maxDigest+maxEnvelope {
+		return errMalformed
 	}
 	for range h.Nodes {
 		if rest, ok = skipMap(rest); !ok {
-			return errShape
+			return errMalformed
 		}
 	}
 	if h.UserStateLen != len(rest) {
-		return errShape
+		return errMalformed
 	}
 	return nil
 }
 
 func decodeHeader(b []byte, to any) (err error) {
-	defer func() { // the library turns most of its panics into errors, but not all
+	defer func() { // go-msgpack converts most of its panics to errors, but not all
 		if r := recover(); r != nil {
-			err = fmt.Errorf("%w: %v", errShape, r)
+			err = fmt.Errorf("%w: %v", errMalformed, r)
 		}
 	}()
 	h := codec.MsgpackHandle{}
 	if codec.NewDecoder(bytes.NewReader(b), &h).Decode(to) != nil {
-		return errShape
+		return errMalformed
 	}
 	return nil
 }

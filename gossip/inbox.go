@@ -5,22 +5,23 @@ import (
 	"time"
 )
 
-// inbox queues received messages for the callbacks. It calls them one at a time, in the order of arrival, so that a slow
-// callback does not delay memberlist's failure detection. The queue is bounded in bytes; joins and leaves are always taken.
+// inbox queues received messages and passes them to the callbacks one at a time, in order of arrival, so that a slow
+// callback does not delay memberlist's failure detection. The queue is bounded in bytes, but join and leave events are
+// always accepted.
 type inbox struct {
-	mu     sync.Mutex
-	change *sync.Cond
-	queue  []delivery
-	oldest time.Time // when the oldest unhandled message came; zero: there is none
-	bytes  int
-	closed bool
+	mu            sync.Mutex
+	changed       *sync.Cond
+	queue         []delivery
+	oldestArrival time.Time // arrival time of the oldest unhandled message, or zero
+	queuedBytes   int
+	closed        bool
 }
 
 type delivery struct {
-	kind byte // kindOne, kindDigest, kindJoin or kindLeave
-	peer string
-	msg  []byte
-	came time.Time // set by push
+	kind      byte // kindOne, kindDigest, kindJoin or kindLeave
+	peer      string
+	msg       []byte
+	arrivedAt time.Time // set by inbox.push
 }
 
 const (
@@ -29,45 +30,45 @@ const (
 )
 
 const (
-	maxInbox     = 16 << 20
-	deliveryCost = 64 // memory that a message needs besides its bytes
+	maxInboxBytes    = 16 << 20
+	deliveryOverhead = 64 // bytes of memory that a queued message uses in addition to its payload
 )
 
 func newInbox() *inbox {
 	b := &inbox{}
-	b.change = sync.NewCond(&b.mu)
+	b.changed = sync.NewCond(&b.mu)
 	return b
 }
 
-// push queues a delivery. If there is no room, it waits or returns false.
+// push queues a delivery. If the inbox is full, it blocks if wait is set and otherwise returns false.
 func (b *inbox) push(d delivery, wait bool) bool {
-	cost := len(d.msg) + deliveryCost
+	cost := len(d.msg) + deliveryOverhead
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for !b.closed && d.kind < kindJoin && b.bytes+cost > maxInbox {
+	for !b.closed && d.kind < kindJoin && b.queuedBytes+cost > maxInboxBytes {
 		if !wait {
 			return false
 		}
-		b.change.Wait()
+		b.changed.Wait()
 	}
 	if b.closed {
 		return false
 	}
-	if d.came = time.Now(); b.oldest.IsZero() {
-		b.oldest = d.came
+	if d.arrivedAt = time.Now(); b.oldestArrival.IsZero() {
+		b.oldestArrival = d.arrivedAt
 	}
 	b.queue = append(b.queue, d)
-	b.bytes += cost
-	b.change.Broadcast()
+	b.queuedBytes += cost
+	b.changed.Broadcast()
 	return true
 }
 
-// run calls call for each delivery until close.
+// run passes each delivery to call until the inbox is closed.
 func (b *inbox) run(call func(delivery)) {
 	for {
 		b.mu.Lock()
 		for len(b.queue) == 0 && !b.closed {
-			b.change.Wait()
+			b.changed.Wait()
 		}
 		if b.closed {
 			b.mu.Unlock()
@@ -79,16 +80,16 @@ func (b *inbox) run(call func(delivery)) {
 		for i, d := range batch {
 			call(d)
 			b.mu.Lock()
-			b.bytes -= len(d.msg) + deliveryCost
+			b.queuedBytes -= len(d.msg) + deliveryOverhead
 			switch {
 			case i+1 < len(batch):
-				b.oldest = batch[i+1].came
+				b.oldestArrival = batch[i+1].arrivedAt
 			case len(b.queue) > 0:
-				b.oldest = b.queue[0].came
+				b.oldestArrival = b.queue[0].arrivedAt
 			default:
-				b.oldest = time.Time{}
+				b.oldestArrival = time.Time{}
 			}
-			b.change.Broadcast()
+			b.changed.Broadcast()
 			closed := b.closed
 			b.mu.Unlock()
 			if closed {
@@ -98,19 +99,19 @@ func (b *inbox) run(call func(delivery)) {
 	}
 }
 
-// behind is the age of the oldest unhandled message.
-func (b *inbox) behind(now time.Time) time.Duration {
+// oldestAge returns the age of the oldest unhandled message.
+func (b *inbox) oldestAge(now time.Time) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.oldest.IsZero() {
+	if b.oldestArrival.IsZero() {
 		return 0
 	}
-	return max(0, now.Sub(b.oldest))
+	return max(0, now.Sub(b.oldestArrival))
 }
 
 func (b *inbox) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true
-	b.change.Broadcast()
+	b.changed.Broadcast()
 }

@@ -22,17 +22,17 @@ import (
 )
 
 const (
-	keySize    = 32 // bytes of a new key: AES-256
+	keySize    = 32 // size in bytes of a new key (AES-256)
 	maxKeyFile = 4096
-	// settle is how long all members must have used the new key before the old one may be removed. Until then messages
-	// that were encrypted with the old key may still arrive.
-	settle = 2 * frameTimeout
+	// keyRemovalDelay is how long all members must have used the new key before the old one may be removed. Until then,
+	// messages encrypted with the old key may still arrive.
+	keyRemovalDelay = 2 * frameTimeout
 )
 
 // NewKey returns a new key for the key file or for AddKey: 32 random bytes in base64.
 func NewKey() string {
 	k := make([]byte, keySize)
-	_, _ = rand.Read(k) // never fails
+	_, _ = rand.Read(k) // rand.Read never fails
 	return encodeKey(k)
 }
 
@@ -48,10 +48,10 @@ func ParseKey(s string) ([]byte, error) {
 	s = strings.TrimSpace(s)
 	k, err := base64.StdEncoding.DecodeString(s)
 	if err != nil || memberlist.ValidateKey(k) != nil {
-		return nil, hint(errors.New("no cluster key: it must be base64 of 32 bytes"), "`mxshieldctl cluster key new` makes one")
+		return nil, withHint(errors.New("no cluster key: it must be base64 of 32 bytes"), "`mxshieldctl cluster key new` makes one")
 	}
 	if bytes.Count(k, k[:1]) == len(k) {
-		return nil, hint(errors.New("no cluster key: all its bytes are the same"), "`mxshieldctl cluster key new` makes one")
+		return nil, withHint(errors.New("no cluster key: all its bytes are the same"), "`mxshieldctl cluster key new` makes one")
 	}
 	return k, nil
 }
@@ -62,8 +62,8 @@ func CheckKeyFile(path string) error {
 	return err
 }
 
-// DeriveKeys returns a key for another purpose from each key of a key file, the one in use first. All members get the same ones, and nobody
-// finds the key of the cluster by them.
+// DeriveKeys derives a key for the given purpose from each key in a key file, starting with the active one. All members
+// derive the same keys, and the derived keys do not reveal the cluster key.
 func DeriveKeys(path, purpose string) ([][]byte, error) {
 	keys, err := readKeys(path)
 	for i, k := range keys {
@@ -76,7 +76,7 @@ func DeriveKeys(path, purpose string) ([][]byte, error) {
 
 const copyKeyHint = "copy the key file from a host that is already in the cluster; only on the first host, `mxshieldctl cluster key new "
 
-// readKeys reads a key file: one key per line, the one in use first, at most two.
+// readKeys reads a key file, which has one or two keys, one per line, with the active key first.
 func readKeys(path string) ([][]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -84,7 +84,7 @@ func readKeys(path string) ([][]byte, error) {
 		if errors.Is(err, fs.ErrPermission) {
 			text = "the agent's user must own the file, or have CAP_DAC_READ_SEARCH as in the shipped unit"
 		}
-		return nil, hint(fmt.Errorf("read the cluster key: %w", err), text)
+		return nil, withHint(fmt.Errorf("read the cluster key: %w", err), text)
 	}
 	defer f.Close()
 	st, err := f.Stat()
@@ -92,10 +92,10 @@ func readKeys(path string) ([][]byte, error) {
 		return nil, fmt.Errorf("read the cluster key: %w", err)
 	}
 	if !st.Mode().IsRegular() {
-		return nil, hint(fmt.Errorf("%s is no regular file", path), "the cluster key is a file with a line of base64")
+		return nil, withHint(fmt.Errorf("%s is no regular file", path), "the cluster key is a file with a line of base64")
 	}
 	if m := st.Mode().Perm(); m&0o077 != 0 {
-		return nil, hint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, replace the key on all hosts (`mxshieldctl manual cluster`)")
+		return nil, withHint(fmt.Errorf("%s can be read by others (mode %04o)", path, m), "chmod 600 "+path+"; if they may have read it, replace the key on all hosts (`mxshieldctl manual cluster`)")
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	if err != nil {
@@ -110,7 +110,7 @@ func readKeys(path string) ([][]byte, error) {
 
 func parseKeys(b []byte) (keys [][]byte, err error) {
 	if len(b) > maxKeyFile {
-		return nil, hint(errors.New("too long for a key file"), "one key per line, two at most")
+		return nil, withHint(errors.New("too long for a key file"), "one key per line, two at most")
 	}
 	for line := range strings.Lines(string(b)) {
 		line = strings.TrimSpace(line)
@@ -119,23 +119,23 @@ func parseKeys(b []byte) (keys [][]byte, err error) {
 		}
 		k, err := ParseKey(line)
 		if err != nil {
-			return nil, hint(errors.New(err.Error()), copyKeyHint+"FILE` creates it")
+			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` creates it")
 		}
 		if slices.ContainsFunc(keys, func(o []byte) bool { return keyID(o) == keyID(k) }) {
-			return nil, hint(errors.New("the same key stands there twice"), "take one line out")
+			return nil, withHint(errors.New("the same key stands there twice"), "take one line out")
 		}
 		if keys = append(keys, k); len(keys) > maxKeys {
-			return nil, hint(errors.New("more than two keys"), "keep the one in use, first, and the one that comes or goes")
+			return nil, withHint(errors.New("more than two keys"), "keep the one in use, first, and the one that comes or goes")
 		}
 	}
 	if len(keys) == 0 {
-		return nil, hint(errors.New("no key in it"), copyKeyHint+"FILE` creates it")
+		return nil, withHint(errors.New("no key in it"), copyKeyHint+"FILE` creates it")
 	}
 	return keys, nil
 }
 
-// ReplaceKeyFile replaces the keys in an existing key file with those in text, which has the format of a key file. It is the privileged half
-// of Options.SaveKeys.
+// ReplaceKeyFile replaces the keys in an existing key file with those in text, which has the format of a key file. It
+// is the privileged half of Options.SaveKeys.
 func ReplaceKeyFile(path string, text []byte) error {
 	keys, err := parseKeys(text)
 	if err != nil {
@@ -154,12 +154,13 @@ func formatKeys(keys [][]byte) (text []byte) {
 	return text
 }
 
-// writeKeys writes into the file that is there, because the agent's user may own it and not its folder. After a crash the file has either the
-// old or the new keys: they go to the disk in one sector, and blank lines cover what is left of a longer text until it is cut off.
+// writeKeys overwrites the file in place, because the agent's user may own the file but not its directory. After a
+// crash the file has either the old or the new keys: they fit into one disk sector, and newlines overwrite the rest of
+// any longer content until the file is truncated.
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return hint(fmt.Errorf("write the cluster key: %w", err), "give the file to the agent's user, or edit it on every host and restart the agents")
+		return withHint(fmt.Errorf("write the cluster key: %w", err), "give the file to the agent's user, or edit it on every host and restart the agents")
 	}
 	text := formatKeys(keys)
 	old, err := f.Seek(0, io.SeekEnd)
@@ -178,17 +179,17 @@ func writeKeys(path string, keys [][]byte) error {
 	return nil
 }
 
-// Key is a key that this node or another member holds. A node holds up to two keys. It decrypts with both, and encrypts with
-// the one in use.
+// Key describes a key that this node or another member holds. A node holds up to two keys. It decrypts with both and
+// encrypts with the active one.
 type Key struct {
 	ID     KeyID    `json:"-"`
 	Name   string   `json:"id"`
-	Held   bool     `json:"held"` // by this node
-	Used   bool     `json:"used"` // by this node
+	Held   bool     `json:"held"` // true if this node holds the key
+	Used   bool     `json:"used"` // true if this node encrypts with the key
 	HeldBy []string `json:"held_by"`
 	UsedBy []string `json:"used_by"`
-	// Missing lists the members and configured peers that are not known to hold the key. Members that left are not listed,
-	// members that failed are.
+	// Missing lists the members and configured peers that are not known to hold the key. It includes failed members,
+	// but not those that left.
 	Missing []string `json:"missing"`
 }
 
@@ -226,7 +227,7 @@ func (c *Cluster) Keys() []Key {
 	return list
 }
 
-// keyIDs must be called with keyMu held.
+// keyIDs returns the IDs of this node's keys. The caller must hold keyMu.
 func (c *Cluster) keyIDs() (ids []KeyID) {
 	for _, k := range c.keys {
 		ids = append(ids, keyID(k))
@@ -234,7 +235,7 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 	return ids
 }
 
-var errNoKeys = hint(errors.New("this host's cluster has no key"), "name a key_file in the config's cluster section, on every host, and restart the agents")
+var errNoKeys = withHint(errors.New("this host's cluster has no key"), "name a key_file in the config's cluster section, on every host, and restart the agents")
 
 // AddKey adds a second key. From now on this node decrypts messages with it, but does not use it yet.
 func (c *Cluster) AddKey(key string) (KeyID, error) {
@@ -246,85 +247,86 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
 	switch {
-	case c.seal.plain:
+	case c.codec.unencrypted:
 		return id, errNoKeys
 	case slices.Contains(c.keyIDs(), id):
 		return id, nil
 	case len(c.keys) >= maxKeys:
-		return id, hint(errors.New("two keys are on the ring already"), "finish the last change first: use one of them everywhere, then remove the other")
+		return id, withHint(errors.New("two keys are on the ring already"), "finish the last change first: use one of them everywhere, then remove the other")
 	}
-	return id, c.installLocked(append(slices.Clone(c.keys), k))
+	return id, c.installKeysLocked(append(slices.Clone(c.keys), k))
 }
 
-// UseKey makes this node encrypt with the key. It fails if a member or a configured peer is not known to hold the key, since
-// that node could not decrypt our messages any more. With force it does not ask for that.
+// UseKey makes this node encrypt with the given key. Unless force is set, it fails if a member or configured peer is
+// not known to hold the key, since that node could no longer decrypt this node's messages.
 func (c *Cluster) UseKey(id KeyID, force bool) error {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
-	if c.seal.plain {
+	if c.codec.unencrypted {
 		return errNoKeys
 	}
 	i := slices.Index(c.keyIDs(), id)
 	if i < 0 {
-		return hint(fmt.Errorf("key %s is not on the ring", id), "add it first, on every node")
+		return withHint(fmt.Errorf("key %s is not on the ring", id), "add it first, on every node")
 	}
 	if !force {
-		var not []string
+		var lacking []string
 		for _, m := range c.Members() {
 			if m.State != Left && !slices.Contains(m.keys, id) {
-				not = append(not, m.Name)
+				lacking = append(lacking, m.Name)
 			}
 		}
-		if len(not) > 0 {
-			return hint(fmt.Errorf("key %s is not known to be held by %s", id, hints.Few(not, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
+		if len(lacking) > 0 {
+			return withHint(fmt.Errorf("key %s is not known to be held by %s", id, hints.Few(lacking, 5)), "add it there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 	}
 	if i == 0 {
 		return nil
 	}
-	return c.installLocked([][]byte{c.keys[i], c.keys[1-i]})
+	return c.installKeysLocked([][]byte{c.keys[i], c.keys[1-i]})
 }
 
-// RemoveKey removes a key that this node does not use. It fails while a member uses the key, and for half a minute afterwards,
-// since messages may still be on their way. With force it does not ask what members use.
+// RemoveKey removes a key that this node does not encrypt with. Unless force is set, it fails while any member uses the
+// key and for 30 seconds afterwards, since messages may still be in flight.
 func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 	c.keyMu.Lock()
 	defer c.keyMu.Unlock()
-	if c.seal.plain {
+	if c.codec.unencrypted {
 		return errNoKeys
 	}
 	switch i := slices.Index(c.keyIDs(), id); {
 	case i < 0:
-		return hint(fmt.Errorf("key %s is not on the ring", id), "`mxshieldctl cluster key list` shows what is")
+		return withHint(fmt.Errorf("key %s is not on the ring", id), "`mxshieldctl cluster key list` shows what is")
 	case i == 0:
-		return hint(fmt.Errorf("key %s is in use here", id), "use the other one first, on every node")
+		return withHint(fmt.Errorf("key %s is in use here", id), "use the other one first, on every node")
 	}
 	if !force {
-		var not []string
+		var stillUsing []string
 		var wait time.Duration
 		now := time.Now()
 		for _, m := range c.Members() {
 			switch {
 			case m.State == Left:
 			case len(m.keys) == 0 || m.keys[0] == id || !slices.Contains(m.keys, keyID(c.keys[0])):
-				not = append(not, m.Name)
+				stillUsing = append(stillUsing, m.Name)
 			default:
-				wait = max(wait, c.tune.settle-now.Sub(m.keySince))
+				wait = max(wait, c.tuning.keyRemovalDelay-now.Sub(m.activeKeySince))
 			}
 		}
-		if len(not) > 0 {
-			return hint(fmt.Errorf("key %s may still be used by %s", id, hints.Few(not, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
+		if len(stillUsing) > 0 {
+			return withHint(fmt.Errorf("key %s may still be used by %s", id, hints.Few(stillUsing, 5)), "use the other one there first (news of it take up to a minute), or --force if they are gone for good")
 		}
 		if wait > 0 {
-			return hint(fmt.Errorf("key %s was in use until a moment ago", id), fmt.Sprintf("messages sealed with it may be on their way: try again in %s", wait.Round(time.Second)+time.Second))
+			return withHint(fmt.Errorf("key %s was in use until a moment ago", id), fmt.Sprintf("messages sealed with it may be on their way: try again in %s", wait.Round(time.Second)+time.Second))
 		}
 	}
-	return c.installLocked(c.keys[:1:1])
+	return c.installKeysLocked(c.keys[:1:1])
 }
 
-// installLocked writes the key file, then changes the keys in memory, then tells the members. There must never be more than two
-// keys: memberlist's Keyring.RemoveKey moves the others in place, while readers may use them.
-func (c *Cluster) installLocked(keys [][]byte) error {
+// installKeysLocked writes the key file, updates the keys in memory and then notifies the members. There must never be
+// more than two keys, because memberlist's Keyring.RemoveKey shifts the remaining keys in place while readers may be
+// using them.
+func (c *Cluster) installKeysLocked(keys [][]byte) error {
 	err := writeKeys(c.opt.KeyFile, keys)
 	if c.opt.SaveKeys != nil && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		err = c.opt.SaveKeys(formatKeys(keys))
@@ -334,26 +336,27 @@ func (c *Cluster) installLocked(keys [][]byte) error {
 	}
 	var old [][]byte
 	old, c.keys = c.keys, keys
-	// The guard gets the new keys before memberlist does, so that it does not refuse what memberlist could decrypt.
-	if err := c.seal.setKeys(keys); err != nil {
+	// The transport gets the new keys before memberlist does, so that it does not reject messages that memberlist could
+	// decrypt.
+	if err := c.codec.setKeys(keys); err != nil {
 		return err
 	}
 	for _, k := range keys {
-		if err := c.ring.AddKey(k); err != nil {
+		if err := c.keyring.AddKey(k); err != nil {
 			return err
 		}
 	}
-	if err := c.ring.UseKey(keys[0]); err != nil {
+	if err := c.keyring.UseKey(keys[0]); err != nil {
 		return err
 	}
 	for _, k := range old {
 		if !slices.ContainsFunc(keys, func(o []byte) bool { return bytes.Equal(k, o) }) {
-			if err := c.ring.RemoveKey(k); err != nil {
+			if err := c.keyring.RemoveKey(k); err != nil {
 				return err
 			}
 		}
 	}
-	c.table.setSelf(c.selfMeta())
-	c.announce()
+	c.members.setSelfMeta(c.selfMeta())
+	c.scheduleMetaUpdate()
 	return nil
 }

@@ -9,32 +9,33 @@ import (
 	"time"
 )
 
-// lineWriter passes memberlist's log lines, "[LEVEL] memberlist: text", on to slog. Others can cause such lines, so they are
-// shortened, quoted and limited to 20 a minute. The next line says how many were left out.
+// lineWriter forwards memberlist's log lines, of the form "[LEVEL] memberlist: text", to slog. Remote hosts can trigger
+// such lines, so they are truncated, quoted and limited to 20 per minute. The next logged line reports how many were
+// suppressed.
 type lineWriter struct {
-	log   *slog.Logger
-	count *counters
-	crash *crashes
-	now   func() time.Time
+	log      *slog.Logger
+	counters *counters
+	panics   *panicHandler
+	now      func() time.Time
 
-	mu    sync.Mutex
-	left  float64 // tokens
-	at    time.Time
-	quiet uint64
+	mu         sync.Mutex
+	tokens     float64 // tokens left in the rate limiter's bucket
+	lastRefill time.Time
+	suppressed uint64
 }
 
 const (
-	logBurst = 20
-	logEvery = 3 * time.Second
-	logMax   = 300
+	logBurst          = 20
+	logRefillInterval = 3 * time.Second
+	maxLogLineLen     = 300
 )
 
-func newLineLogger(to *slog.Logger, count *counters, crash *crashes) *log.Logger {
-	return log.New(&lineWriter{log: to, count: count, crash: crash, now: time.Now, left: logBurst}, "", 0)
+func newLineLogger(to *slog.Logger, count *counters, crash *panicHandler) *log.Logger {
+	return log.New(&lineWriter{log: to, counters: count, panics: crash, now: time.Now, tokens: logBurst}, "", 0)
 }
 
 func (w *lineWriter) Write(line []byte) (int, error) {
-	defer w.crash.catch()
+	defer w.panics.recoverPanic()
 	n := len(line)
 	level := slog.LevelInfo
 	text := bytes.TrimSpace(line)
@@ -45,44 +46,44 @@ func (w *lineWriter) Write(line []byte) (int, error) {
 		case "WARN":
 			level = slog.LevelWarn
 		case "ERR", "ERROR":
-			level = slog.LevelWarn // the network or a peer causes these errors, and this node goes on
+			level = slog.LevelWarn // the network or a peer causes these errors, and this node keeps working
 		}
 		text = bytes.TrimSpace(text[end+1:])
 	}
 	text = bytes.TrimPrefix(text, []byte("memberlist: "))
 	if bytes.HasPrefix(text, []byte("Refuting a dead message")) {
-		level = slog.LevelDebug // after each restart: the others have not heard yet that this node is back
+		level = slog.LevelDebug // normal after a restart, until the peers learn that this node is back
 	}
 	ctx := context.Background()
 	if !w.log.Enabled(ctx, level) {
 		return n, nil
 	}
-	quiet, ok := w.take()
+	suppressed, ok := w.allowLog()
 	if !ok {
-		w.count.logDropped.Add(1)
+		w.counters.logDropped.Add(1)
 		return n, nil
 	}
-	args := []any{"text", string(text[:min(len(text), logMax)])}
-	if quiet > 0 {
-		args = append(args, "left_out", quiet)
+	args := []any{"text", string(text[:min(len(text), maxLogLineLen)])}
+	if suppressed > 0 {
+		args = append(args, "left_out", suppressed)
 	}
 	w.log.Log(ctx, level, "memberlist", args...)
 	return n, nil
 }
 
-func (w *lineWriter) take() (quiet uint64, ok bool) {
+func (w *lineWriter) allowLog() (suppressed uint64, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()
-	if !w.at.IsZero() {
-		w.left = min(logBurst, w.left+now.Sub(w.at).Seconds()/logEvery.Seconds())
+	if !w.lastRefill.IsZero() {
+		w.tokens = min(logBurst, w.tokens+now.Sub(w.lastRefill).Seconds()/logRefillInterval.Seconds())
 	}
-	w.at = now
-	if w.left < 1 {
-		w.quiet++
+	w.lastRefill = now
+	if w.tokens < 1 {
+		w.suppressed++
 		return 0, false
 	}
-	w.left--
-	quiet, w.quiet = w.quiet, 0
-	return quiet, true
+	w.tokens--
+	suppressed, w.suppressed = w.suppressed, 0
+	return suppressed, true
 }

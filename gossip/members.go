@@ -16,76 +16,78 @@ import (
 // State is the state of a member.
 type State string
 
-// The states of a member.
+// These are the possible states of a member.
 const (
 	Alive        State = "alive"
-	Failed       State = "failed"       // it does not answer
-	Left         State = "left"         // it said good-bye
-	Incompatible State = "incompatible" // it is alive, but shares no version of the replication protocol with this node
+	Failed       State = "failed"       // the member does not respond
+	Left         State = "left"         // the member left gracefully
+	Incompatible State = "incompatible" // the member is alive but has no protocol version in common with this node
 	Unreached    State = "unreached"    // a configured peer that is not known as a member
 )
 
-// Member is one line of `mxshieldctl peers`.
+// Member describes a node of the cluster, as listed by `mxshieldctl peers`.
 type Member struct {
-	Name    string    `json:"name"` // an unreached peer is named as in the config
+	Name    string    `json:"name"` // node name, or the config entry of an unreached peer
 	Addr    string    `json:"addr,omitempty"`
 	State   State     `json:"state"`
 	Self    bool      `json:"self,omitempty"`
-	Since   time.Time `json:"since"`             // when it came into this state
-	Version string    `json:"version,omitempty"` // of the agent
-	Wire    uint32    `json:"wire,omitempty"`    // the highest version of the replication protocol that both speak
+	Since   time.Time `json:"since"`             // time of the last state change
+	Version string    `json:"version,omitempty"` // agent version
+	Wire    uint32    `json:"wire,omitempty"`    // highest replication protocol version that both nodes support
 	WireMin uint32    `json:"wire_min,omitempty"`
 	WireMax uint32    `json:"wire_max,omitempty"`
-	Key     string    `json:"key,omitempty"` // id of the key with which it encrypts
+	Key     string    `json:"key,omitempty"` // ID of the key with which the member encrypts
 	Keys    []string  `json:"keys,omitempty"`
-	// ClockOffset is how many seconds its clock is ahead of ours. The error is at most half of RTT. nil: not measured yet.
+	// ClockOffset is the number of seconds by which the member's clock is ahead of the local one, or nil if it has not
+	// been measured. The error is at most half of RTT.
 	ClockOffset *float64 `json:"clock_offset,omitempty"`
-	RTT         *float64 `json:"rtt,omitempty"`    // seconds
-	Queued      int      `json:"queued,omitempty"` // bytes that wait to be sent to it
+	RTT         *float64 `json:"rtt,omitempty"`    // round-trip time in seconds
+	Queued      int      `json:"queued,omitempty"` // bytes queued for sending to the member
 	Problem     string   `json:"problem,omitempty"`
 	// UDP is set if UDP has not worked for some time, so that messages to the member are sent by TCP.
 	UDP UDPFault `json:"udp,omitempty"`
-	// Told has a mark for each trouble that the node has sent people a message about. nil: it sends none to anybody.
+	// Told holds an ID for each alert for which the member has sent a notification. It is nil if the member does not
+	// send notifications.
 	Told []uint32 `json:"told,omitempty"`
 
-	keys     []KeyID
-	keySince time.Time
+	keys           []KeyID
+	activeKeySince time.Time
 }
 
-// The table of members is bounded, since somebody with the key can invent members. To keep invented names from locking out
-// real hosts, a full table takes up to maxMembers more, but only from addresses that lately sent or answered a stream
-// encrypted with our key.
+// The member table is bounded, since an attacker with the key can invent members. To keep invented names from locking
+// out real hosts, a full table accepts up to maxMembers overflow members, but only from authenticated hosts. These are
+// addresses that recently sent or answered a stream encrypted with the cluster key.
 const (
-	maxMembers = 256         // the protocol is meant for up to 200
-	beyondEach = 8           // members that one host may add to a full table
-	provenFor  = time.Minute // after its last stream
-	maxProven  = 256         // hosts that are remembered for their streams
+	maxMembers            = 256         // the protocol is designed for up to 200 members
+	maxOverflowPerHost    = 8           // members that one host may add to a full table
+	authenticatedTTL      = time.Minute // how long a host stays authenticated after its last stream
+	maxAuthenticatedHosts = 256         // authenticated hosts that are remembered
 )
 
-// clockSamples is how many measurements of a peer's clock are kept: the one with the shortest round trip counts.
-const clockSamples = 4
+// maxClockSamples is the number of clock measurements kept per peer. The one with the shortest round trip is used.
+const maxClockSamples = 4
 
 type member struct {
-	node     memberlist.Node // a copy
-	meta     meta
-	state    State // Alive, Failed, Left
-	since    time.Time
-	keySince time.Time // when this node learned which key it uses now
-	clock    []sample  // oldest first
-	conflict string    // the address of another node with the same name
-	bye      bool      // it said good-bye
-	ended    session   // the last session that said good-bye and was followed by another
+	node           memberlist.Node // copy of memberlist's record
+	meta           nodeMeta
+	state          State // Alive, Failed or Left
+	stateSince     time.Time
+	activeKeySince time.Time     // time at which this node learned of the member's active key
+	clockSamples   []clockSample // clock measurements, oldest first
+	conflictAddr   string        // the address of another node with the same name
+	sentGoodbye    bool          // true if the member sent a goodbye
+	endedSession   sessionID     // last session that sent a goodbye and was followed by a new one
 
-	beyond  bool      // it came when the table was full
-	answers session   // the session in its last answer to a ping; zero: none
-	called  time.Time // when this node last called it because it had been restarted
+	overflow   bool      // true if the member was added to a full table
+	ackSession sessionID // session ID in the member's last ping acknowledgement, or zero
+	lastRejoin time.Time // time at which this node last contacted the member because of a restart
 
-	// newSession is set if gossip reported a new session of a member that never counted as failed. It is cleared when
-	// this node calls the member.
+	// newSession is set when gossip reports a new session for a member that was never considered failed. It is cleared
+	// when this node contacts the member.
 	newSession bool
 }
 
-type sample struct{ offset, rtt time.Duration }
+type clockSample struct{ offset, rtt time.Duration }
 
 func (m *member) addr() netip.AddrPort { return addrOf(&m.node) }
 
@@ -94,47 +96,48 @@ func addrOf(n *memberlist.Node) netip.AddrPort {
 	return netip.AddrPortFrom(a.Unmap(), n.Port)
 }
 
-func (m *member) bestClock() (s sample, ok bool) {
-	if len(m.clock) == 0 {
+func (m *member) bestClockSample() (s clockSample, ok bool) {
+	if len(m.clockSamples) == 0 {
 		return s, false
 	}
-	return slices.MinFunc(m.clock, func(a, b sample) int { return cmp.Compare(a.rtt, b.rtt) }), true
+	return slices.MinFunc(m.clockSamples, func(a, b clockSample) int { return cmp.Compare(a.rtt, b.rtt) }), true
 }
 
-// table has what this node knows of the members. It copies what it gets from memberlist, which goes on changing its own data
-// after the callback.
-type table struct {
-	self string
-	wire Wire
-	now  func() time.Time
+// memberTable holds this node's view of the members. It copies the data from memberlist, which keeps modifying its own
+// records after a callback returns.
+type memberTable struct {
+	selfName string
+	wire     Wire
+	now      func() time.Time
 
-	mu      sync.Mutex
-	members map[string]*member
-	addrs   map[netip.Addr]int       // how many members have the address
-	proven  map[netip.Addr]time.Time // hosts, and the time of their last stream
+	mu              sync.Mutex
+	members         map[string]*member
+	membersPerAddr  map[netip.Addr]int       // number of members per address
+	authenticatedAt map[netip.Addr]time.Time // time of the last authenticated stream per host
 }
 
-func newTable(self string, wire Wire, now func() time.Time) *table {
-	return &table{self: self, wire: wire, now: now, members: map[string]*member{}, addrs: map[netip.Addr]int{}, proven: map[netip.Addr]time.Time{}}
+func newMemberTable(self string, wire Wire, now func() time.Time) *memberTable {
+	return &memberTable{selfName: self, wire: wire, now: now, members: map[string]*member{}, membersPerAddr: map[netip.Addr]int{}, authenticatedAt: map[netip.Addr]time.Time{}}
 }
 
-// admissible returns an error if memberlist must not accept the node that an alive message announces.
-func (t *table) admissible(n *memberlist.Node) error {
+// checkAdmission returns an error if memberlist must reject the node announced by an alive message.
+func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 	a, ok := netip.AddrFromSlice(n.Addr)
 	switch {
 	case !validName(n.Name):
 		return fmt.Errorf("%.80q is no name", n.Name)
 	case !ok || a.IsUnspecified() || a.IsMulticast() || n.Port == 0:
 		return fmt.Errorf("%s:%d is no address of a host", a, n.Port)
-	case len(n.Meta) > maxMeta:
+	case len(n.Meta) > maxMetaSize:
 		return fmt.Errorf("%d bytes of meta", len(n.Meta))
-	// One member with a wrong version here would make memberlist refuse every later push/pull. Our nodes all send 2 and 0.
+	// A single member with a wrong version would make memberlist reject every later push/pull. All mxshield nodes send
+	// protocol version 2 and delegate version 0.
 	case n.PMin > memberlist.ProtocolVersion2Compatible || n.PMax < memberlist.ProtocolVersion2Compatible || n.PCur != memberlist.ProtocolVersion2Compatible || n.DMin != 0 || n.DMax != 0 || n.DCur != 0:
 		return fmt.Errorf("protocol version %d (%d to %d)", n.PCur, n.PMin, n.PMax)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.members[n.Name] == nil && len(t.members) >= maxMembers && !t.forgetLocked() && !t.roomBeyondLocked(hostOf(a)) {
+	if t.members[n.Name] == nil && len(t.members) >= maxMembers && !t.evictLocked() && !t.allowsOverflowLocked(hostOf(a)) {
 		return fmt.Errorf("more than %d members", maxMembers)
 	}
 	return nil
@@ -143,43 +146,43 @@ func (t *table) admissible(n *memberlist.Node) error {
 // hostOf maps an address to the host that it belongs to: an IPv4 address or an IPv6 /64.
 func hostOf(a netip.Addr) netip.Addr { return block.SourceOf(a, block.SourceBits6).Addr() }
 
-// prove notes that a host with our key is at an address.
-func (t *table) prove(a netip.Addr) {
+// recordAuthenticated records that the host at address a holds the cluster key.
+func (t *memberTable) recordAuthenticated(a netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.proven[hostOf(a)] = time.Now(); len(t.proven) <= maxProven {
+	if t.authenticatedAt[hostOf(a)] = time.Now(); len(t.authenticatedAt) <= maxAuthenticatedHosts {
 		return
 	}
 	oldest := hostOf(a)
-	for h, at := range t.proven {
-		if at.Before(t.proven[oldest]) {
+	for h, at := range t.authenticatedAt {
+		if at.Before(t.authenticatedAt[oldest]) {
 			oldest = h
 		}
 	}
-	delete(t.proven, oldest)
+	delete(t.authenticatedAt, oldest)
 }
 
-func (t *table) roomBeyondLocked(host netip.Addr) bool {
-	at, ok := t.proven[host]
-	if !ok || time.Since(at) > provenFor || len(t.members) >= 2*maxMembers {
+func (t *memberTable) allowsOverflowLocked(host netip.Addr) bool {
+	at, ok := t.authenticatedAt[host]
+	if !ok || time.Since(at) > authenticatedTTL || len(t.members) >= 2*maxMembers {
 		return false
 	}
 	n := 0
 	for _, m := range t.members {
-		n += btoi(m.beyond && hostOf(m.addr().Addr()) == host)
+		n += boolToInt(m.overflow && hostOf(m.addr().Addr()) == host)
 	}
-	return n < beyondEach
+	return n < maxOverflowPerHost
 }
 
-// forgetLocked removes one member to make room: first those that left, then the one that failed longest ago. It returns false
-// if all are alive.
-func (t *table) forgetLocked() bool {
+// evictLocked removes one member to make room. It prefers members that left, and then the one that failed longest ago.
+// It returns false if all members are alive.
+func (t *memberTable) evictLocked() bool {
 	var victim *member
 	for _, m := range t.members {
-		if m.state == Alive || m.node.Name == t.self {
+		if m.state == Alive || m.node.Name == t.selfName {
 			continue
 		}
-		if victim == nil || cmp.Or(cmp.Compare(btoi(m.state == Failed), btoi(victim.state == Failed)), m.since.Compare(victim.since)) < 0 {
+		if victim == nil || cmp.Or(cmp.Compare(boolToInt(m.state == Failed), boolToInt(victim.state == Failed)), m.stateSince.Compare(victim.stateSince)) < 0 {
 			victim = m
 		}
 	}
@@ -190,35 +193,35 @@ func (t *table) forgetLocked() bool {
 	return true
 }
 
-func btoi(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-func (t *table) removeLocked(m *member) {
+func (t *memberTable) removeLocked(m *member) {
 	delete(t.members, m.node.Name)
-	t.countLocked(m.addr().Addr(), -1)
+	t.adjustAddrCountLocked(m.addr().Addr(), -1)
 }
 
-func (t *table) countLocked(a netip.Addr, d int) {
-	if t.addrs[a] += d; t.addrs[a] <= 0 {
-		delete(t.addrs, a)
+func (t *memberTable) adjustAddrCountLocked(a netip.Addr, d int) {
+	if t.membersPerAddr[a] += d; t.membersPerAddr[a] <= 0 {
+		delete(t.membersPerAddr, a)
 	}
 }
 
-// put stores what memberlist says of a node. joined is true if the node was not alive before.
-func (t *table) put(n *memberlist.Node, state State) (joined bool) {
+// update stores a node and its state as reported by memberlist. joined is true if the node has just become alive.
+func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[n.Name]
 	now := t.now()
 	if m == nil {
-		m = &member{since: now, beyond: len(t.members) >= maxMembers}
+		m = &member{stateSince: now, overflow: len(t.members) >= maxMembers}
 		t.members[n.Name] = m
 	} else {
-		t.countLocked(m.addr().Addr(), -1)
+		t.adjustAddrCountLocked(m.addr().Addr(), -1)
 	}
 	var used KeyID
 	if len(m.meta.keys) > 0 {
@@ -228,149 +231,150 @@ func (t *table) put(n *memberlist.Node, state State) (joined bool) {
 	m.node.Addr = slices.Clone(n.Addr)
 	m.node.Meta = nil
 	previous := m.meta.session
-	m.meta, _ = parseMeta(n.Meta) // after an error it has no wire version, which makes the node incompatible
-	if m.bye && m.meta.session != previous {
-		m.ended = previous
+	m.meta, _ = parseMeta(n.Meta) // on error the wire version is zero, which makes the node incompatible
+	if m.sentGoodbye && m.meta.session != previous {
+		m.endedSession = previous
 	}
-	m.newSession = m.state == Alive && state == Alive && n.Name != t.self && (m.newSession || m.meta.session != previous)
-	t.countLocked(m.addr().Addr(), 1)
-	if len(m.meta.keys) > 0 && (m.keySince.IsZero() || used != m.meta.keys[0]) {
-		m.keySince = time.Now()
+	m.newSession = m.state == Alive && state == Alive && n.Name != t.selfName && (m.newSession || m.meta.session != previous)
+	t.adjustAddrCountLocked(m.addr().Addr(), 1)
+	if len(m.meta.keys) > 0 && (m.activeKeySince.IsZero() || used != m.meta.keys[0]) {
+		m.activeKeySince = time.Now()
 	}
 	if m.state != state {
 		joined = state == Alive
-		m.state, m.since = state, now
+		m.state, m.stateSince = state, now
 		if joined {
-			m.clock, m.conflict, m.bye = nil, "", false
+			m.clockSamples, m.conflictAddr, m.sentGoodbye = nil, "", false
 		}
 	}
 	return joined
 }
 
-// goodBye records that a member is leaving. memberlist may have declared it failed already. A replayed alive message can
-// restore an old session of a failed member, so the good-bye of a session that has ended is ignored.
-func (t *table) goodBye(name string, of session) {
+// recordGoodbye records that a member is leaving. memberlist may already have declared it failed. A replayed alive
+// message can restore an old session of a failed member, so the goodbye of an ended session is ignored.
+func (t *memberTable) recordGoodbye(name string, session sessionID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil && name != t.self && m.meta.session == of && of != m.ended {
-		m.bye = true
+	if m := t.members[name]; m != nil && name != t.selfName && m.meta.session == session && session != m.endedSession {
+		m.sentGoodbye = true
 		if m.state == Failed {
 			m.state = Left
 		}
 	}
 }
 
-// answered notes the session in a member's answer to a ping. It returns true if the member was restarted since this node
-// learned its meta.
-func (t *table) answered(name string, in session) (changed bool) {
+// recordAckSession stores the session ID from a member's ping acknowledgement. It reports whether the member has
+// restarted since this node received its metadata.
+func (t *memberTable) recordAckSession(name string, session sessionID) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[name]
-	if m == nil || name == t.self {
+	if m == nil || name == t.selfName {
 		return false
 	}
-	m.answers = in
-	return m.restarted()
+	m.ackSession = session
+	return m.hasRestarted()
 }
 
-// restarted reports whether a member was restarted before anybody missed it. It answers pings, but may not know the cluster.
-func (m *member) restarted() bool {
-	return m.state == Alive && m.answers != (session{}) && m.answers != m.meta.session
+// hasRestarted reports whether the member restarted before its failure was detected. Such a member responds to pings
+// but may not know the rest of the cluster.
+func (m *member) hasRestarted() bool {
+	return m.state == Alive && m.ackSession != (sessionID{}) && m.ackSession != m.meta.session
 }
 
-// restarted lists the restarted members to call. Each is listed at most once in every, in case its session changes with each
-// answer.
-func (t *table) restarted(every time.Duration) (list []memberlist.Node) {
+// takeRestarted returns the restarted members to contact. Each is returned at most once per interval, in case its
+// session ID changes with every acknowledgement.
+func (t *memberTable) takeRestarted(interval time.Duration) (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
-		if (m.restarted() || m.newSession) && (m.called.IsZero() || time.Since(m.called) >= every) {
-			m.called, m.newSession = time.Now(), false
+		if (m.hasRestarted() || m.newSession) && (m.lastRejoin.IsZero() || time.Since(m.lastRejoin) >= interval) {
+			m.lastRejoin, m.newSession = time.Now(), false
 			list = append(list, m.node)
 		}
 	}
 	return list
 }
 
-func (t *table) saidBye(name string) bool {
+func (t *memberTable) hasSentGoodbye(name string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[name]
-	return m != nil && m.bye
+	return m != nil && m.sentGoodbye
 }
 
-func (t *table) setSelf(b []byte) {
+func (t *memberTable) setSelfMeta(b []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[t.self]; m != nil {
+	if m := t.members[t.selfName]; m != nil {
 		var used KeyID
 		if len(m.meta.keys) > 0 {
 			used = m.meta.keys[0]
 		}
 		m.meta, _ = parseMeta(b)
 		if len(m.meta.keys) > 0 && used != m.meta.keys[0] {
-			m.keySince = time.Now()
+			m.activeKeySince = time.Now()
 		}
 	}
 }
 
-func (t *table) conflict(name, other string) {
+func (t *memberTable) recordNameConflict(name, other string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.members[name]; m != nil {
-		m.conflict = other
+		m.conflictAddr = other
 	}
 }
 
-// wireOf is the protocol version to use with a peer, 0 if it is not alive or not compatible.
-func (t *table) wireOf(name string) uint32 {
+// wireVersion returns the protocol version to use with a peer, or 0 if the peer is not alive or is incompatible.
+func (t *memberTable) wireVersion(name string) uint32 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.wireLocked(name)
+	return t.wireVersionLocked(name)
 }
 
-func (t *table) wireLocked(name string) uint32 {
+func (t *memberTable) wireVersionLocked(name string) uint32 {
 	m := t.members[name]
-	if m == nil || name == t.self || m.state != Alive {
+	if m == nil || name == t.selfName || m.state != Alive {
 		return 0
 	}
-	return t.wire.common(m.meta.wire)
+	return t.wire.highestCommon(m.meta.wire)
 }
 
-// node returns the node of a peer that is alive and compatible.
-func (t *table) node(name string) (n memberlist.Node, ok bool) {
+// liveNode returns memberlist's record of a peer, if the peer is alive and compatible.
+func (t *memberTable) liveNode(name string) (n memberlist.Node, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.wireLocked(name) == 0 {
+	if t.wireVersionLocked(name) == 0 {
 		return n, false
 	}
 	return t.members[name].node, true
 }
 
-// answersQueries reports whether a peer is alive and compatible, and whether it supports Cluster.Query.
-func (t *table) answersQueries(name string) (alive, supported bool) {
+// supportsQueries reports whether a peer is alive and compatible, and whether it supports Cluster.Query.
+func (t *memberTable) supportsQueries(name string) (alive, supported bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.wireLocked(name) == 0 {
+	if t.wireVersionLocked(name) == 0 {
 		return false, false
 	}
 	return true, t.members[name].meta.features&featureQuery != 0
 }
 
-// speaks reports whether messages of this sender are accepted. It must be a compatible member, but need not be alive: it may
-// just have been taken for dead.
-func (t *table) speaks(name string) bool {
+// acceptsFrom reports whether messages from the named sender are accepted. The sender must be a compatible member, but
+// need not be alive, since it may have been declared failed by mistake.
+func (t *memberTable) acceptsFrom(name string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.members[name]
-	return m != nil && name != t.self && t.wire.common(m.meta.wire) != 0
+	return m != nil && name != t.selfName && t.wire.highestCommon(m.meta.wire) != 0
 }
 
-func (t *table) peers() (list []string) {
+func (t *memberTable) peers() (list []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name := range t.members {
-		if t.wireLocked(name) != 0 {
+		if t.wireVersionLocked(name) != 0 {
 			list = append(list, name)
 		}
 	}
@@ -378,25 +382,25 @@ func (t *table) peers() (list []string) {
 	return list
 }
 
-func (t *table) knows(a netip.Addr) bool {
+func (t *memberTable) hasAddr(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.addrs[a] > 0
+	return t.membersPerAddr[a] > 0
 }
 
-// hosts adds the addresses and names of the members that have not left.
-func (t *table) hosts(to map[netip.Addr]string) {
+// collectAddrs adds the addresses and names of the members that have not left to the map.
+func (t *memberTable) collectAddrs(to map[netip.Addr]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, m := range t.members {
-		if m.state != Left && name != t.self {
+		if m.state != Left && name != t.selfName {
 			to[m.addr().Addr().WithZone("")] = name
 		}
 	}
 }
 
-// alive reports whether a member with this address is alive.
-func (t *table) alive(a netip.AddrPort) bool {
+// isAlive reports whether a live member has the address a.
+func (t *memberTable) isAlive(a netip.AddrPort) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
@@ -407,16 +411,16 @@ func (t *table) alive(a netip.AddrPort) bool {
 	return false
 }
 
-// failed lists the failed members, which the seeker calls. It forgets them after a week: by then all automatic blocks that they
-// know have ended, so they may as well join as new members.
-func (t *table) failed() (list []memberlist.Node) {
+// failedNodes returns the failed members for the rejoiner to contact. It removes members that failed more than a week
+// ago. All automatic blocks that they hold have expired by then, so they can rejoin as new members.
+func (t *memberTable) failedNodes() (list []memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members {
 		if m.state != Failed {
 			continue
 		}
-		if t.now().Sub(m.since) > forgetAfter {
+		if t.now().Sub(m.stateSince) > failedMemberTTL {
 			t.removeLocked(m)
 			continue
 		}
@@ -425,26 +429,27 @@ func (t *table) failed() (list []memberlist.Node) {
 	return list
 }
 
-const forgetAfter = 7 * 24 * time.Hour
+const failedMemberTTL = 7 * 24 * time.Hour
 
-func (t *table) addClock(name string, s sample) {
+func (t *memberTable) addClockSample(name string, s clockSample) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[name]; m != nil && name != t.self {
-		if len(m.clock) >= clockSamples {
-			m.clock = m.clock[1:]
+	if m := t.members[name]; m != nil && name != t.selfName {
+		if len(m.clockSamples) >= maxClockSamples {
+			m.clockSamples = m.clockSamples[1:]
 		}
-		m.clock = append(m.clock[:len(m.clock):len(m.clock)], s)
+		m.clockSamples = append(m.clockSamples[:len(m.clockSamples):len(m.clockSamples)], s)
 	}
 }
 
-// medianOffset is how far the clocks of the living peers are ahead of ours, as a median, and the number of these peers.
-func (t *table) medianOffset() (time.Duration, int) {
+// medianOffset returns the median amount by which the clocks of live peers are ahead of the local clock, and the number
+// of those peers.
+func (t *memberTable) medianOffset() (time.Duration, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var list []time.Duration
 	for name, m := range t.members {
-		if s, ok := m.bestClock(); ok && m.state == Alive && name != t.self {
+		if s, ok := m.bestClockSample(); ok && m.state == Alive && name != t.selfName {
 			list = append(list, s.offset)
 		}
 	}
@@ -456,14 +461,14 @@ func (t *table) medianOffset() (time.Duration, int) {
 	return (list[(n-1)/2] + list[n/2]) / 2, n
 }
 
-func (t *table) snapshot() (list []Member) {
+func (t *memberTable) snapshot() (list []Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name, m := range t.members {
 		s := Member{
-			Name: name, Addr: m.addr().String(), State: m.state, Self: name == t.self, Since: m.since, Version: m.meta.version,
-			WireMin: m.meta.wire.Min, WireMax: m.meta.wire.Max, Wire: t.wire.common(m.meta.wire),
-			keys: m.meta.keys, keySince: m.keySince, Told: m.meta.told,
+			Name: name, Addr: m.addr().String(), State: m.state, Self: name == t.selfName, Since: m.stateSince, Version: m.meta.version,
+			WireMin: m.meta.wire.Min, WireMax: m.meta.wire.Max, Wire: t.wire.highestCommon(m.meta.wire),
+			keys: m.meta.keys, activeKeySince: m.activeKeySince, Told: m.meta.sentAlerts,
 		}
 		for _, k := range m.meta.keys {
 			s.Keys = append(s.Keys, k.String())
@@ -471,7 +476,7 @@ func (t *table) snapshot() (list []Member) {
 		if len(s.Keys) > 0 {
 			s.Key = s.Keys[0]
 		}
-		if c, ok := m.bestClock(); ok && m.state == Alive {
+		if c, ok := m.bestClockSample(); ok && m.state == Alive {
 			o, r := c.offset.Seconds(), c.rtt.Seconds()
 			s.ClockOffset, s.RTT = &o, &r
 		}
@@ -479,8 +484,8 @@ func (t *table) snapshot() (list []Member) {
 			s.State = Incompatible
 			s.Problem = "it speaks another version of the protocol: upgrade the older of us"
 		}
-		if m.conflict != "" {
-			s.Problem = fmt.Sprintf("%s has the same name: give each host one of its own (cluster.name)", m.conflict)
+		if m.conflictAddr != "" {
+			s.Problem = fmt.Sprintf("%s has the same name: give each host one of its own (cluster.name)", m.conflictAddr)
 		}
 		list = append(list, s)
 	}

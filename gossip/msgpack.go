@@ -1,15 +1,16 @@
 package gossip
 
-// memberlist sends structs as msgpack maps with at most 15 fields, whose values are numbers, strings and bytes. Its decoder
-// (go-msgpack v2, codec/decode.go and msgpack.go) accepts more than that, and somebody with the key could abuse it:
+// memberlist encodes structs as msgpack maps with at most 15 fields, whose values are numbers, strings and bytes. Its
+// decoder (go-msgpack v2, codec/decode.go and msgpack.go) accepts more than that, which an attacker with the key could
+// abuse:
 //
-//   - 13 bytes that announce a long string make it allocate 256 kB (decInferLen), and a packet has room for 150 of them.
+//   - 13 bytes that declare a long string make it allocate 256 kB (decInferLen), and 150 of them fit into a packet.
 //   - A field with an empty name makes it panic.
-//   - Nested empty extensions make it recurse until the stack is full (Decoder.swallow), which ends the process.
+//   - Nested empty extensions make it recurse until the stack overflows (Decoder.swallow), which kills the process.
 //
-// So the functions here check each message first, and accept only what members send.
+// The functions in this file therefore validate each message first and accept only what members send.
 
-// skipMap checks the struct at the beginning of b and returns what follows it.
+// skipMap validates the msgpack map at the start of b and returns the remaining bytes.
 func skipMap(b []byte) (rest []byte, ok bool) {
 	if len(b) == 0 || b[0]&0xf0 != 0x80 {
 		return nil, false
@@ -17,7 +18,7 @@ func skipMap(b []byte) (rest []byte, ok bool) {
 	fields := b[0] & 0x0f
 	b = b[1:]
 	for range fields {
-		if len(b) == 0 || b[0] <= 0xa0 || b[0] > 0xbf { // the field's name has 1 to 31 bytes
+		if len(b) == 0 || b[0] <= 0xa0 || b[0] > 0xbf { // a field name is a string of 1 to 31 bytes
 			return nil, false
 		}
 		if b, ok = skipValue(b); !ok {
@@ -30,13 +31,13 @@ func skipMap(b []byte) (rest []byte, ok bool) {
 	return b, true
 }
 
-// skipValue checks the single value at the beginning of b and returns what follows it.
+// skipValue validates the scalar msgpack value at the start of b and returns the remaining bytes.
 func skipValue(b []byte) (rest []byte, ok bool) {
 	if len(b) == 0 {
 		return nil, false
 	}
 	kind, b := b[0], b[1:]
-	size, counted := 0, 0 // bytes of the value, and of the length field in front of it
+	size, lengthBytes := 0, 0 // sizes in bytes of the value and of its length prefix
 	switch kind {
 	case 0xc0, 0xc2, 0xc3: // nil, false, true
 	case 0xcc, 0xd0:
@@ -48,35 +49,35 @@ func skipValue(b []byte) (rest []byte, ok bool) {
 	case 0xcf, 0xd3, 0xcb:
 		size = 8
 	case 0xc4, 0xd9:
-		counted = 1
+		lengthBytes = 1
 	case 0xc5, 0xda:
-		counted = 2
+		lengthBytes = 2
 	case 0xc6, 0xdb:
-		counted = 4
+		lengthBytes = 4
 	default:
 		switch {
-		case kind < 0x80, kind >= 0xe0: // a small number
+		case kind < 0x80, kind >= 0xe0: // positive or negative fixint
 		case kind >= 0xa0 && kind <= 0xbf:
 			size = int(kind & 0x1f)
-		default: // an array, a map, an extension
+		default: // arrays, maps and extensions are rejected
 			return nil, false
 		}
 	}
-	if len(b) < counted {
+	if len(b) < lengthBytes {
 		return nil, false
 	}
-	for _, c := range b[:counted] {
+	for _, c := range b[:lengthBytes] {
 		size = size<<8 | int(c)
 	}
-	b = b[counted:]
-	if size < 0 || size > len(b) { // it is negative after an overflow, if an int has 32 bits
+	b = b[lengthBytes:]
+	if size < 0 || size > len(b) { // size can overflow to a negative value on 32-bit platforms
 		return nil, false
 	}
 	return b[size:], true
 }
 
-// oneMap reports whether b is one struct and nothing else.
-func oneMap(b []byte) bool {
+// isSingleMap reports whether b consists of exactly one valid msgpack map.
+func isSingleMap(b []byte) bool {
 	rest, ok := skipMap(b)
 	return ok && len(rest) == 0
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// A node of these tests is a process of its own in a namespace of its own: this test binary again. It reads commands,
-// one per line, and answers each with one line of JSON.
+// TestMain runs the test binary as a cluster node if MXSHIELD_TEST_NODE is set. Each such node is a separate process in
+// its own network namespace. It reads one command per line and responds with one line of JSON.
 func TestMain(m *testing.M) {
 	if o := os.Getenv("MXSHIELD_TEST_NODE"); o != "" {
 		if err := serveNode(o); err != nil {
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	_ = flag.Set("test.parallel", "8") // the tests mostly wait for timers: more of them than processors run at a time
+	_ = flag.Set("test.parallel", "8") // the tests mostly wait for timers, so run more of them than there are CPUs
 	os.Exit(m.Run())
 }
 
@@ -44,14 +44,14 @@ type nodeOptions struct {
 	Peers               []string
 }
 
-type nodeAnswer struct {
-	OK       bool
-	Members  []gossip.Member
-	Peers    []string
-	Got      map[string]int
-	Counters gossip.Counters
-	Addr     string
-	Room     int
+type nodeResponse struct {
+	OK             bool
+	Members        []gossip.Member
+	Peers          []string
+	Got            map[string]int
+	Counters       gossip.Counters
+	Addr           string
+	SafePacketSize int
 }
 
 func serveNode(options string) error {
@@ -66,7 +66,7 @@ func serveNode(options string) error {
 		defer mu.Unlock()
 		got[p+": "+string(m)]++
 	}}
-	gossip.Quicken(&o)
+	gossip.UseFastTuning(&o)
 	c, err := gossip.Open(o)
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func serveNode(options string) error {
 	in := bufio.NewScanner(os.Stdin)
 	out := json.NewEncoder(os.Stdout)
 	for in.Scan() {
-		a := nodeAnswer{OK: true}
+		a := nodeResponse{OK: true}
 		switch f := strings.SplitN(in.Text(), " ", 3); {
 		case f[0] == "leave":
 			a.OK = c.Leave(10*time.Second) == nil
@@ -85,7 +85,7 @@ func serveNode(options string) error {
 			a.OK = c.Stream(f[1], []byte(f[2]))
 		}
 		mu.Lock()
-		a.Members, a.Peers, a.Got, a.Counters, a.Addr, a.Room = c.Members(), c.Peers(), got, c.Counters(), c.Addr().String(), c.PacketRoom()
+		a.Members, a.Peers, a.Got, a.Counters, a.Addr, a.SafePacketSize = c.Members(), c.Peers(), got, c.Counters(), c.Addr().String(), c.PacketRoom()
 		err := out.Encode(a)
 		mu.Unlock()
 		if err != nil {
@@ -95,7 +95,7 @@ func serveNode(options string) error {
 	return in.Err()
 }
 
-type process struct {
+type nodeProcess struct {
 	t    *testing.T
 	name string
 	cmd  *exec.Cmd
@@ -103,7 +103,7 @@ type process struct {
 	out  *json.Decoder
 }
 
-func start(t *testing.T, h *lab.Host, o nodeOptions) *process {
+func startNodeProcess(t *testing.T, h *lab.Host, o nodeOptions) *nodeProcess {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -126,13 +126,13 @@ func start(t *testing.T, h *lab.Host, o nodeOptions) *process {
 		t.Fatal(err)
 	}
 	r.Close()
-	p := &process{t, o.Name, cmd, w, json.NewDecoder(out)}
+	p := &nodeProcess{t, o.Name, cmd, w, json.NewDecoder(out)}
 	t.Cleanup(p.kill)
 	return p
 }
 
-// kill is kill -9. It may be called again.
-func (p *process) kill() {
+// kill sends SIGKILL to the process. It is safe to call it more than once.
+func (p *nodeProcess) kill() {
 	p.in.Close()
 	if p.cmd.ProcessState == nil {
 		_ = p.cmd.Process.Kill()
@@ -140,7 +140,7 @@ func (p *process) kill() {
 	}
 }
 
-func (p *process) ask(format string, args ...any) (a nodeAnswer) {
+func (p *nodeProcess) command(format string, args ...any) (a nodeResponse) {
 	p.t.Helper()
 	if _, err := fmt.Fprintf(p.in, format+"\n", args...); err != nil {
 		p.t.Fatalf("%s: %v", p.name, err)
@@ -151,8 +151,8 @@ func (p *process) ask(format string, args ...any) (a nodeAnswer) {
 	return a
 }
 
-func (p *process) state(of string) gossip.State {
-	for _, m := range p.ask("look").Members {
+func (p *nodeProcess) memberState(of string) gossip.State {
+	for _, m := range p.command("status").Members {
 		if m.Name == of {
 			return m.State
 		}
@@ -160,18 +160,18 @@ func (p *process) state(of string) gossip.State {
 	return ""
 }
 
-func until(t *testing.T, what string, ok func() bool) {
+func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	end := time.Now().Add(60 * time.Second)
 	for !ok() {
 		if time.Now().After(end) {
-			t.Fatalf("after 60 s still not: %s", what)
+			t.Fatalf("timed out after 60 s waiting until %s", what)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-func meet(t *testing.T, nodes ...*process) {
+func waitForMembership(t *testing.T, nodes ...*nodeProcess) {
 	t.Helper()
 	var names []string
 	for _, n := range nodes {
@@ -180,15 +180,15 @@ func meet(t *testing.T, nodes ...*process) {
 	slices.Sort(names)
 	for _, n := range nodes {
 		want := slices.DeleteFunc(slices.Clone(names), func(s string) bool { return s == n.name })
-		until(t, fmt.Sprintf("%s sees %v", n.name, want), func() bool { return slices.Equal(n.ask("look").Peers, want) })
+		waitFor(t, fmt.Sprintf("%s sees %v", n.name, want), func() bool { return slices.Equal(n.command("status").Peers, want) })
 	}
 }
 
-// TestNamespaces: nodes on hosts of their own, bound to all addresses, through a partition, kill -9, a host with the
-// wrong key and one that leaves.
-func TestNamespaces(t *testing.T) {
+// Nodes run in separate network namespaces and listen on all addresses. The test covers a host with the wrong key, a
+// partition, kill -9 and a graceful leave.
+func TestClusterRecoversFromPartitionAndCrashes(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: it makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	t.Parallel()
 	l, err := lab.New()
@@ -212,21 +212,21 @@ func TestNamespaces(t *testing.T) {
 		}
 	}
 	seeds := []string{lab.MXAddr4(0).String(), lab.MXAddr4(1).String()}
-	open := func(i int, peers []string) *process {
-		return start(t, top.MX[i], nodeOptions{Name: fmt.Sprintf("mx%d", i+1), Bind: "0.0.0.0:7946", KeyFile: keys[0], Peers: peers})
+	open := func(i int, peers []string) *nodeProcess {
+		return startNodeProcess(t, top.MX[i], nodeOptions{Name: fmt.Sprintf("mx%d", i+1), Bind: "0.0.0.0:7946", KeyFile: keys[0], Peers: peers})
 	}
-	var nodes []*process
+	var nodes []*nodeProcess
 	for i := range 5 {
 		nodes = append(nodes, open(i, seeds))
 	}
-	meet(t, nodes...)
+	waitForMembership(t, nodes...)
 	for i, n := range nodes {
-		if got := n.ask("look").Addr; got != lab.MXAddr4(i).String()+":7946" {
-			t.Errorf("%s thinks it is reached at %s", n.name, got)
+		if got := n.command("status").Addr; got != lab.MXAddr4(i).String()+":7946" {
+			t.Errorf("%s advertises the address %s", n.name, got)
 		}
 	}
 	round := 0
-	talk := func(nodes ...*process) {
+	exchangeMessages := func(nodes ...*nodeProcess) {
 		t.Helper()
 		round++
 		for _, from := range nodes {
@@ -235,38 +235,38 @@ func TestNamespaces(t *testing.T) {
 					continue
 				}
 				s, p := fmt.Sprintf("stream %d", round), fmt.Sprintf("packet %d", round)
-				until(t, from.name+" streams to "+to.name, func() bool { return from.ask("stream %s %s", to.name, s).OK })
-				until(t, to.name+" hears "+from.name, func() bool { return to.ask("look").Got[from.name+": "+s] > 0 })
-				until(t, to.name+" gets a packet of "+from.name, func() bool { // one may get lost, ten do not
-					from.ask("send %s %s", to.name, p)
-					return to.ask("look").Got[from.name+": "+p] > 0
+				waitFor(t, from.name+" streams to "+to.name, func() bool { return from.command("stream %s %s", to.name, s).OK })
+				waitFor(t, to.name+" receives the stream from "+from.name, func() bool { return to.command("status").Got[from.name+": "+s] > 0 })
+				waitFor(t, to.name+" gets a packet of "+from.name, func() bool { // datagrams may be lost, so retry
+					from.command("send %s %s", to.name, p)
+					return to.command("status").Got[from.name+": "+p] > 0
 				})
 			}
 		}
 	}
-	talk(nodes...)
+	exchangeMessages(nodes...)
 
-	// A sixth host with another key calls all, and one of us is told to call it.
+	// A sixth host with a different key tries to join all members.
 	var all []string
 	for i := range 6 {
 		all = append(all, lab.MXAddr4(i).String())
 	}
-	wrong := start(t, top.MX[5], nodeOptions{Name: "mx6", Bind: "0.0.0.0:7946", KeyFile: keys[1], Peers: all})
-	until(t, "it is refused by all", func() bool {
-		return !slices.ContainsFunc(nodes, func(n *process) bool { return n.ask("look").Counters.Refused == 0 })
+	wrong := startNodeProcess(t, top.MX[5], nodeOptions{Name: "mx6", Bind: "0.0.0.0:7946", KeyFile: keys[1], Peers: all})
+	waitFor(t, "all members reject the host with the wrong key", func() bool {
+		return !slices.ContainsFunc(nodes, func(n *nodeProcess) bool { return n.command("status").Counters.Refused == 0 })
 	})
-	if a := wrong.ask("look"); len(a.Peers) != 0 || len(a.Got) != 0 || a.Counters.Packets+a.Counters.Streams+a.Counters.Refused > 0 {
-		t.Errorf("it got something: %+v", a)
+	if a := wrong.command("status"); len(a.Peers) != 0 || len(a.Got) != 0 || a.Counters.Packets+a.Counters.Streams+a.Counters.Refused > 0 {
+		t.Errorf("the host with the wrong key received data: %+v", a)
 	}
 	for _, n := range nodes {
-		if s := n.state("mx6"); s != "" {
-			t.Errorf("%s lists it as %s", n.name, s)
+		if s := n.memberState("mx6"); s != "" {
+			t.Errorf("%s lists the host with the wrong key as %s", n.name, s)
 		}
 	}
 	wrong.kill()
 
-	// Two on one side, three on the other, until everybody has forgotten everybody else. Packets to the other side go to
-	// a hardware address that nobody has: nothing is refused, all of it vanishes.
+	// Partition the cluster into two and three nodes until each side has forgotten the other. Packets to the other side
+	// go to an unused MAC address, so they are dropped silently.
 	cut := func(f func(*netlink.Neigh) error) {
 		for i := range 5 {
 			for j := range 5 {
@@ -291,63 +291,65 @@ func TestNamespaces(t *testing.T) {
 	for i, n := range nodes {
 		for j, o := range nodes {
 			if (i < 2) != (j < 2) {
-				until(t, n.name+" misses "+o.name, func() bool { return n.state(o.name) == gossip.Failed })
+				waitFor(t, n.name+" detects the failure of "+o.name, func() bool { return n.memberState(o.name) == gossip.Failed })
 			}
 		}
 	}
-	meet(t, nodes[:2]...)
-	meet(t, nodes[2:]...)
-	talk(nodes[:2]...)
-	talk(nodes[2:]...)
-	// memberlist gossips to the dead for a while, and would mend a short partition itself.
-	gone := time.Now()
-	until(t, "the dead are forgotten", func() bool { return time.Since(gone) > 2*gossip.Quick.Dead })
+	waitForMembership(t, nodes[:2]...)
+	waitForMembership(t, nodes[2:]...)
+	exchangeMessages(nodes[:2]...)
+	exchangeMessages(nodes[2:]...)
+	// memberlist gossips to dead members for a while, and would heal a short partition by itself.
+	partitionedAt := time.Now()
+	waitFor(t, "memberlist has forgotten the dead members", func() bool { return time.Since(partitionedAt) > 2*gossip.FastTuning.Dead })
 	cut(netlink.NeighDel)
-	meet(t, nodes...)
-	talk(nodes...)
+	waitForMembership(t, nodes...)
+	exchangeMessages(nodes...)
 
-	// kill -9 of two. They come back knowing nobody, and are called.
+	// Kill two nodes. They restart without configured peers, so the other members must contact them.
 	for _, i := range []int{0, 3} {
 		nodes[i].kill()
 	}
-	until(t, "two are missed", func() bool { return nodes[1].state("mx1") == gossip.Failed && nodes[1].state("mx4") == gossip.Failed })
+	waitFor(t, "both killed nodes are marked as failed", func() bool {
+		return nodes[1].memberState("mx1") == gossip.Failed && nodes[1].memberState("mx4") == gossip.Failed
+	})
 	nodes[0], nodes[3] = open(0, nil), open(3, nil)
-	meet(t, nodes...)
-	talk(nodes...)
+	waitForMembership(t, nodes...)
+	exchangeMessages(nodes...)
 
-	if !nodes[4].ask("leave").OK {
-		t.Error("could not leave")
+	if !nodes[4].command("leave").OK {
+		t.Error("Leave failed")
 	}
 	nodes[4].kill()
 	for _, n := range nodes[:4] {
-		until(t, n.name+" knows that mx5 left", func() bool { return n.state("mx5") == gossip.Left })
+		waitFor(t, n.name+" knows that mx5 left", func() bool { return n.memberState("mx5") == gossip.Left })
 	}
-	for _, n := range nodes[:4] { // they saw every kind of message there is
-		if c := n.ask("look").Counters; c.Malformed+c.Crashed > 0 {
-			t.Errorf("%s refused what members sent: %+v", n.name, c)
+	for _, n := range nodes[:4] { // by now these nodes have received every kind of message
+		if c := n.command("status").Counters; c.Malformed+c.Crashed > 0 {
+			t.Errorf("%s rejected messages from members: %+v", n.name, c)
 		}
 		n.kill()
 	}
 
-	// The same over IPv6.
-	six := []*process{}
+	// Repeat the join and message exchange over IPv6.
+	six := []*nodeProcess{}
 	for i := range 2 {
-		six = append(six, start(t, top.MX[i], nodeOptions{
+		six = append(six, startNodeProcess(t, top.MX[i], nodeOptions{
 			Name: fmt.Sprintf("mx%d", i+1), Bind: "[::]:7946", KeyFile: keys[0], Peers: []string{lab.MXAddr6(0).String(), lab.MXAddr6(1).String()},
 		}))
 	}
-	meet(t, six...)
-	talk(six...)
-	a := six[0].ask("look")
-	if at, err := netip.ParseAddrPort(a.Addr); err != nil || at.Addr() != lab.MXAddr6(0) || a.Room >= gossip.MaxPacket {
-		t.Errorf("it is at %s, with room for %d bytes", a.Addr, a.Room)
+	waitForMembership(t, six...)
+	exchangeMessages(six...)
+	a := six[0].command("status")
+	if at, err := netip.ParseAddrPort(a.Addr); err != nil || at.Addr() != lab.MXAddr6(0) || a.SafePacketSize >= gossip.MaxPacket {
+		t.Errorf("the node advertises %s and a safe packet size of %d bytes", a.Addr, a.SafePacketSize)
 	}
 }
 
-// TestStrangersOfOneNetwork: whoever has a /64, or a /48 full of them, keeps no new member out.
-func TestStrangersOfOneNetwork(t *testing.T) {
+// An attacker with a /64, or with all /64s of a /48, cannot prevent a new member from joining.
+func TestConnectionFloodFromOnePrefixDoesNotBlockJoin(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: it makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	l, err := lab.New()
 	if err != nil {
@@ -362,7 +364,7 @@ func TestStrangersOfOneNetwork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// In IPv6 a local route does not suffice to bind to its addresses, in IPv4 it does.
+	// Unlike in IPv4, a local route is not enough to bind to an IPv6 address.
 	if err := host.Sysctl("net/ipv6/ip_nonlocal_bind", "1"); err != nil {
 		t.Fatal(err)
 	}
@@ -376,29 +378,29 @@ func TestStrangersOfOneNetwork(t *testing.T) {
 		t.Fatal(err)
 	}
 	at := netip.MustParseAddrPort("[2001:db8:1::25]:7946")
-	a := start(t, host, nodeOptions{Name: "a", Bind: at.String(), KeyFile: key})
-	a.ask("look") // it listens
+	a := startNodeProcess(t, host, nodeOptions{Name: "a", Bind: at.String(), KeyFile: key})
+	a.command("status") // wait until the node is listening
 	for what, addr := range map[string]func(i int) string{
 		"a /64":  func(i int) string { return fmt.Sprintf("2001:db8:bad::%x", 1+i) },
 		"a /48":  func(i int) string { return fmt.Sprintf("2001:db8:bad:%x::1", 1+i) },
 		"a host": func(int) string { return "2001:db8:bad::1" },
 	} {
 		t.Run(what, func(t *testing.T) {
-			gossip.Strangers(t, 300, func(i int) (net.Conn, error) {
+			gossip.FloodConnections(t, 300, func(i int) (net.Conn, error) {
 				return host.Dial(context.Background(), netip.MustParseAddr(addr(i)), at)
 			})
-			began := time.Now()
-			b := start(t, host, nodeOptions{Name: "b", Bind: "[2001:db8:2::25]:7946", KeyFile: key, Peers: []string{at.String()}})
-			until(t, "b joins", func() bool {
-				return slices.Equal(b.ask("look").Peers, []string{"a"}) && b.ask("stream a from %s", what).OK
+			startedAt := time.Now()
+			b := startNodeProcess(t, host, nodeOptions{Name: "b", Bind: "[2001:db8:2::25]:7946", KeyFile: key, Peers: []string{at.String()}})
+			waitFor(t, "b joins", func() bool {
+				return slices.Equal(b.command("status").Peers, []string{"a"}) && b.command("stream a from %s", what).OK
 			})
-			until(t, "a hears it", func() bool { return a.ask("look").Got["b: from "+what] > 0 })
-			if took := time.Since(began); took > gossip.JoinsWithin {
-				t.Errorf("it needed %s", took)
+			waitFor(t, "a receives b's message", func() bool { return a.command("status").Got["b: from "+what] > 0 })
+			if took := time.Since(startedAt); took > gossip.MaxJoinTime {
+				t.Errorf("joining took %s", took)
 			}
-			b.ask("leave")
+			b.command("leave")
 			b.kill()
-			until(t, "b is gone", func() bool { return a.state("b") != gossip.Alive })
+			waitFor(t, "b is no longer alive", func() bool { return a.memberState("b") != gossip.Alive })
 		})
 	}
 }

@@ -7,37 +7,37 @@ import (
 )
 
 const (
-	maxQueue      = 4 << 20 // bytes that wait for one peer
-	maxQueueCount = 1 << 16
-	maxQueueAll   = 64 << 20 // bytes that wait for all peers together
+	maxQueueBytes      = 4 << 20 // bytes queued for one peer
+	maxQueueMessages   = 1 << 16
+	maxTotalQueueBytes = 64 << 20 // bytes queued for all peers together
 
-	sendFor     = 30 * time.Second // how long a batch is tried; meanwhile the queue may fill
-	firstWait   = 50 * time.Millisecond
-	longestWait = 2 * time.Second
+	sendTimeout    = 30 * time.Second // how long a batch is retried; the queue may fill meanwhile
+	initialBackoff = 50 * time.Millisecond
+	maxBackoff     = 2 * time.Second
 )
 
-// outbox queues messages that are sent by stream. Each peer with queued messages has its own goroutine, so that a slow peer does
-// not delay the others.
+// outbox queues messages for delivery over TCP. Each peer with queued messages has its own goroutine, so that a slow
+// peer does not delay the others.
 type outbox struct {
-	send  func(peer string, batch []byte) error
-	alive func(peer string) bool
-	delay func(peer string) time.Duration // the pause after a batch that is not full
-	start []byte                          // the envelope of a batch
-	count *counters
+	send        func(peer string, batch []byte) error
+	isAlive     func(peer string) bool
+	batchDelay  func(peer string) time.Duration // the pause after a batch that is not full
+	batchHeader []byte                          // envelope header that starts every batch
+	counters    *counters
 
 	ctx context.Context
 	wg  sync.WaitGroup
 
-	mu    sync.Mutex
-	peers map[string]*lane
-	bytes int
+	mu         sync.Mutex
+	queues     map[string]*sendQueue
+	totalBytes int
 
 	closed bool
 }
 
-type lane struct {
-	queue [][]byte
-	bytes int
+type sendQueue struct {
+	messages [][]byte
+	bytes    int
 }
 
 func (o *outbox) push(peer string, msg []byte) bool {
@@ -46,24 +46,25 @@ func (o *outbox) push(peer string, msg []byte) bool {
 	if o.closed || o.ctx.Err() != nil {
 		return false
 	}
-	l := o.peers[peer]
-	if l != nil && (l.bytes+len(msg) > maxQueue || len(l.queue) >= maxQueueCount) || o.bytes+len(msg) > maxQueueAll {
-		o.count.queueFull.Add(1)
+	q := o.queues[peer]
+	if q != nil && (q.bytes+len(msg) > maxQueueBytes || len(q.messages) >= maxQueueMessages) || o.totalBytes+len(msg) > maxTotalQueueBytes {
+		o.counters.queueFull.Add(1)
 		return false
 	}
-	if l == nil {
-		l = &lane{}
-		o.peers[peer] = l
+	if q == nil {
+		q = &sendQueue{}
+		o.queues[peer] = q
 		o.wg.Add(1)
-		go o.work(peer, l)
+		go o.drainQueue(peer, q)
 	}
-	l.queue = append(l.queue, msg)
-	l.bytes += len(msg)
-	o.bytes += len(msg)
+	q.messages = append(q.messages, msg)
+	q.bytes += len(msg)
+	o.totalBytes += len(msg)
 	return true
 }
 
-// wait waits for the workers. The context must have ended. No worker starts afterwards.
+// wait prevents new workers from starting and waits for the running ones. The outbox's context must already be
+// canceled.
 func (o *outbox) wait() {
 	o.mu.Lock()
 	o.closed = true
@@ -71,57 +72,57 @@ func (o *outbox) wait() {
 	o.wg.Wait()
 }
 
-// queued is the number of bytes that wait for a peer.
-func (o *outbox) queued(peer string) int {
+// queuedBytes returns the number of bytes queued for a peer.
+func (o *outbox) queuedBytes(peer string) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if l := o.peers[peer]; l != nil {
-		return l.bytes
+	if q := o.queues[peer]; q != nil {
+		return q.bytes
 	}
 	return 0
 }
 
-// next packs the oldest messages into a batch. They stay queued until done.
-func (o *outbox) next(peer string, l *lane) (batch []byte, n, size int) {
+// nextBatch encodes the oldest messages as a batch. They stay queued until dequeue is called.
+func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, n, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(l.queue) == 0 {
-		delete(o.peers, peer)
+	if len(q.messages) == 0 {
+		delete(o.queues, peer)
 		return nil, 0, 0
 	}
-	batch = append([]byte(nil), o.start...)
-	for n < len(l.queue) && n < maxBatch && (n == 0 || size+len(l.queue[n]) <= batchSize) {
-		batch = appendBatched(batch, l.queue[n])
-		size += len(l.queue[n])
+	batch = append([]byte(nil), o.batchHeader...)
+	for n < len(q.messages) && n < maxBatchMessages && (n == 0 || size+len(q.messages[n]) <= maxBatchBytes) {
+		batch = appendToBatch(batch, q.messages[n])
+		size += len(q.messages[n])
 		n++
 	}
 	return batch, n, size
 }
 
-func (o *outbox) done(l *lane, n, size int) {
+func (o *outbox) dequeue(q *sendQueue, n, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	clear(l.queue[:n])
-	l.queue = l.queue[n:]
-	l.bytes -= size
-	o.bytes -= size
+	clear(q.messages[:n])
+	q.messages = q.messages[n:]
+	q.bytes -= size
+	o.totalBytes -= size
 }
 
-func (o *outbox) work(peer string, l *lane) {
+func (o *outbox) drainQueue(peer string, q *sendQueue) {
 	defer o.wg.Done()
 	for {
-		batch, n, size := o.next(peer, l)
+		batch, n, size := o.nextBatch(peer, q)
 		if n == 0 {
 			return
 		}
-		if o.deliver(peer, batch) {
-			o.count.sentMessages.Add(uint64(n))
-			o.count.sentBatches.Add(1)
+		if o.sendWithRetry(peer, batch) {
+			o.counters.sentMessages.Add(uint64(n))
+			o.counters.sentBatches.Add(1)
 		} else {
-			o.count.unsent.Add(uint64(n))
+			o.counters.unsent.Add(uint64(n))
 		}
-		o.done(l, n, size)
-		if d := o.delay(peer); d > 0 && size < batchSize/2 {
+		o.dequeue(q, n, size)
+		if d := o.batchDelay(peer); d > 0 && size < maxBatchBytes/2 {
 			select {
 			case <-o.ctx.Done():
 			case <-time.After(d):
@@ -130,11 +131,11 @@ func (o *outbox) work(peer string, l *lane) {
 	}
 }
 
-// deliver sends a batch, and tries again while the peer is a member, for sendFor. So a peer that is just being restarted, or
-// whose places are taken by strangers, loses nothing. It may get a message twice.
-func (o *outbox) deliver(peer string, batch []byte) bool {
-	end := time.Now().Add(sendFor)
-	for wait := firstWait; o.ctx.Err() == nil && o.alive(peer); wait = min(2*wait, longestWait) {
+// sendWithRetry sends a batch and retries for up to sendTimeout while the peer is a member. A peer that is restarting,
+// or whose connection slots are occupied by unknown hosts, thus loses no messages. It may receive a message twice.
+func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
+	end := time.Now().Add(sendTimeout)
+	for wait := initialBackoff; o.ctx.Err() == nil && o.isAlive(peer); wait = min(2*wait, maxBackoff) {
 		if o.send(peer, batch) == nil {
 			return true
 		}

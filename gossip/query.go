@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Errors of Query.
+// These errors are returned by Cluster.Query.
 var (
 	ErrNotAlive    = errors.New("it is not connected")
 	ErrUnsupported = errors.New("it runs an older release")
@@ -19,13 +19,14 @@ const (
 	// MaxQuery is the size in bytes of the largest request and of the largest response.
 	MaxQuery = 64 << 10
 
-	maxHandlers    = 2                // concurrent calls of Options.Query
-	maxResponders  = 16               // goroutines that handle or reject a query
-	respondTimeout = 10 * time.Second // for the handler and the delivery of its response
-	queryRetry     = 200 * time.Millisecond
+	maxHandlers        = 2                // concurrent calls of Options.Query
+	maxResponders      = 16               // goroutines that handle or reject a query
+	respondTimeout     = 10 * time.Second // time limit for running the handler and delivering its response
+	queryRetryInterval = 200 * time.Millisecond
 )
 
-// The payload of kindQuery is a random ID and the request. That of kindResponse is the ID, one of these codes and the response.
+// The payload of kindQuery is a random ID followed by the request. The payload of kindResponse is the ID, one of these
+// status codes and the response.
 const (
 	responseOK   = 0
 	responseBusy = 1
@@ -33,14 +34,14 @@ const (
 
 type queryID [8]byte
 
-// queries holds the queries in progress, sent and received.
-type queries struct {
-	handlers, responders chan struct{} // semaphores
+// queryTracker holds the outgoing and incoming queries that are in progress.
+type queryTracker struct {
+	handlers, responders chan struct{} // semaphores of size maxHandlers and maxResponders
 
 	mu      sync.Mutex
-	waiting map[pendingQuery]chan []byte
+	pending map[pendingQuery]chan []byte
 	closed  bool
-	active  sync.WaitGroup // responders
+	active  sync.WaitGroup // counts running responder goroutines
 }
 
 type pendingQuery struct {
@@ -48,13 +49,13 @@ type pendingQuery struct {
 	id   queryID
 }
 
-func newQueries() *queries {
-	return &queries{handlers: make(chan struct{}, maxHandlers), responders: make(chan struct{}, maxResponders), waiting: map[pendingQuery]chan []byte{}}
+func newQueryTracker() *queryTracker {
+	return &queryTracker{handlers: make(chan struct{}, maxHandlers), responders: make(chan struct{}, maxResponders), pending: map[pendingQuery]chan []byte{}}
 }
 
-// Query sends a request by TCP to the Options.Query of a peer, and waits for the response until ctx ends.
+// Query sends a request over TCP to a peer's Options.Query handler and waits for the response until ctx is done.
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
-	if alive, supported := c.table.answersQueries(peer); !alive {
+	if alive, supported := c.members.supportsQueries(peer); !alive {
 		return nil, ErrNotAlive
 	} else if !supported {
 		return nil, ErrUnsupported
@@ -63,19 +64,19 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 		return nil, errTooLong
 	}
 	key, response := pendingQuery{peer: peer}, make(chan []byte, 1)
-	_, _ = rand.Read(key.id[:]) // never fails
+	_, _ = rand.Read(key.id[:]) // rand.Read never fails
 	q := c.queries
 	q.mu.Lock()
-	q.waiting[key] = response
+	q.pending[key] = response
 	q.mu.Unlock()
 	defer func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		delete(q.waiting, key)
+		delete(q.pending, key)
 	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go c.deliverUntil(ctx, peer, kindQuery, append(key.id[:], request...))
+	go c.sendUntilDone(ctx, peer, kindQuery, append(key.id[:], request...))
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -87,22 +88,23 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	}
 }
 
-// deliverUntil sends one message in a connection of its own, and retries until ctx ends.
-func (c *Cluster) deliverUntil(ctx context.Context, peer string, kind byte, payload []byte) {
+// sendUntilDone sends one message on a dedicated connection, and retries until it succeeds or ctx is done.
+func (c *Cluster) sendUntilDone(ctx context.Context, peer string, kind byte, payload []byte) {
 	msg := append(appendEnvelope(nil, kind, c.opt.Name), payload...)
 	for c.sendBatch(peer, msg) != nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(queryRetry):
+		case <-time.After(queryRetryInterval):
 		}
 	}
 }
 
-// onQuery starts to answer a query. If too many responses are in progress, it drops the query, and the peer times out.
+// onQuery starts a goroutine that responds to a query. If too many responses are in progress, it drops the query, and
+// the peer times out.
 func (c *Cluster) onQuery(peer string, payload []byte) {
 	if c.opt.Query == nil || len(payload) < len(queryID{}) || len(payload) > len(queryID{})+MaxQuery {
-		c.count.malformed.Add(1)
+		c.counters.malformed.Add(1)
 		return
 	}
 	q := c.queries
@@ -114,20 +116,20 @@ func (c *Cluster) onQuery(peer string, payload []byte) {
 	select {
 	case q.responders <- struct{}{}:
 	default:
-		c.count.busy.Add(1)
+		c.counters.overLimit.Add(1)
 		return
 	}
 	q.active.Go(func() {
 		defer func() { <-q.responders }()
-		defer c.crash.catch()
-		ctx, cancel := context.WithTimeout(c.out.ctx, respondTimeout)
+		defer c.panics.recoverPanic()
+		ctx, cancel := context.WithTimeout(c.outbox.ctx, respondTimeout)
 		defer cancel()
 		id := queryID(payload)
-		c.deliverUntil(ctx, peer, kindResponse, append(id[:], c.handleQuery(ctx, peer, payload[len(id):])...))
+		c.sendUntilDone(ctx, peer, kindResponse, append(id[:], c.handleQuery(ctx, peer, payload[len(id):])...))
 	})
 }
 
-// handleQuery returns the code and the response.
+// handleQuery runs the query handler and returns a status code followed by the response.
 func (c *Cluster) handleQuery(ctx context.Context, peer string, request []byte) []byte {
 	select {
 	case c.queries.handlers <- struct{}{}:
@@ -138,23 +140,23 @@ func (c *Cluster) handleQuery(ctx context.Context, peer string, request []byte) 
 	}
 }
 
-// onResponse passes a response to the call of Query that waits for it, if there still is one.
+// onResponse passes a response to the pending Query call, if there still is one.
 func (c *Cluster) onResponse(peer string, payload []byte) {
 	if len(payload) <= len(queryID{}) || len(payload) > len(queryID{})+1+MaxQuery {
-		c.count.malformed.Add(1)
+		c.counters.malformed.Add(1)
 		return
 	}
 	q := c.queries
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
-	case q.waiting[pendingQuery{peer, queryID(payload)}] <- payload[len(queryID{}):]:
+	case q.pending[pendingQuery{peer, queryID(payload)}] <- payload[len(queryID{}):]:
 	default:
 	}
 }
 
-// wait rejects further queries and waits for those in progress. The cluster's context must have ended.
-func (q *queries) wait() {
+// wait rejects further queries and waits for those in progress. The cluster's context must already be canceled.
+func (q *queryTracker) wait() {
 	q.mu.Lock()
 	q.closed = true
 	q.mu.Unlock()

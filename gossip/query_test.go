@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-func TestQuery(t *testing.T) {
+func TestQueryReturnsResponseOrError(t *testing.T) {
 	started, release := make(chan struct{}), make(chan struct{})
-	slowProbes := func(o *Options) { o.tune.probe = 0 } // the default: a busy machine must not make a member fail
-	server := open(t, "server", testKey(1), func(o *Options) {
+	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 } // use the default, so that a busy machine does not make a member fail
+	server := startNode(t, "server", testKey(1), func(o *Options) {
 		slowProbes(o)
 		o.Query = func(_ context.Context, peer string, request []byte) []byte {
 			if string(request) == "wait" {
@@ -19,8 +19,8 @@ func TestQuery(t *testing.T) {
 			return []byte(peer + " asked " + string(request))
 		}
 	})
-	client := open(t, "client", testKey(1), func(o *Options) { slowProbes(o); o.Peers = []string{server.Addr().String()} })
-	meet(t, server, client)
+	client := startNode(t, "client", testKey(1), func(o *Options) { slowProbes(o); o.Peers = []string{server.Addr().String()} })
+	waitForMembership(t, server, client)
 	ctx := t.Context()
 	if got, err := client.Query(ctx, "server", []byte("this")); err != nil || string(got) != "client asked this" {
 		t.Errorf("got %q, %v", got, err)
@@ -53,11 +53,11 @@ func TestQuery(t *testing.T) {
 	close(release)
 }
 
-func TestMetaFeatures(t *testing.T) {
-	for _, told := range [][]uint32{nil, {}, {7, 8}} {
-		m, err := parseMeta(meta{wire: Wire{1, 3}, told: told, features: featureQuery}.append(nil))
-		if err != nil || m.features != featureQuery || len(m.told) != len(told) || (m.told == nil) != (told == nil) {
-			t.Errorf("told %v: %+v, %v", told, m, err)
+func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
+	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
+		m, err := parseMeta(nodeMeta{wire: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}.appendTo(nil))
+		if err != nil || m.features != featureQuery || len(m.sentAlerts) != len(alerts) || (m.sentAlerts == nil) != (alerts == nil) {
+			t.Errorf("alerts %v: %+v, %v", alerts, m, err)
 		}
 	}
 }

@@ -18,85 +18,85 @@ import (
 )
 
 const (
-	// A caller must send the header of its frame within headerTimeout, and the rest within frameTimeout.
+	// The initiator of a stream must send its frame header within headerTimeout, and the rest within frameTimeout.
 	headerTimeout = 3 * time.Second
 	frameTimeout  = 15 * time.Second
 	dialTimeout   = 10 * time.Second
 
-	// How many streams may be open from addresses of members, and from all other addresses.
-	maxKnown   = 64
-	maxUnknown = 32
+	// These are the limits on open streams from member addresses and from all other addresses.
+	maxMemberStreams  = 64
+	maxUnknownStreams = 32
 
-	socketBuffer = 4 << 20
+	socketBufferSize = 4 << 20
 )
 
-// Counters are totals of what was received, dropped and sent.
+// Counters holds the totals of received, dropped and sent traffic.
 type Counters struct {
-	Packets      uint64 `json:"packets"`       // received, opened and sane
-	Streams      uint64 `json:"streams"`       // likewise
-	Refused      uint64 `json:"refused"`       // packets and streams that no key of ours opens, of another label, or cut short
-	Malformed    uint64 `json:"malformed"`     // opened by a key of ours, but nothing a member sends
-	Busy         uint64 `json:"busy"`          // streams closed because too many were open: see package door for which
-	Stranger     uint64 `json:"stranger"`      // messages of nodes that are no members, or share no wire version with us
-	InboxFull    uint64 `json:"inbox_full"`    // messages dropped because the handler is slower than they come
-	SentPackets  uint64 `json:"sent_packets"`  //
-	SentMessages uint64 `json:"sent_messages"` // by stream
-	SentBatches  uint64 `json:"sent_batches"`  // streams they went in
-	QueueFull    uint64 `json:"queue_full"`    // stream messages not taken because the peer's queue was full
-	Unsent       uint64 `json:"unsent"`        // stream messages dropped after they were queued: the peer left, or took none
-	SendErrors   uint64 `json:"send_errors"`   // packets the kernel did not take
-	LogDropped   uint64 `json:"log_dropped"`   // lines of memberlist's log, for their number
-	Crashed      uint64 `json:"crashed"`       // messages dropped because of a fault of ours that they brought out
+	Packets      uint64 `json:"packets"`       // packets received, decrypted and validated
+	Streams      uint64 `json:"streams"`       // streams received, decrypted and validated
+	Refused      uint64 `json:"refused"`       // packets and streams that were truncated or had a wrong key or label
+	Malformed    uint64 `json:"malformed"`     // messages that were decrypted but failed validation
+	Busy         uint64 `json:"busy"`          // streams closed because too many were open; see package door
+	Stranger     uint64 `json:"stranger"`      // messages from non-members or from nodes with no common protocol version
+	InboxFull    uint64 `json:"inbox_full"`    // messages dropped because the handler could not keep up
+	SentPackets  uint64 `json:"sent_packets"`  // messages sent over UDP
+	SentMessages uint64 `json:"sent_messages"` // messages sent over TCP
+	SentBatches  uint64 `json:"sent_batches"`  // TCP connections that carried SentMessages
+	QueueFull    uint64 `json:"queue_full"`    // stream messages rejected because the peer's queue was full
+	Unsent       uint64 `json:"unsent"`        // queued stream messages dropped because the peer left or accepted nothing
+	SendErrors   uint64 `json:"send_errors"`   // packets that the kernel failed to send
+	LogDropped   uint64 `json:"log_dropped"`   // memberlist log lines suppressed by the rate limit
+	Crashed      uint64 `json:"crashed"`       // messages dropped because handling them caused a panic
 }
 
 type counters struct {
-	packets, streams, refused, malformed, busy, stranger, inboxFull, sentPackets, sentMessages, sentBatches, queueFull,
-	unsent, sendErrors, logDropped, crashed atomic.Uint64
+	packets, streams, rejected, malformed, overLimit, unknownSender, inboxFull, sentPackets, sentMessages, sentBatches, queueFull,
+	unsent, sendErrors, logDropped, panics atomic.Uint64
 }
 
-func (c *counters) read() Counters {
-	return Counters{c.packets.Load(), c.streams.Load(), c.refused.Load(), c.malformed.Load(), c.busy.Load(), c.stranger.Load(),
+func (c *counters) snapshot() Counters {
+	return Counters{c.packets.Load(), c.streams.Load(), c.rejected.Load(), c.malformed.Load(), c.overLimit.Load(), c.unknownSender.Load(),
 		c.inboxFull.Load(), c.sentPackets.Load(), c.sentMessages.Load(), c.sentBatches.Load(), c.queueFull.Load(),
-		c.unsent.Load(), c.sendErrors.Load(), c.logDropped.Load(), c.crashed.Load()}
+		c.unsent.Load(), c.sendErrors.Load(), c.logDropped.Load(), c.panics.Load()}
 }
 
-// transport connects memberlist with the network, and guards it. It drops what is not encrypted with one of our keys, and what
-// no member would send, without an answer.
+// transport implements memberlist's network transport and validates its input. It silently drops anything that is not
+// encrypted with a cluster key or that no member would send.
 type transport struct {
-	seal  *seal
-	count *counters
-	crash *crashes
-	known func(netip.Addr) bool // reports whether a member or a configured peer has the address
-	prove func(netip.Addr)      // is told each address that sent a stream encrypted with one of our keys
-	user  func(msg []byte)      // gets user messages from packets; msg is valid only during the call
-	acked func(seq uint32)      // gets the sequence numbers of acknowledged probes
-	tap   func(packet []byte)   // shows tests what comes in; nil otherwise
+	codec           *frameCodec
+	counters        *counters
+	panics          *panicHandler
+	isKnownAddr     func(netip.Addr) bool     // reports whether a member or a configured peer has the address
+	onAuthenticated func(netip.Addr)          // called with each address that sent a stream encrypted with a cluster key
+	onUserMessage   func(msg []byte)          // called with each user message from UDP; msg is valid only during the call
+	onProbeAck      func(seq uint32)          // called with the sequence number of each acknowledged probe
+	onPacket        func(handlePacket []byte) // test hook that sees each incoming packet; nil in production
 
-	tcp       *net.TCPListener
-	udp       *net.UDPConn
-	source    *net.TCPAddr // source address of outgoing streams; nil: the kernel chooses
-	advertise netip.AddrPort
+	tcp        *net.TCPListener
+	udp        *net.UDPConn
+	sourceAddr *net.TCPAddr // source address of outgoing streams, or nil to let the kernel choose
+	advertise  netip.AddrPort
 
 	packets chan *memberlist.Packet
 	streams chan net.Conn
 
-	ctx  context.Context // ends with Shutdown
-	stop context.CancelFunc
-	wg   sync.WaitGroup
+	ctx    context.Context // canceled by Shutdown
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
-	members, strangers *door.Places
+	memberSlots, unknownSlots *door.Places
 
 	mu    sync.Mutex
-	conns map[*conn]struct{} // open streams, dialed and accepted
+	conns map[*streamConn]struct{} // open streams, dialed and accepted
 }
 
 var _ memberlist.NodeAwareTransport = (*transport)(nil)
 
-// listen opens TCP and UDP on the same port. Port 0 takes one that is free for both.
+// listen opens TCP and UDP sockets on the same port. For port 0 it picks a port that is free for both.
 func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UDPConn, err error) {
 	network := [2]string{"tcp4", "udp4"}
 	if bind.Addr().Is6() {
-		network = [2]string{"tcp", "udp"} // [::] takes IPv4 too
+		network = [2]string{"tcp", "udp"} // [::] also accepts IPv4
 	}
 	for range 10 {
 		if tcp, err = o.ListenTCP(network[0], net.TCPAddrFromAddrPort(bind)); err != nil {
@@ -104,9 +104,9 @@ func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UD
 		}
 		at := netip.AddrPortFrom(bind.Addr(), tcp.Addr().(*net.TCPAddr).AddrPort().Port())
 		if udp, err = o.ListenUDP(network[1], net.UDPAddrFromAddrPort(at)); err == nil {
-			// The kernel may give less. Then more packets are lost in a burst, which the replication repairs.
-			_ = udp.SetReadBuffer(socketBuffer)
-			_ = udp.SetWriteBuffer(socketBuffer)
+			// The kernel may grant smaller buffers. More packets are then lost in a burst, which replication repairs.
+			_ = udp.SetReadBuffer(socketBufferSize)
+			_ = udp.SetWriteBuffer(socketBufferSize)
 			return tcp, udp, nil
 		}
 		tcp.Close()
@@ -117,56 +117,56 @@ func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UD
 	return nil, nil, err
 }
 
-// start starts the readers. All fields of the first two groups must be set before.
+// start launches the UDP and TCP read loops. The codec, callbacks and sockets of the transport must already be set.
 func (t *transport) start() {
 	t.packets = make(chan *memberlist.Packet, 64)
 	t.streams = make(chan net.Conn)
-	t.conns = map[*conn]struct{}{}
-	t.members, t.strangers = door.New(maxKnown), door.New(maxUnknown)
-	t.ctx, t.stop = context.WithCancel(context.Background())
+	t.conns = map[*streamConn]struct{}{}
+	t.memberSlots, t.unknownSlots = door.New(maxMemberStreams), door.New(maxUnknownStreams)
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.wg.Add(2)
 	go t.readPackets()
-	go t.accept()
+	go t.acceptLoop()
 }
 
 func (t *transport) readPackets() {
 	defer t.wg.Done()
 	buf := make([]byte, 64<<10)
-	space := make([]byte, 0, maxPacket)
+	scratch := make([]byte, 0, maxUDPPayload)
 	for {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			if t.ctx.Err() != nil {
 				return
 			}
-			// An unconnected socket gets no ICMP errors. Whatever this error is, the loop must not spin.
-			if !t.pause(100 * time.Millisecond) {
+			// An unconnected socket receives no ICMP errors. Whatever the cause, pause so that the loop does not spin.
+			if !t.sleep(100 * time.Millisecond) {
 				return
 			}
 			continue
 		}
-		t.packet(buf[:n], space, from)
+		t.handlePacket(buf[:n], scratch, from)
 	}
 }
 
-func (t *transport) packet(b, space []byte, from netip.AddrPort) {
-	defer t.crash.catch()
+func (t *transport) handlePacket(b, scratch []byte, from netip.AddrPort) {
+	defer t.panics.recoverPanic()
 	at := time.Now()
-	if t.tap != nil {
-		t.tap(b)
+	if t.onPacket != nil {
+		t.onPacket(b)
 	}
-	msg, err := t.seal.openPacket(space, b)
+	msg, err := t.codec.openPacket(scratch, b)
 	if err != nil {
-		t.refuse(err)
+		t.countRejected(err)
 		return
 	}
-	t.count.packets.Add(1)
+	t.counters.packets.Add(1)
 	if msg[0] == typeUser {
-		t.user(msg[1:]) // memberlist's own queue would reorder user messages and drop some
+		t.onUserMessage(msg[1:]) // memberlist's own queue would reorder user messages and drop some
 		return
 	}
-	if seq, ok := ackSeq(msg); ok && seq >= firstProbeSeq {
-		t.acked(seq) // memberlist ignores the acknowledgement, but needs the broadcasts that may come with it
+	if seq, ok := parseAckSeq(msg); ok && seq >= firstProbeSeq {
+		t.onProbeAck(seq) // memberlist ignores the acknowledgement, but needs the broadcasts that may come with it
 	}
 	p := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(from), Timestamp: at}
 	select {
@@ -175,17 +175,17 @@ func (t *transport) packet(b, space []byte, from netip.AddrPort) {
 	}
 }
 
-func (t *transport) refuse(err error) {
+func (t *transport) countRejected(err error) {
 	switch {
-	case errors.Is(err, net.ErrClosed): // admit closed it to make room, and counted it
-	case errors.Is(err, errShape):
-		t.count.malformed.Add(1)
+	case errors.Is(err, net.ErrClosed): // admit evicted the stream and has already counted it
+	case errors.Is(err, errMalformed):
+		t.counters.malformed.Add(1)
 	default:
-		t.count.refused.Add(1)
+		t.counters.rejected.Add(1)
 	}
 }
 
-func (t *transport) pause(d time.Duration) bool {
+func (t *transport) sleep(d time.Duration) bool {
 	select {
 	case <-t.ctx.Done():
 		return false
@@ -194,50 +194,50 @@ func (t *transport) pause(d time.Duration) bool {
 	}
 }
 
-func (t *transport) accept() {
+func (t *transport) acceptLoop() {
 	defer t.wg.Done()
 	for {
 		c, err := t.tcp.AcceptTCP()
 		if err != nil {
-			if t.ctx.Err() != nil || !t.pause(100*time.Millisecond) {
+			if t.ctx.Err() != nil || !t.sleep(100*time.Millisecond) {
 				return
 			}
 			continue
 		}
-		g := &conn{Conn: c, t: t}
-		if !t.admit(g) {
-			g.reset()
-			g.Close()
+		stream := &streamConn{Conn: c, transport: t}
+		if !t.admit(stream) {
+			stream.reset()
+			stream.Close()
 			continue
 		}
 		t.wg.Add(1)
 		go func() {
 			defer t.wg.Done()
-			t.receive(g)
+			t.receive(stream)
 		}()
 	}
 }
 
-// admit gives an accepted stream one of a limited number of places. Addresses of members have places of their own. If these are
-// taken, for example by strangers behind the same NAT, a member gets a place among the strangers. It keeps that place if
-// its first frame arrives before newcomers need the place.
-func (t *transport) admit(g *conn) bool {
-	defer t.crash.catch()
-	addr := door.Addr(g.Conn.RemoteAddr())
-	end := func() {
-		t.count.busy.Add(1)
-		g.reset() // its reader gets an error and calls g.Close
+// admit acquires a slot for an accepted stream. Member addresses have a separate pool of slots. If that pool is
+// exhausted, for example by unknown hosts behind the same NAT, a member uses the pool for unknown addresses. It keeps
+// that slot if its first frame arrives before newer connections evict it.
+func (t *transport) admit(stream *streamConn) bool {
+	defer t.panics.recoverPanic()
+	addr := door.Addr(stream.Conn.RemoteAddr())
+	onEvict := func() {
+		t.counters.overLimit.Add(1)
+		stream.reset() // the stream's reader gets an error and calls Close
 	}
-	if t.known(addr) {
-		if g.place = t.members.Enter(door.At(addr), end); g.place != nil {
-			g.place.Asked() // later streams of members do not push out earlier ones
+	if t.isKnownAddr(addr) {
+		if stream.slot = t.memberSlots.Enter(door.At(addr), onEvict); stream.slot != nil {
+			stream.slot.Asked() // later streams from members must not evict earlier ones
 		}
 	}
-	if g.place == nil {
-		g.place = t.strangers.Enter(door.At(addr), end)
+	if stream.slot == nil {
+		stream.slot = t.unknownSlots.Enter(door.At(addr), onEvict)
 	}
-	if g.place == nil {
-		t.count.busy.Add(1)
+	if stream.slot == nil {
+		t.counters.overLimit.Add(1)
 		return false
 	}
 	t.mu.Lock()
@@ -245,73 +245,73 @@ func (t *transport) admit(g *conn) bool {
 	if t.ctx.Err() != nil {
 		return false
 	}
-	t.conns[g] = struct{}{}
+	t.conns[stream] = struct{}{}
 	return true
 }
 
-// receive reads and checks the frame that a caller sends, and then hands the stream to memberlist.
-func (t *transport) receive(g *conn) {
+// receive reads and validates the first frame of an accepted stream, and then passes the stream to memberlist.
+func (t *transport) receive(stream *streamConn) {
 	passed := false
 	defer func() {
 		if !passed {
-			g.reset()
-			g.Close()
+			stream.reset()
+			stream.Close()
 		}
 	}()
-	defer t.crash.catch()
-	_ = g.Conn.SetReadDeadline(time.Now().Add(headerTimeout))
-	if err := t.readCall(g); err != nil {
-		t.refuse(err)
+	defer t.panics.recoverPanic()
+	_ = stream.Conn.SetReadDeadline(time.Now().Add(headerTimeout))
+	if err := t.readRequest(stream); err != nil {
+		t.countRejected(err)
 		return
 	}
-	if g.place != nil {
-		g.place.Asked() // the caller has our key: strangers cannot push it out any more
+	if stream.slot != nil {
+		stream.slot.Asked() // the peer is authenticated, so unknown hosts can no longer evict it
 	}
-	t.count.streams.Add(1)
-	t.proved(g)
-	_ = g.Conn.SetWriteDeadline(time.Now().Add(frameTimeout))
+	t.counters.streams.Add(1)
+	t.reportAuthenticated(stream)
+	_ = stream.Conn.SetWriteDeadline(time.Now().Add(frameTimeout))
 	select {
-	case t.streams <- g:
+	case t.streams <- stream:
 		passed = true
 	case <-t.ctx.Done():
 	}
 }
 
-// readCall reads a caller's frame and keeps it for memberlist.
-func (t *transport) readCall(g *conn) error {
-	if t.seal.plain {
-		// An unencrypted frame does not say how long it is. So only its beginning is checked and its length limited. This
-		// happens on loopback only.
-		head, err := t.seal.readPlain(g.Conn)
+// readRequest reads the initiator's frame and buffers it for memberlist.
+func (t *transport) readRequest(stream *streamConn) error {
+	if t.codec.unencrypted {
+		// An unencrypted frame has no length field, so only its header is validated and its size is capped. Unencrypted
+		// traffic is allowed on loopback only.
+		head, err := t.codec.readPlainHeader(stream.Conn)
 		if err == nil {
-			g.rest = io.MultiReader(&frameReader{head}, io.LimitReader(g.Conn, maxFrame))
+			stream.reader = io.MultiReader(&frameReader{head}, io.LimitReader(stream.Conn, maxFrame))
 		}
 		return err
 	}
-	frame, err := t.seal.readFrame(g.Conn, true, func() { _ = g.Conn.SetReadDeadline(time.Now().Add(frameTimeout)) })
+	frame, err := t.codec.readFrame(stream.Conn, true, func() { _ = stream.Conn.SetReadDeadline(time.Now().Add(frameTimeout)) })
 	if err == nil {
-		g.take(frame)
+		stream.setFrame(frame)
 	}
 	return err
 }
 
-// proved reports the address of a stream that one of our keys decrypted.
-func (t *transport) proved(g *conn) {
-	if ap, err := netip.ParseAddrPort(g.Conn.RemoteAddr().String()); err == nil {
-		t.prove(ap.Addr())
+// reportAuthenticated passes the remote address of a successfully decrypted stream to onAuthenticated.
+func (t *transport) reportAuthenticated(stream *streamConn) {
+	if ap, err := netip.ParseAddrPort(stream.Conn.RemoteAddr().String()); err == nil {
+		t.onAuthenticated(ap.Addr())
 	}
 }
 
-// conn is a stream from which memberlist reads one frame, which was checked before, and then the end.
-type conn struct {
+// streamConn is a TCP stream from which memberlist reads one validated frame, followed by EOF.
+type streamConn struct {
 	net.Conn
-	t     *transport
-	rest  io.Reader
-	place *door.Place // nil: dialed
-	open  bool        // dialed, and the answer was not read yet
+	transport        *transport
+	reader           io.Reader
+	slot             *door.Place // nil for an outgoing stream
+	awaitingResponse bool        // true for an outgoing stream whose response has not been read yet
 }
 
-func (g *conn) take(frame []byte) { g.rest = &frameReader{frame} }
+func (s *streamConn) setFrame(frame []byte) { s.reader = &frameReader{frame} }
 
 type frameReader struct{ b []byte }
 
@@ -326,47 +326,48 @@ func (r *frameReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Read is called by one goroutine only, after Dial or from StreamCh.
-func (g *conn) Read(p []byte) (n int, err error) {
-	err = errCrashed // returned if read panics
-	defer g.t.crash.catch()
-	return g.read(p)
+// Read is called by a single goroutine, which obtained the stream by dialing or from StreamCh.
+func (s *streamConn) Read(p []byte) (n int, err error) {
+	err = errPanicked // returned if read panics
+	defer s.transport.panics.recoverPanic()
+	return s.read(p)
 }
 
-func (g *conn) read(p []byte) (int, error) {
-	if g.open {
-		g.open = false
-		frame, err := g.t.seal.readFrame(g.Conn, false, nil)
+func (s *streamConn) read(p []byte) (int, error) {
+	if s.awaitingResponse {
+		s.awaitingResponse = false
+		frame, err := s.transport.codec.readFrame(s.Conn, false, nil)
 		if err != nil {
-			g.rest = &frameReader{}
+			s.reader = &frameReader{}
 			if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-				return 0, errHungUp // the other side's guard closes a stream that it cannot decrypt
+				return 0, errHungUp // the remote transport closes a stream that it cannot decrypt
 			}
-			g.t.refuse(err)
+			s.transport.countRejected(err)
 			return 0, err
 		}
-		g.t.proved(g)
-		g.take(frame)
+		s.transport.reportAuthenticated(s)
+		s.setFrame(frame)
 	}
-	return g.rest.Read(p)
+	return s.reader.Read(p)
 }
 
-// reset closes the connection so that the caller notices that its message was not taken: see deliver.
-func (g *conn) reset() {
-	if c, ok := g.Conn.(*net.TCPConn); ok {
+// reset aborts the connection, so that the sender notices that its message was not accepted. See
+// transport.sendReliable.
+func (s *streamConn) reset() {
+	if c, ok := s.Conn.(*net.TCPConn); ok {
 		_ = c.SetLinger(0) // the kernel sends RST instead of FIN
 	}
-	g.Conn.Close()
+	s.Conn.Close()
 }
 
-func (g *conn) Close() error {
-	if g.place != nil {
-		g.place.Leave()
+func (s *streamConn) Close() error {
+	if s.slot != nil {
+		s.slot.Leave()
 	}
-	g.t.mu.Lock()
-	delete(g.t.conns, g)
-	g.t.mu.Unlock()
-	return g.Conn.Close()
+	s.transport.mu.Lock()
+	delete(s.transport.conns, s)
+	s.transport.mu.Unlock()
+	return s.Conn.Close()
 }
 
 func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
@@ -374,13 +375,13 @@ func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 }
 
 func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (at time.Time, err error) {
-	err = errCrashed // returned if writeTo panics: a member may have sent us a bad address
-	defer t.crash.catch()
+	err = errPanicked // returned if writeTo panics, since a member may have advertised a bad address
+	defer t.panics.recoverPanic()
 	return t.writeTo(b, a)
 }
 
 func (t *transport) writeTo(b []byte, a memberlist.Address) (time.Time, error) {
-	to, err := netip.ParseAddrPort(a.Addr) // names are refused: this must not wait for DNS
+	to, err := netip.ParseAddrPort(a.Addr) // host names are rejected so that this never blocks on DNS
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -403,18 +404,18 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return nil, fmt.Errorf("dial %s: %w", a.Addr, context.DeadlineExceeded)
 	}
 	d := net.Dialer{Timeout: timeout, KeepAlive: -1}
-	if t.source != nil {
-		d.LocalAddr = t.source
+	if t.sourceAddr != nil {
+		d.LocalAddr = t.sourceAddr
 	}
 	c, err := d.DialContext(t.ctx, "tcp", a.Addr)
 	if err != nil {
 		return nil, err
 	}
-	// memberlist sets no deadline itself.
+	// memberlist does not set a deadline itself.
 	_ = c.SetDeadline(time.Now().Add(frameTimeout))
-	g := &conn{Conn: c, t: t, open: !t.seal.plain}
-	if t.seal.plain {
-		g.rest = io.LimitReader(c, maxFrame)
+	stream := &streamConn{Conn: c, transport: t, awaitingResponse: !t.codec.unencrypted}
+	if t.codec.unencrypted {
+		stream.reader = io.LimitReader(c, maxFrame)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -422,17 +423,17 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		c.Close()
 		return nil, net.ErrClosed
 	}
-	t.conns[g] = struct{}{}
-	return g, nil
+	t.conns[stream] = struct{}{}
+	return stream, nil
 }
 
-// deliver sends a user message by stream, and returns nil when the peer has it. memberlist's SendReliable returns as soon as the
-// kernel has the message. But the peer's guard may close the stream before it reads it, if too many are open.
+// sendReliable sends a user message over TCP and returns nil once the peer has read it. memberlist's SendReliable
+// returns as soon as the kernel has the data, but the peer may close the stream unread if it has too many open.
 //
-// A peer that has read the whole message closes the stream. If it did not take the message, it resets the stream. In release 0.1.0
-// the kernel does that, because a stream with unread data is reset when it is closed (RFC 1122, 4.2.2.13).
-func (t *transport) deliver(to netip.AddrPort, msg []byte) error {
-	frame, err := t.seal.callFrame(msg)
+// A peer that has read the whole message closes the stream normally; otherwise it resets the stream. Release 0.1.0
+// relies on the kernel for this, which resets a stream that is closed with unread data (RFC 1122, 4.2.2.13).
+func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
+	frame, err := t.codec.encodeUserFrame(msg)
 	if err != nil {
 		return err
 	}
@@ -444,11 +445,11 @@ func (t *transport) deliver(to netip.AddrPort, msg []byte) error {
 	if _, err := c.Write(frame); err != nil {
 		return err
 	}
-	switch _, err = c.(*conn).Conn.Read(make([]byte, 1)); {
+	switch _, err = c.(*streamConn).Conn.Read(make([]byte, 1)); {
 	case errors.Is(err, io.EOF):
 		return nil
 	case err == nil:
-		return errShape // nobody answers a user message
+		return errMalformed // members never respond to a user message
 	}
 	return err
 }
@@ -463,15 +464,15 @@ func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
 // Shutdown closes the sockets and all streams, and waits for the readers.
 func (t *transport) Shutdown() error {
 	t.mu.Lock()
-	t.stop()
-	var open []*conn
-	for g := range t.conns {
-		open = append(open, g)
+	t.cancel()
+	var open []*streamConn
+	for stream := range t.conns {
+		open = append(open, stream)
 	}
 	t.mu.Unlock()
 	err := errors.Join(t.tcp.Close(), t.udp.Close())
-	for _, g := range open {
-		g.Conn.Close() // its user gets an error and calls g.Close
+	for _, stream := range open {
+		stream.Conn.Close() // the goroutine using the stream gets an error and calls Close
 	}
 	t.wg.Wait()
 	if errors.Is(err, net.ErrClosed) {

@@ -11,31 +11,32 @@ import (
 )
 
 const (
-	// timeToSpeak is what each connection gets before it may lose its place, however fast others come: they wait in the
-	// kernel's queue for so long.
-	timeToSpeak = 50 * time.Millisecond
-	// timeToRead is how long an HTTP client may leave what we say unread before it counts as silent.
-	timeToRead = time.Second
+	// evictionGracePeriod is the minimum time before a new connection can be evicted, however fast others arrive.
+	// Further connections wait in the kernel's accept queue meanwhile.
+	evictionGracePeriod = 50 * time.Millisecond
+	// stalledWriteTimeout is how long an HTTP client may leave a response unread before it counts as idle.
+	stalledWriteTimeout = time.Second
 )
 
-// Listener accepts connections while they have places. What it returns from Accept is a *Conn.
+// Listener is a net.Listener that holds a Limiter slot for each accepted connection. Accept returns a *Conn.
 type Listener struct {
 	net.Listener
-	places *Places
-	who    func(net.Conn) (Caller, bool)
-	short  atomic.Bool // somebody has just lost his place, or got none
+	limiter   *Places
+	identify  func(net.Conn) (Caller, bool)
+	saturated atomic.Bool // set when a connection was just evicted or denied a slot
 }
 
-// Listen puts places in front of a listener. who says with whom a connection is counted, and whether it may come in at
-// all: if not, it is closed at once and takes no place. nil counts by address and lets all in.
-func Listen(l net.Listener, p *Places, who func(net.Conn) (Caller, bool)) *Listener {
-	if who == nil {
-		who = func(c net.Conn) (Caller, bool) { return At(Addr(c.RemoteAddr())), true }
+// Listen wraps l so that each connection needs a slot of p. identify returns the client that a connection is counted
+// against, and whether the connection is allowed. A disallowed connection is closed at once and uses no slot. If
+// identify is nil, all connections are allowed and are counted by IP address.
+func Listen(l net.Listener, p *Places, identify func(net.Conn) (Caller, bool)) *Listener {
+	if identify == nil {
+		identify = func(c net.Conn) (Caller, bool) { return At(Addr(c.RemoteAddr())), true }
 	}
-	return &Listener{Listener: l, places: p, who: who}
+	return &Listener{Listener: l, limiter: p, identify: identify}
 }
 
-// Addr is the address in what a TCP connection calls its end; of others it is not valid.
+// Addr returns the IP address of a TCP endpoint, or the zero Addr for any other type of endpoint.
 func Addr(a net.Addr) netip.Addr {
 	if t, ok := a.(*net.TCPAddr); ok {
 		return t.AddrPort().Addr().Unmap().WithZone("")
@@ -43,70 +44,72 @@ func Addr(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Accept waits for a connection that gets a place.
+// Accept waits for and returns the next connection that obtains a slot.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
-		if l.short.Swap(false) {
-			time.Sleep(timeToSpeak / time.Duration(l.places.max)) // the longest silent one goes first: all others stay that much longer
+		if l.saturated.Swap(false) {
+			// The longest idle connection is evicted first, so each pause extends the life of all the others.
+			time.Sleep(evictionGracePeriod / time.Duration(l.limiter.maxSlots))
 		}
 		c, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		from, ok := l.who(c)
+		from, ok := l.identify(c)
 		if !ok {
 			c.Close()
 			continue
 		}
-		end := func() {
-			l.short.Store(true)
+		evict := func() {
+			l.saturated.Store(true)
 			c.Close()
 		}
-		if place := l.places.Enter(from, end); place != nil {
-			return &Conn{Conn: c, place: place}, nil
+		if slot := l.limiter.Enter(from, evict); slot != nil {
+			return &Conn{Conn: c, slot: slot}, nil
 		}
-		end()
+		evict()
 	}
 }
 
-// Conn is a connection with a place.
+// Conn is a connection that holds a Limiter slot.
 type Conn struct {
 	net.Conn
-	place  *Place
-	parts  bool                      // an answer takes several writes, and Serve notes when it is whole
-	writes atomic.Pointer[time.Time] // since when the peer is to take what we say; nil: it has taken all
+	slot         *Place
+	multiWrite   bool                      // true if a response spans several writes and Serve marks its end
+	writeStarted atomic.Pointer[time.Time] // start of the Write in progress, or nil if there is none
 }
 
-// Unread returns for how long the peer has taken nothing of what we say.
+// WriteBlockedFor returns how long the current Write has been waiting for the peer to read, or 0 if no Write is in
+// progress.
 func (c *Conn) Unread() time.Duration {
-	if since := c.writes.Load(); since != nil {
+	if since := c.writeStarted.Load(); since != nil {
 		return time.Since(*since)
 	}
 	return 0
 }
 
-// Write counts as the answer before it blocks: who does not read what we say is silent too.
+// Write marks the response as sent before it blocks, so that a client that does not read also counts as idle.
 func (c *Conn) Write(b []byte) (int, error) {
-	if c.parts {
-		unread := time.AfterFunc(timeToRead, c.place.Answered)
+	if c.multiWrite {
+		unread := time.AfterFunc(stalledWriteTimeout, c.slot.Answered)
 		defer unread.Stop()
 	} else {
-		c.place.Answered()
+		c.slot.Answered()
 	}
 	now := time.Now()
-	c.writes.Store(&now)
-	defer c.writes.Store(nil)
+	c.writeStarted.Store(&now)
+	defer c.writeStarted.Store(nil)
 	return c.Conn.Write(b)
 }
 
-// Close gives the place back.
+// Close releases the slot and closes the connection.
 func (c *Conn) Close() error {
-	c.place.Leave()
+	c.slot.Leave()
 	return c.Conn.Close()
 }
 
-// CloseWrite lets net/http end its side first, so that what it said last is not lost with a request it did not read to
-// the end (closeWriteAndWait in its server.go).
+// CloseWrite half-closes the connection. net/http uses it so that its last response is not lost when it has not read
+// the whole request (see closeWriteAndWait in net/http/server.go).
 func (c *Conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -114,10 +117,10 @@ func (c *Conn) CloseWrite() error {
 	return nil
 }
 
-type placeKey struct{}
+type slotKey struct{}
 
-// Serve serves l like srv.Serve, and lets the places know who waits for an answer. srv's Handler, ConnContext and
-// ConnState are called as ever.
+// Serve is like srv.Serve(l), but also records in the limiter which connections await a response. The Handler,
+// ConnContext and ConnState of srv are still called.
 func Serve(srv *http.Server, l *Listener) error {
 	handler, connContext, connState := srv.Handler, srv.ConnContext, srv.ConnState
 	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
@@ -125,21 +128,21 @@ func Serve(srv *http.Server, l *Listener) error {
 			ctx = connContext(ctx, c)
 		}
 		d := c.(*Conn)
-		d.parts = true
-		return context.WithValue(ctx, placeKey{}, d.place)
+		d.multiWrite = true
+		return context.WithValue(ctx, slotKey{}, d.slot)
 	}
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		place := r.Context().Value(placeKey{}).(*Place)
+		slot := r.Context().Value(slotKey{}).(*Place)
 		if r.ContentLength == 0 {
-			place.Asked()
+			slot.Asked()
 		} else {
-			r.Body = &body{r.Body, place}
+			r.Body = &requestBody{r.Body, slot}
 		}
 		handler.ServeHTTP(w, r)
 	})
 	srv.ConnState = func(c net.Conn, s http.ConnState) {
-		if s == http.StateIdle { // all of the answer was written
-			c.(*Conn).place.Answered()
+		if s == http.StateIdle { // the whole response has been written
+			c.(*Conn).slot.Answered()
 		}
 		if connState != nil {
 			connState(c, s)
@@ -148,16 +151,16 @@ func Serve(srv *http.Server, l *Listener) error {
 	return srv.Serve(l)
 }
 
-// body is that of a request, which is whole when the body has come to its end.
-type body struct {
+// requestBody wraps an HTTP request body and marks the request as complete at EOF.
+type requestBody struct {
 	io.ReadCloser
-	place *Place
+	slot *Place
 }
 
-func (b *body) Read(to []byte) (int, error) {
+func (b *requestBody) Read(to []byte) (int, error) {
 	n, err := b.ReadCloser.Read(to)
 	if err == io.EOF {
-		b.place.Asked()
+		b.slot.Asked()
 	}
 	return n, err
 }

@@ -9,30 +9,31 @@ import (
 	"time"
 )
 
-// served opens an HTTP server with n places that answers "/" with its own words, and "/wait" when told to.
-func served(t *testing.T, n int, who func(net.Conn) (Caller, bool)) (at string, asked chan struct{}, answer chan struct{}) {
+// startServer starts an HTTP server with n slots. It responds to "/" at once. For "/wait" it signals on requested and
+// responds after a receive from respond.
+func startServer(t *testing.T, n int, identify func(net.Conn) (Caller, bool)) (at string, requested chan struct{}, respond chan struct{}) {
 	t.Helper()
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	asked, answer = make(chan struct{}), make(chan struct{})
+	requested, respond = make(chan struct{}), make(chan struct{})
 	srv := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/wait" {
-			asked <- struct{}{}
-			<-answer
+			requested <- struct{}{}
+			<-respond
 		}
 		_, _ = io.WriteString(w, "here")
 	})}
 	done := make(chan error, 1)
-	go func() { done <- Serve(srv, Listen(inner, New(n), who)) }()
+	go func() { done <- Serve(srv, Listen(inner, New(n), identify)) }()
 	t.Cleanup(func() {
 		srv.Close()
 		if err := <-done; !errors.Is(err, http.ErrServerClosed) {
 			t.Error(err)
 		}
 	})
-	return inner.Addr().String(), asked, answer
+	return inner.Addr().String(), requested, respond
 }
 
 func dial(t *testing.T, at string) net.Conn {
@@ -46,15 +47,15 @@ func dial(t *testing.T, at string) net.Conn {
 	return c
 }
 
-func say(t *testing.T, c net.Conn, text string) {
+func send(t *testing.T, c net.Conn, text string) {
 	t.Helper()
 	if _, err := io.WriteString(c, text); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// ended waits until the other side has closed. What it says before does not matter.
-func ended(t *testing.T, what string, c net.Conn) {
+// expectClosed waits until the server closes c, and discards any data.
+func expectClosed(t *testing.T, what string, c net.Conn) {
 	t.Helper()
 	var timeout net.Error
 	if _, err := io.Copy(io.Discard, c); errors.As(err, &timeout) && timeout.Timeout() {
@@ -62,46 +63,46 @@ func ended(t *testing.T, what string, c net.Conn) {
 	}
 }
 
-// TestServe: of two places one waits for an answer, which it gets, however many come; the other goes to the newest.
-func TestServe(t *testing.T) {
-	at, asked, answer := served(t, 2, nil)
-	waits := dial(t, at)
-	say(t, waits, "GET /wait HTTP/1.0\r\n\r\n")
-	<-asked
-	drips := dial(t, at)
+// The server has two slots. The connection that awaits a response keeps its slot however many others arrive, and the
+// other slot goes to the newest connection.
+func TestServeKeepsConnectionAwaitingResponse(t *testing.T) {
+	at, requested, respond := startServer(t, 2, nil)
+	waitingClient := dial(t, at)
+	send(t, waitingClient, "GET /wait HTTP/1.0\r\n\r\n")
+	<-requested
+	slowClient := dial(t, at)
 	for _, b := range []string{"G", "E", "T"} {
-		say(t, drips, b)
+		send(t, slowClient, b)
 	}
 	for range 20 {
 		next := dial(t, at)
-		ended(t, "one that drips", drips)
-		drips = next
-		say(t, drips, "G")
+		expectClosed(t, "slow client", slowClient)
+		slowClient = next
+		send(t, slowClient, "G")
 	}
 	c := dial(t, at)
-	say(t, c, "GET / HTTP/1.0\r\n\r\n")
+	send(t, c, "GET / HTTP/1.0\r\n\r\n")
 	if b, err := io.ReadAll(c); err != nil || string(b[max(0, len(b)-4):]) != "here" {
-		t.Errorf("a newcomer got %q, %v", b, err)
+		t.Errorf("the new client got %q, %v", b, err)
 	}
-	close(answer)
-	if b, err := io.ReadAll(waits); err != nil || string(b[max(0, len(b)-4):]) != "here" {
-		t.Errorf("who waited got %q, %v", b, err)
+	close(respond)
+	if b, err := io.ReadAll(waitingClient); err != nil || string(b[max(0, len(b)-4):]) != "here" {
+		t.Errorf("the waiting client got %q, %v", b, err)
 	}
 }
 
-// TestNotLetIn: whom the listener does not know costs nobody a place.
-func TestNotLetIn(t *testing.T) {
+func TestDisallowedConnectionUsesNoSlot(t *testing.T) {
 	first := true
-	at, _, _ := served(t, 1, func(net.Conn) (Caller, bool) {
+	at, _, _ := startServer(t, 1, func(net.Conn) (Caller, bool) {
 		defer func() { first = false }()
 		return Caller{}, first
 	})
 	c := dial(t, at)
 	for range 10 {
-		ended(t, "a stranger", dial(t, at))
+		expectClosed(t, "disallowed client", dial(t, at))
 	}
-	say(t, c, "GET / HTTP/1.0\r\n\r\n")
+	send(t, c, "GET / HTTP/1.0\r\n\r\n")
 	if b, err := io.ReadAll(c); err != nil || len(b) == 0 {
-		t.Errorf("who was let in got %q, %v", b, err)
+		t.Errorf("the allowed client got %q, %v", b, err)
 	}
 }

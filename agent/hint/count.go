@@ -5,15 +5,16 @@ import (
 	"strings"
 )
 
-// Count writes a number with its noun: "1 warning", "2 warnings". It stands here because all who say something to people import this package.
-func Count[N ~int | ~int64 | ~uint32 | ~uint64](n N, one, more string) string {
+// Count formats a number with its noun, as in "1 warning" or "2 warnings". It is in this package because all code that
+// produces messages for users imports it.
+func Count[N ~int | ~int64 | ~uint32 | ~uint64](n N, singular, plural string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + singular
 	}
-	return fmt.Sprintf("%d %s", n, more)
+	return fmt.Sprintf("%d %s", n, plural)
 }
 
-// Few joins the first n names and counts the rest: "a, b and 3 more".
+// JoinFirst joins the first n names and counts the rest, as in "a, b and 3 more".
 func Few(names []string, n int) string {
 	if more := len(names) - n; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:n], ", "), more)

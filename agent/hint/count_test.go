@@ -2,11 +2,11 @@ package hint
 
 import "testing"
 
-func TestFew(t *testing.T) {
+func TestJoinFirstCountsOmittedNames(t *testing.T) {
 	names := []string{"a", "b", "c", "d"}
 	for n, want := range []string{"", "a", "a, b", "a, b and 1 more", "a, b and 2 more"} {
 		if got := Few(names[:n], 2); got != want {
-			t.Errorf("Few(%q, 2) = %q, want %q", names[:n], got, want)
+			t.Errorf("JoinFirst(%q, 2) = %q, want %q", names[:n], got, want)
 		}
 	}
 }

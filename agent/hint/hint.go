@@ -1,4 +1,5 @@
-// Package hint has errors that tell people what to do. The programs print them on two lines, "error: ..." and "hint: ...".
+// Package hint provides errors that carry advice on how to fix the problem. The commands print them on two lines,
+// "error: ..." and "hint: ...".
 package hint
 
 import (
@@ -7,7 +8,7 @@ import (
 	"strings"
 )
 
-// Error is an error with a hint: one sentence that begins with what to do, without a full stop.
+// Error is an error with a hint. The hint is one imperative sentence without a final period.
 type Error struct {
 	Err  error
 	Hint string
@@ -16,16 +17,16 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// HintText returns the hint. [Of] finds other errors that have this method, too.
+// HintText returns the hint. [Of] also recognizes other error types that have this method.
 func (e *Error) HintText() string { return e.Hint }
 
-// New returns an error as [fmt.Errorf] makes it, with a hint.
+// New formats an error like [fmt.Errorf] and attaches a hint to it.
 func New(hint, format string, args ...any) error {
 	return &Error{fmt.Errorf(format, args...), hint}
 }
 
-// Add returns err with a hint. If err has one already, that one is kept: it knows more. A nil err stays nil, and an empty hint
-// adds nothing.
+// Add attaches a hint to err. If err already has a hint, that one is kept because it is more specific. Add returns err
+// unchanged if err is nil or the hint is empty.
 func Add(err error, hint string) error {
 	if err == nil || hint == "" || Of(err) != "" {
 		return err
@@ -33,7 +34,7 @@ func Add(err error, hint string) error {
 	return &Error{err, hint}
 }
 
-// Text returns the text of err with its hint in parentheses behind it, for places that have one line: a log, a warning.
+// Text returns the message of err followed by its hint in parentheses, for use in log lines and warnings.
 func Text(err error) string {
 	if h := Of(err); h != "" {
 		return err.Error() + " (" + h + ")"
@@ -41,7 +42,7 @@ func Text(err error) string {
 	return err.Error()
 }
 
-// Of returns the hint of err, "" if it has none.
+// Of returns the hint of err, or "" if it has none.
 func Of(err error) string {
 	var h interface{ HintText() string }
 	if errors.As(err, &h) {
@@ -50,7 +51,7 @@ func Of(err error) string {
 	return ""
 }
 
-// OneLine returns an error with its hint on one line.
+// OneLine is like Text, but replaces line breaks with semicolons.
 func OneLine(err error) string {
 	return strings.ReplaceAll(Text(err), "\n", "; ")
 }

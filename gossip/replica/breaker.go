@@ -7,136 +7,139 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Standing says how much mail of a source was accepted here lately.
+// MailVolume classifies how much mail this host has recently accepted from a source.
 type Standing uint8
 
-// The standings.
+// These are the possible mail volumes.
 const (
-	NoMail   Standing = iota // none, or the source offends here too
-	SomeMail                 // some
-	MuchMail                 // too much to be accepted by chance
+	NoMail   Standing = iota // no mail was accepted, or the source also misbehaves on this host
+	SomeMail                 // a little mail was accepted
+	MuchMail                 // too much mail was accepted for it to be accidental
 )
 
-// breakers watch what each origin blocks and unblocks.
+// breakers monitors the blocks and unblocks of each origin, and suspends an origin that blocks legitimate senders.
 type breakers struct {
-	o        *Options
-	alarms   alarms
-	stats    *Stats
-	blocking map[string]*breaker
-	opening  map[string]*opening
-	held     []bool // memory that watch uses again
+	opts          *Options
+	alarms        alarmSet
+	stats         *Stats
+	blockCounts   map[string]*breaker
+	unblockCounts map[string]*unblockCounter
+	inTable       []bool // scratch buffer reused by checkBlocks
 }
 
-// breaker counts what one origin blocks. Its hosts are sources whose mail was accepted here.
+// breaker counts the blocks of one origin within a time window.
 type breaker struct {
-	since  time.Time
-	blocks int       // of all sources
-	hosts  int       // of sources with SomeMail or MuchMail
-	much   int       // of sources with MuchMail
-	asked  time.Time // when Options.Senders was last called
+	windowStart     time.Time
+	blocks          int       // all blocked sources
+	legitimate      int       // blocked sources with SomeMail or MuchMail
+	highVolume      int       // blocked sources with MuchMail
+	lastSenderCount time.Time // when Options.Senders was last called
 }
 
-// A large botnet has some members whose mail was accepted here once, and an origin that blocks the botnet is right. So sources with
-// SomeMail open the breaker only if they are at least one in breakBlocks of all sources that the origin blocks, or one in
-// breakSenders of all that deliver here.
+// A large botnet includes some hosts whose mail was once accepted here, and an origin is right to block them. Sources
+// with SomeMail therefore trip the breaker only if they make up at least 1/tripBlocksDivisor of the origin's blocks, or
+// 1/tripSendersDivisor of all senders that deliver here.
 const (
-	breakBlocks  = 20
-	breakSenders = 10
+	tripBlocksDivisor  = 20
+	tripSendersDivisor = 10
 )
 
-// watch suspends an origin if it blocks too many sources whose mail was accepted here lately. It is called before the entries are
-// merged, and does not count blocks that the table has already.
-func (w *breakers) watch(origin string, list []block.Entry, now time.Time) {
-	if w.o.Accepted == nil || origin == w.o.Node {
+// checkBlocks suspends an origin if it blocks too many sources whose mail this host accepted recently. It is called
+// before the entries are merged, and ignores blocks that are already in the table.
+func (bs *breakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
+	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
 	}
-	b := w.blocking[origin]
-	w.held = w.o.Table.HoldsAll(list, w.held[:0])
+	b := bs.blockCounts[origin]
+	bs.inTable = bs.opts.Table.HoldsAll(list, bs.inTable[:0])
 	for i := range list {
 		e := &list[i]
-		if !e.Automatic() || w.held[i] || e.List != 0 && !w.o.Table.RefusesBy(e.List) {
+		if !e.Automatic() || bs.inTable[i] || e.List != 0 && !bs.opts.Table.RefusesBy(e.List) {
 			continue
 		}
 		if b == nil {
-			b = &breaker{since: now}
-			w.blocking[origin] = b
+			b = &breaker{windowStart: now}
+			bs.blockCounts[origin] = b
 		}
-		if d := now.Sub(b.since); d < 0 || d > w.o.BreakerTime {
-			*b = breaker{since: now}
+		if d := now.Sub(b.windowStart); d < 0 || d > bs.opts.BreakerTime {
+			*b = breaker{windowStart: now}
 		}
 		b.blocks++
-		switch w.o.Accepted(e.Prefix) {
+		switch bs.opts.Accepted(e.Prefix) {
 		case MuchMail:
-			b.much++
-			b.hosts++
+			b.highVolume++
+			b.legitimate++
 		case SomeMail:
-			b.hosts++
+			b.legitimate++
 		}
 	}
-	if b == nil || b.hosts < w.o.BreakerHosts || !w.wrong(b, now) {
+	if b == nil || b.legitimate < bs.opts.BreakerHosts || !bs.shouldTrip(b, now) {
 		return
 	}
-	if w.o.Table.Suspend(origin, true, now) {
-		w.stats.Suspensions++
+	if bs.opts.Table.Suspend(origin, true, now) {
+		bs.stats.Suspensions++
 	}
-	w.alarms.raise("breaker "+origin, fmt.Sprintf("host %.64q is suspended: it blocked %d sources from which mail was accepted here lately; nothing it says is enforced", origin, b.hosts), now)
+	bs.alarms.raise("breaker "+origin, fmt.Sprintf("host %.64q is suspended: it blocked %d sources from which mail was accepted here lately; nothing it says is enforced", origin, b.legitimate), now)
 }
 
-func (w *breakers) wrong(b *breaker, now time.Time) bool {
-	if b.much >= w.o.BreakerHosts || b.hosts*breakBlocks >= b.blocks {
+func (bs *breakers) shouldTrip(b *breaker, now time.Time) bool {
+	if b.highVolume >= bs.opts.BreakerHosts || b.legitimate*tripBlocksDivisor >= b.blocks {
 		return true
 	}
-	if w.o.Senders == nil || now.Sub(b.asked).Abs() < time.Second { // it walks over all of them
+	if bs.opts.Senders == nil || now.Sub(b.lastSenderCount).Abs() < time.Second { // Senders iterates over all senders
 		return false
 	}
-	b.asked = now
-	return b.hosts*breakSenders >= w.o.Senders()
+	b.lastSenderCount = now
+	return b.legitimate*tripSendersDivisor >= bs.opts.Senders()
 }
 
-// opening counts the blocked sources that one origin unblocked or allowed.
-type opening struct {
-	since time.Time
-	from  int // the total at the time since
-	seen  int // the total when it opened something last
+// unblockCounter counts the blocked sources that one origin has unblocked or allowlisted.
+type unblockCounter struct {
+	windowStart time.Time
+	startTotal  int // cumulative count at the start of the window
+	lastTotal   int // cumulative count after the origin's latest unblock
 }
 
-// There is an alarm if an origin opens many blocked sources: openMost, or at least openLeast that are one in openPart of all. The
-// origin is not suspended: a person asked for each clear, and a missing block hurts no honest sender.
+// An alarm is raised if an origin unblocks unblockAlarmCount sources, or at least minUnblocksForAlarm sources that make
+// up 1/unblockAlarmDivisor of all blocked ones. The origin is not suspended, because an operator requested each unblock
+// and a missing block harms no legitimate sender.
 const (
-	openLeast = 100
-	openPart  = 4
-	openMost  = 10_000
+	minUnblocksForAlarm = 100
+	unblockAlarmDivisor = 4
+	unblockAlarmCount   = 10_000
 )
 
-// watchOpening raises an alarm if an origin just opened many blocked sources.
-func (w *breakers) watchOpening(origin string, now time.Time) {
-	total, standing := w.o.Table.Opened(origin)
-	o := w.opening[origin]
+// checkUnblocks raises an alarm if an origin has recently unblocked many sources.
+func (bs *breakers) checkUnblocks(origin string, now time.Time) {
+	total, stillBlocked := bs.opts.Table.Opened(origin)
+	o := bs.unblockCounts[origin]
 	if o == nil {
-		o = &opening{since: now}
-		w.opening[origin] = o
+		o = &unblockCounter{windowStart: now}
+		bs.unblockCounts[origin] = o
 	}
-	if d := now.Sub(o.since); d < 0 || d > w.o.BreakerTime {
-		o.since, o.from = now, o.seen
+	if d := now.Sub(o.windowStart); d < 0 || d > bs.opts.BreakerTime {
+		o.windowStart, o.startTotal = now, o.lastTotal
 	}
-	o.seen = total
-	if opened := total - o.from; opened >= openMost || opened >= openLeast && opened*openPart >= opened+standing {
-		w.alarms.raise("opened "+origin, fmt.Sprintf("host %.64q unblocked or allowed %d of %d blocked sources within %.0f minutes: if nobody meant that, `mxshieldctl origin suspend %.64s` blocks them again here, and `origin clear` everywhere", origin, opened, opened+standing, w.o.BreakerTime.Minutes(), origin), now)
+	o.lastTotal = total
+	if unblocked := total - o.startTotal; unblocked >= unblockAlarmCount || unblocked >= minUnblocksForAlarm && unblocked*unblockAlarmDivisor >= unblocked+stillBlocked {
+		bs.alarms.raise("opened "+origin, fmt.Sprintf("host %.64q unblocked or allowed %d of %d blocked sources within %.0f minutes: if nobody meant that, `mxshieldctl origin suspend %.64s` blocks them again here, and `origin clear` everywhere", origin, unblocked, unblocked+stillBlocked, bs.opts.BreakerTime.Minutes(), origin), now)
 	}
 }
 
-// Suspend makes this node ignore the entries of an origin, until Resume. It returns false if they were ignored already.
+// Suspend makes this node ignore the entries of an origin until Resume is called. It returns false if the origin was
+// already suspended.
 func (n *Node) Suspend(origin string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.table.Suspend(origin, true, n.o.Clock())
+	return n.table.Suspend(origin, true, n.opts.Clock())
 }
 
-// Resume ends a suspension, whether a person or the breaker caused it. The breaker begins to count from zero.
+// Resume ends the suspension of an origin, whether an operator or the breaker caused it, and resets the breaker's
+// counts.
 func (n *Node) Resume(origin string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	delete(n.breakers.blocking, origin)
+	delete(n.breakers.blockCounts, origin)
 	delete(n.alarms, "breaker "+origin)
-	return n.table.Suspend(origin, false, n.o.Clock())
+	return n.table.Suspend(origin, false, n.opts.Clock())
 }

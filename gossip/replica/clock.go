@@ -10,48 +10,49 @@ import (
 )
 
 const (
-	clockMost  = 30 * time.Second               // this node says nothing new if its clock is further off the others'
-	leadMost   = block.MaxAhead + 5*time.Second // others cannot push this node's stamps further ahead than MaxAhead
-	offsetLife = 5 * time.Minute                // how long the clock of a silent peer counts
+	maxClockSkew   = 30 * time.Second               // a node whose clock is further from the median stops publishing
+	maxHLCLead     = block.MaxAhead + 5*time.Second // peers can advance the local HLC by at most MaxAhead
+	clockSampleTTL = 5 * time.Minute                // how long a peer's clock sample stays valid
 )
 
-// clock compares the clocks of the members with the clock of this node. If this node's clock is wrong, the node keeps to itself
-// what it has to say, because others would order its entries wrongly.
-type clock struct {
-	own    string // the name of this node
-	table  *block.Table
-	alarms alarms
-	peers  map[string]*peerClock
-	offset time.Duration // the median of the members' clocks, minus this node's
-	mute   string        // why this node says nothing new; empty: it does
-	silent atomic.Bool   // mute is not empty
+// clockMonitor compares the members' clocks with the local clock. If the local clock is wrong, the node is muted and
+// publishes no new entries, because peers would order them incorrectly.
+type clockMonitor struct {
+	selfName   string // the name of this node
+	table      *block.Table
+	alarms     alarmSet
+	peers      map[string]*peerClock
+	offset     time.Duration // median of the members' clocks minus the local clock
+	muteReason string        // why this node is muted, or empty if it is not
+	muted      atomic.Bool   // true if muteReason is set; readable without the lock
 }
 
 type peerClock struct {
-	offset time.Duration // its clock minus ours
-	heard  time.Time
-	at     time.Time // its clock then
+	offset     time.Duration // the peer's clock minus the local clock
+	receivedAt time.Time
+	peerTime   time.Time // the peer's clock in its last message
 }
 
-// note notes a peer's clock. Anybody on the way can send an old packet again, and these must not make this node take its own
-// clock for wrong. So a clock that did not advance since the last message is ignored while that message counts. A peer whose
-// clock was set back is heard again after offsetLife.
-func (c *clock) note(name string, at, now time.Time) {
+// observe records a peer's clock reading. An on-path attacker can replay old packets, which must not make this node
+// distrust its own clock. A reading that is not later than the previous one is therefore ignored while the previous one
+// is valid. A peer whose clock was set back is accepted again after clockSampleTTL.
+func (c *clockMonitor) observe(name string, at, now time.Time) {
 	p := c.peers[name]
 	switch {
-	case p == nil && len(c.peers) < maxLanes && name != c.own:
+	case p == nil && len(c.peers) < maxOriginLogs && name != c.selfName:
 		c.peers[name] = &peerClock{at.Sub(now), now, at}
-	case p == nil, !at.After(p.at) && now.Sub(p.heard).Abs() <= offsetLife:
+	case p == nil, !at.After(p.peerTime) && now.Sub(p.receivedAt).Abs() <= clockSampleTTL:
 	default:
 		*p = peerClock{at.Sub(now), now, at}
 	}
 }
 
-// median of the members' clocks, minus this node's. With an even number of members it is the middle one that is nearer.
-func (c *clock) median(now time.Time) time.Duration {
+// medianOffset returns the median of the members' clocks minus the local clock. For an even number of members it
+// returns the middle value that is closer to zero.
+func (c *clockMonitor) medianOffset(now time.Time) time.Duration {
 	var list []time.Duration
 	for _, p := range c.peers {
-		if now.Sub(p.heard).Abs() <= offsetLife {
+		if now.Sub(p.receivedAt).Abs() <= clockSampleTTL {
 			list = append(list, p.offset)
 		}
 	}
@@ -66,35 +67,35 @@ func (c *clock) median(now time.Time) time.Duration {
 	return b
 }
 
-// check decides whether this node's clock is good enough to say something new.
-func (c *clock) check(now time.Time) {
-	c.offset = c.median(now)
-	c.mute = ""
-	if c.offset.Abs() > clockMost {
-		c.mute = fmt.Sprintf("this host's clock is %s off the median of the others: what it says stays here until that is mended", -c.offset.Round(time.Second))
-	} else if lead := c.table.Lead(now); lead > leadMost {
-		c.mute = fmt.Sprintf("this host's clock was set back by %s: what it says stays here until its clock has come that far again", lead.Round(time.Second))
+// check mutes or unmutes this node, depending on whether its clock is accurate enough to publish entries.
+func (c *clockMonitor) check(now time.Time) {
+	c.offset = c.medianOffset(now)
+	c.muteReason = ""
+	if c.offset.Abs() > maxClockSkew {
+		c.muteReason = fmt.Sprintf("this host's clock is %s off the median of the others: what it says stays here until that is mended", -c.offset.Round(time.Second))
+	} else if lead := c.table.Lead(now); lead > maxHLCLead {
+		c.muteReason = fmt.Sprintf("this host's clock was set back by %s: what it says stays here until its clock has come that far again", lead.Round(time.Second))
 	}
-	c.silent.Store(c.mute != "")
-	if c.mute != "" {
-		c.alarms.raise("clock", c.mute, now)
+	c.muted.Store(c.muteReason != "")
+	if c.muteReason != "" {
+		c.alarms.raise("clock", c.muteReason, now)
 	} else {
 		delete(c.alarms, "clock")
 	}
 }
 
-// muted reports whether this node must not tell others anything new. Its own table has the entries already, and the others get
-// them later.
-func (c *clock) muted(now time.Time) bool {
-	if c.mute == "" && c.table.Lead(now) > leadMost {
+// isMuted reports whether this node must withhold new entries from its peers. The entries are already in the local
+// table, and peers receive them later.
+func (c *clockMonitor) isMuted(now time.Time) bool {
+	if c.muteReason == "" && c.table.Lead(now) > maxHLCLead {
 		c.check(now)
 	}
-	return c.mute != ""
+	return c.muteReason != ""
 }
 
-func (c *clock) sweep(now time.Time) {
+func (c *clockMonitor) sweep(now time.Time) {
 	for name, p := range c.peers {
-		if now.Sub(p.heard).Abs() > offsetLife {
+		if now.Sub(p.receivedAt).Abs() > clockSampleTTL {
 			delete(c.peers, name)
 		}
 	}

@@ -4,7 +4,8 @@ import (
 	"encoding/binary"
 )
 
-// A Position is a point in the sequence of entries that this node makes. Blocks that rest on one DNSBL alone are not in this sequence.
+// A Position is a point in the sequence of entries that this node creates. Blocks based on a single DNSBL are not part
+// of this sequence.
 type Position struct{ epoch, seq uint64 }
 
 // Position returns the position after the newest entry.
@@ -13,32 +14,32 @@ func (n *Node) Position() Position {
 	return Position{epoch, seq}
 }
 
-// receipt is what a member has reported to know of one epoch of this node.
+// receipt holds the sequence numbers that a member has confirmed for one epoch of this node.
 type receipt struct {
 	epoch uint64
-	know  spans
+	known rangeSet
 }
 
-// Confirmed returns the members that have reported to know all entries that this node made after from and up to to. It asks the other live
-// members for a report, so call it repeatedly.
+// Confirmed returns the members that have confirmed all of this node's entries after from, up to and including to. It
+// requests a confirmation from the remaining live members, so it should be called repeatedly.
 //
-// The request is a pull for no entries. Its reply lists the known numbers, in every version of the protocol.
+// The request is a pull for no entries. In every protocol version, the reply lists the known sequence numbers.
 func (n *Node) Confirmed(from, to Position) (confirmed []string) {
-	members := others(n.o.Net.Peers(), n.o.Node)
+	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
 	if from.epoch != to.epoch { // the entries were renumbered in between
 		from.seq = 0
 	}
-	want := spans{}.add(from.seq+1, to.seq)
+	want := rangeSet{}.add(from.seq+1, to.seq)
 	n.mu.Lock()
-	defer n.unlock()
-	request := binary.AppendUvarint(header(nil, kindPull), 0)
-	request = binary.BigEndian.AppendUint64(putString(request, n.o.Node), to.epoch)
-	request = putSpans(binary.AppendUvarint(request, chunk), nil)
+	defer n.unlockAndDispatch()
+	request := binary.AppendUvarint(appendHeader(nil, kindPull), 0)
+	request = binary.BigEndian.AppendUint64(appendString(request, n.opts.Node), to.epoch)
+	request = appendRanges(binary.AppendUvarint(request, maxChunkSize), nil)
 	for _, m := range members {
-		if r := n.receipts[m]; len(want) == 0 || r.epoch == to.epoch && len(want.minus(r.know)) == 0 {
+		if r := n.receipts[m]; len(want) == 0 || r.epoch == to.epoch && len(want.minus(r.known)) == 0 {
 			confirmed = append(confirmed, m)
 		} else {
-			n.send(m, request)
+			n.queueMessage(m, request)
 		}
 	}
 	return confirmed

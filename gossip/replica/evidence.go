@@ -12,73 +12,76 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// The nodes share evidence, because an attacker may make only a few attempts at each of them. For a source, each node tells the
-// others two numbers: the points of its score, and how many messages were accepted from it. A node keeps one record for each
-// origin and source, and the newest stamp wins. If a message is lost, the numbers are sent again when they have grown. When one
-// node has something against a source, the others tell what speaks for it (Answer).
+// Nodes share evidence because an attacker may make only a few attempts at each of them. For each source, a node
+// publishes two values: the penalty points of its score and the number of messages accepted from it. A node stores one
+// record per origin and source, and the newest timestamp wins. If a message is lost, the values are sent again once
+// they have grown. When one node reports penalty points for a source, its peers reply with their evidence in the
+// source's favor (ReplyWithEvidence).
 //
-// The records have a lock of their own. It is taken after the node's lock and before the table's. So Share, Answer and Elsewhere
-// may be called with locks held that Options.Accepted takes.
+// The records have their own lock, which is acquired after the node's lock and before the table's. ShareEvidence,
+// ReplyWithEvidence and RemoteEvidence may therefore be called while holding locks that Options.Accepted acquires.
 
 // EvidenceOptions configure how much the evidence of other nodes counts.
 type EvidenceOptions struct {
-	Threshold float64       // points that block a source; default 100. A single node adds at most half of it.
-	HalfLife  time.Duration // of points; default 1 h. A record ends after two half-lives.
-	Floor     uint32        // fewer points are not told; default 10
-	Max       int           // records; default 200,000. One other node may fill a quarter of them, all others together three.
+	Threshold float64       // score at which a source is blocked; default 100; one peer adds at most half
+	HalfLife  time.Duration // half-life of points; default 1 h; a record expires after two half-lives
+	Floor     uint32        // minimum points that are shared; default 10
+	Max       int           // record limit; default 200,000; one peer may use 1/4 of it, all peers 3/4
 }
 
-// maxAccepted is the largest number of accepted messages that counts from one node. The scorer credits a source with as many for
-// mail that this node accepted itself. It limits what a lying node can do for an attacker.
+// maxAccepted caps the number of accepted messages that one peer can claim for a source. The scorer applies the same
+// cap to mail accepted locally. It limits how much a malicious node can help an attacker.
 const maxAccepted = 5000
 
-// evidencePackets is the number of packets with evidence in one Flush.
-const evidencePackets = 4
+// maxEvidencePackets is the maximum number of evidence packets per Flush.
+const maxEvidencePackets = 4
 
-// maxEvidenceQueue is the number of sources that may wait to be told.
+// maxEvidenceQueue is the maximum number of sources whose evidence is waiting to be sent.
 const maxEvidenceQueue = 20_000
 
-// answerAgain is the time after which Answer tells the same numbers again.
-const answerAgain = 5 * time.Second
+// evidenceRepeatInterval is the time after which ReplyWithEvidence resends unchanged values.
+const evidenceRepeatInterval = 5 * time.Second
 
-// HeardEvidence is a source about which another node sent new evidence.
+// EvidenceUpdate identifies a source for which a peer has sent new evidence.
 type HeardEvidence struct {
 	Source netip.Prefix
-	Asks   bool // the other node has something against the source: Answer if this node has accepted mail from it
+	// Asks is true if the peer reported penalty points for the source. If this node has accepted mail from the source,
+	// it should call ReplyWithEvidence.
+	Asks bool
 }
 
-// sourceKey is an IPv4 address or an IPv6 /64. It has no pointers, which spares the garbage collector work.
+// sourceKey is an IPv4 address or an IPv6 /64. It contains no pointers, which saves garbage collection work.
 type sourceKey struct {
 	addr uint64
 	v6   bool
 }
 
-type evidenceRec struct {
-	source   sourceKey
-	stamp    uint64 // ms
-	bad      uint32
-	accepted uint32
-	next     uint32 // index+1 of the next record of the same source, or of the next unused one; 0: none
-	origin   uint16 // 0: this node
-	used     bool
+type evidenceRecord struct {
+	source    sourceKey
+	timestamp uint64 // Unix time in milliseconds
+	penalty   uint32
+	accepted  uint32
+	next      uint32 // 1-based index of the source's next record, or of the next free record; 0 if none
+	origin    uint16 // ID of the reporting node; 0 for this node
+	inUse     bool
 }
 
-type evidence struct {
-	mu     sync.Mutex
-	o      EvidenceOptions
-	recs   []evidenceRec
-	free   uint32
-	unused int
-	first  map[sourceKey]uint32
-	names  map[string]uint16 // numbers of the other nodes, from 1 on
-	held   map[uint16]int    // how many records each node has
-	queue  []sourceKey
-	queued map[sourceKey]bool
+type evidenceStore struct {
+	mu           sync.Mutex
+	opts         EvidenceOptions
+	records      []evidenceRecord
+	freeHead     uint32
+	freeCount    int
+	firstRecord  map[sourceKey]uint32
+	originIDs    map[string]uint16 // IDs of the peers, starting at 1
+	recordCounts map[uint16]int    // number of records per node ID
+	queue        []sourceKey
+	queued       map[sourceKey]bool
 
 	dropped uint64
 }
 
-func (v *evidence) init(o EvidenceOptions) {
+func (s *evidenceStore) init(o EvidenceOptions) {
 	if o.Threshold == 0 {
 		o.Threshold = 100
 	}
@@ -91,10 +94,10 @@ func (v *evidence) init(o EvidenceOptions) {
 	if o.Max == 0 {
 		o.Max = 200_000
 	}
-	v.o, v.first, v.names, v.held, v.queued = o, map[sourceKey]uint32{}, map[string]uint16{}, map[uint16]int{}, map[sourceKey]bool{}
+	s.opts, s.firstRecord, s.originIDs, s.recordCounts, s.queued = o, map[sourceKey]uint32{}, map[string]uint16{}, map[uint16]int{}, map[sourceKey]bool{}
 }
 
-func sourceOf(p netip.Prefix) (sourceKey, bool) {
+func toSourceKey(p netip.Prefix) (sourceKey, bool) {
 	a := p.Addr()
 	switch {
 	case a.Is4() && p.Bits() == 32:
@@ -118,176 +121,178 @@ func (k sourceKey) prefix() netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(b), 64)
 }
 
-func (v *evidence) find(k sourceKey, origin uint16) *evidenceRec {
-	for i := v.first[k]; i != 0; i = v.recs[i-1].next {
-		if r := &v.recs[i-1]; r.origin == origin {
+func (s *evidenceStore) find(k sourceKey, origin uint16) *evidenceRecord {
+	for i := s.firstRecord[k]; i != 0; i = s.records[i-1].next {
+		if r := &s.records[i-1]; r.origin == origin {
 			return r
 		}
 	}
 	return nil
 }
 
-// put stores numbers unless newer ones are there. news is true if it stored them, room is false if there was no room.
-func (v *evidence) put(k sourceKey, origin uint16, stamp uint64, bad, accepted uint32) (news, room bool) {
-	if r := v.find(k, origin); r != nil {
-		if stamp <= r.stamp {
+// put stores a record unless a newer one exists. stored reports whether it did, and hasCapacity is false if a size
+// limit prevented it.
+func (s *evidenceStore) put(k sourceKey, origin uint16, timestamp uint64, penalty, accepted uint32) (stored, hasCapacity bool) {
+	if r := s.find(k, origin); r != nil {
+		if timestamp <= r.timestamp {
 			return false, true
 		}
-		r.stamp, r.bad, r.accepted = stamp, bad, accepted
+		r.timestamp, r.penalty, r.accepted = timestamp, penalty, accepted
 		return true, true
 	}
-	if used := len(v.recs) - v.unused; origin != 0 && (v.held[origin] >= v.o.Max/4 || used-v.held[0] >= v.o.Max/4*3) {
-		return false, false // this leaves room for this node and the others
+	if used := len(s.records) - s.freeCount; origin != 0 && (s.recordCounts[origin] >= s.opts.Max/4 || used-s.recordCounts[0] >= s.opts.Max/4*3) {
+		return false, false // reserve capacity for this node and the other peers
 	}
-	i := v.free
+	i := s.freeHead
 	switch {
 	case i != 0:
-		v.free = v.recs[i-1].next
-		v.unused--
-	case len(v.recs) >= v.o.Max:
+		s.freeHead = s.records[i-1].next
+		s.freeCount--
+	case len(s.records) >= s.opts.Max:
 		return false, false
 	default:
-		v.recs = append(v.recs, evidenceRec{})
-		i = uint32(len(v.recs))
+		s.records = append(s.records, evidenceRecord{})
+		i = uint32(len(s.records))
 	}
-	v.recs[i-1] = evidenceRec{source: k, stamp: stamp, bad: bad, accepted: accepted, next: v.first[k], origin: origin, used: true}
-	v.first[k] = i
-	v.held[origin]++
+	s.records[i-1] = evidenceRecord{source: k, timestamp: timestamp, penalty: penalty, accepted: accepted, next: s.firstRecord[k], origin: origin, inUse: true}
+	s.firstRecord[k] = i
+	s.recordCounts[origin]++
 	return true, true
 }
 
-// id returns the number of another node. It is 0 if there are too many nodes.
-func (v *evidence) id(origin string) uint16 {
-	if id := v.names[origin]; id != 0 {
+// originID returns the ID of a peer, assigning one if necessary. It returns 0 if there are too many peers.
+func (s *evidenceStore) originID(origin string) uint16 {
+	if id := s.originIDs[origin]; id != 0 {
 		return id
 	}
-	if len(v.names) >= maxLanes {
+	if len(s.originIDs) >= maxOriginLogs {
 		return 0
 	}
-	used := make(map[uint16]bool, len(v.names))
-	for _, id := range v.names {
+	used := make(map[uint16]bool, len(s.originIDs))
+	for _, id := range s.originIDs {
 		used[id] = true
 	}
 	id := uint16(1)
 	for used[id] {
 		id++
 	}
-	v.names[origin] = id
+	s.originIDs[origin] = id
 	return id
 }
 
-func (v *evidence) life() uint64 { return uint64(2 * v.o.HalfLife / time.Millisecond) }
+func (s *evidenceStore) ttlMillis() uint64 { return uint64(2 * s.opts.HalfLife / time.Millisecond) }
 
-// sweep removes the records that have ended.
-func (v *evidence) sweep(now time.Time) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	at := millis(now)
-	for i := range v.recs {
-		r := &v.recs[i]
-		if !r.used || r.stamp+v.life() > at {
+// sweep removes expired records.
+func (s *evidenceStore) sweep(now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	at := unixMillis(now)
+	for i := range s.records {
+		r := &s.records[i]
+		if !r.inUse || r.timestamp+s.ttlMillis() > at {
 			continue
 		}
 		me := uint32(i + 1)
-		if v.first[r.source] == me {
+		if s.firstRecord[r.source] == me {
 			if r.next == 0 {
-				delete(v.first, r.source)
+				delete(s.firstRecord, r.source)
 			} else {
-				v.first[r.source] = r.next
+				s.firstRecord[r.source] = r.next
 			}
 		} else {
-			p := v.first[r.source]
-			for v.recs[p-1].next != me {
-				p = v.recs[p-1].next
+			p := s.firstRecord[r.source]
+			for s.records[p-1].next != me {
+				p = s.records[p-1].next
 			}
-			v.recs[p-1].next = r.next
+			s.records[p-1].next = r.next
 		}
-		if v.held[r.origin]--; v.held[r.origin] == 0 {
-			delete(v.held, r.origin)
+		if s.recordCounts[r.origin]--; s.recordCounts[r.origin] == 0 {
+			delete(s.recordCounts, r.origin)
 		}
-		*r = evidenceRec{next: v.free}
-		v.free = me
-		v.unused++
+		*r = evidenceRecord{next: s.freeHead}
+		s.freeHead = me
+		s.freeCount++
 	}
-	maps.DeleteFunc(v.names, func(_ string, id uint16) bool { return v.held[id] == 0 })
+	maps.DeleteFunc(s.originIDs, func(_ string, id uint16) bool { return s.recordCounts[id] == 0 })
 }
 
-// Share tells the others what this node knows of a source, which is an IPv4 /32 or an IPv6 /64. bad are its present points, and
-// accepted is the number of messages accepted from it. Share tells nothing if the points are below the floor, or if the numbers
-// changed by less than a tenth since the last time. It returns true if the others will be told.
-func (n *Node) Share(source netip.Prefix, bad, accepted uint32) bool {
-	return !n.clock.silent.Load() && n.evidence.tell(n.o.Clock(), source, bad, accepted, false)
+// ShareEvidence publishes this node's evidence for a source, which is an IPv4 /32 or an IPv6 /64. penalty is the
+// source's current penalty points, and accepted is the number of messages accepted from it. Nothing is sent if the
+// points are below EvidenceOptions.Floor, or if the values have changed by less than 10% since they were last sent.
+// ShareEvidence reports whether the evidence was queued for sending.
+func (n *Node) Share(source netip.Prefix, penalty, accepted uint32) bool {
+	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, false)
 }
 
-// Answer is like Share, for a source about which another node asks (HeardEvidence.Asks). It also tells few points, and it tells
-// unchanged numbers again after a while.
-func (n *Node) Answer(source netip.Prefix, bad, accepted uint32) bool {
-	return !n.clock.silent.Load() && n.evidence.tell(n.o.Clock(), source, bad, accepted, true)
+// ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
+// also sends points below the floor, and it resends unchanged values after a few seconds.
+func (n *Node) Answer(source netip.Prefix, penalty, accepted uint32) bool {
+	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, true)
 }
 
-// tell queues a source for the next Flush, unless the others know enough about it.
-func (v *evidence) tell(now time.Time, source netip.Prefix, bad, accepted uint32, answer bool) bool {
-	k, ok := sourceOf(source)
+// enqueue queues a source's evidence for the next Flush, unless the peers already have similar values.
+func (s *evidenceStore) enqueue(now time.Time, source netip.Prefix, penalty, accepted uint32, isReply bool) bool {
+	k, ok := toSourceKey(source)
 	if !ok {
 		return false
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	stamp := millis(now)
-	if r := v.find(k, 0); r != nil {
-		was := float64(r.bad) * math.Exp2(-float64(stamp-min(stamp, r.stamp))/float64(v.o.HalfLife.Milliseconds()))
-		same := math.Abs(float64(bad)-was) < max(1, was/10) && accepted <= r.accepted+r.accepted/10
-		if same && (!answer || stamp < r.stamp+uint64(answerAgain/time.Millisecond)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	timestamp := unixMillis(now)
+	if r := s.find(k, 0); r != nil {
+		was := float64(r.penalty) * math.Exp2(-float64(timestamp-min(timestamp, r.timestamp))/float64(s.opts.HalfLife.Milliseconds()))
+		same := math.Abs(float64(penalty)-was) < max(1, was/10) && accepted <= r.accepted+r.accepted/10
+		if same && (!isReply || timestamp < r.timestamp+uint64(evidenceRepeatInterval/time.Millisecond)) {
 			return false
 		}
-		stamp = max(stamp, r.stamp+1)
-	} else if bad < v.o.Floor && !answer {
+		timestamp = max(timestamp, r.timestamp+1)
+	} else if penalty < s.opts.Floor && !isReply {
 		return false
 	}
-	if _, room := v.put(k, 0, stamp, bad, accepted); !room || len(v.queue) >= maxEvidenceQueue {
-		v.dropped++
+	if _, hasCapacity := s.put(k, 0, timestamp, penalty, accepted); !hasCapacity || len(s.queue) >= maxEvidenceQueue {
+		s.dropped++
 		return false
 	}
-	if !v.queued[k] {
-		v.queued[k] = true
-		v.queue = append(v.queue, k)
+	if !s.queued[k] {
+		s.queued[k] = true
+		s.queue = append(s.queue, k)
 	}
 	return true
 }
 
-// Elsewhere returns what the other nodes know of a source: the sum of their points, decayed until now, and of their accepted
-// messages. A single node adds at most half the threshold. Evidence from before a clear of the source does not count, nor does that of
-// suspended nodes.
-func (n *Node) Elsewhere(source netip.Prefix) (bad float64, accepted uint64) {
-	k, ok := sourceOf(source)
+// RemoteEvidence returns the peers' evidence for a source: the sum of their penalty points, decayed to the current
+// time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
+// nodes, and evidence that predates an unblock of the source, is ignored.
+func (n *Node) Elsewhere(source netip.Prefix) (penalty float64, accepted uint64) {
+	k, ok := toSourceKey(source)
 	if !ok {
 		return 0, 0
 	}
-	now := n.o.Clock()
+	now := n.opts.Clock()
 	v := &n.evidence
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.first[k] == 0 {
+	if v.firstRecord[k] == 0 {
 		return 0, 0
 	}
-	at, cleared := millis(now), uint64(n.table.ClearedAt(source))>>16
+	at, cleared := unixMillis(now), uint64(n.table.ClearedAt(source))>>16
 	suspended := map[uint16]bool{}
 	for _, name := range n.table.Suspended() {
-		suspended[v.names[name]] = true
+		suspended[v.originIDs[name]] = true
 	}
-	for i := v.first[k]; i != 0; i = v.recs[i-1].next {
-		r := &v.recs[i-1]
-		if r.origin == 0 || r.stamp <= cleared || r.stamp+v.life() <= at || suspended[r.origin] {
+	for i := v.firstRecord[k]; i != 0; i = v.records[i-1].next {
+		r := &v.records[i-1]
+		if r.origin == 0 || r.timestamp <= cleared || r.timestamp+v.ttlMillis() <= at || suspended[r.origin] {
 			continue
 		}
-		age := float64(at - min(at, r.stamp))
-		bad += min(float64(r.bad)*math.Exp2(-age/float64(v.o.HalfLife.Milliseconds())), v.o.Threshold/2)
+		age := float64(at - min(at, r.timestamp))
+		penalty += min(float64(r.penalty)*math.Exp2(-age/float64(v.opts.HalfLife.Milliseconds())), v.opts.Threshold/2)
 		accepted += uint64(min(r.accepted, maxAccepted))
 	}
-	return bad, accepted
+	return penalty, accepted
 }
 
-// flushEvidence sends the members what Share and Answer queued.
+// flushEvidence sends the evidence queued by ShareEvidence and ReplyWithEvidence to all members.
 func (n *Node) flushEvidence(now time.Time) {
 	v := &n.evidence
 	v.mu.Lock()
@@ -295,22 +300,22 @@ func (n *Node) flushEvidence(now time.Time) {
 	if len(v.queue) == 0 {
 		return
 	}
-	if len(n.members) == 0 || n.clock.mute != "" {
+	if len(n.members) == 0 || n.clock.muteReason != "" {
 		clear(v.queued)
 		v.queue = nil
 		return
 	}
-	head := putString(header(nil, kindEvidence), n.o.Node)
-	head = binary.AppendUvarint(head, millis(now))
+	head := appendString(appendHeader(nil, kindEvidence), n.opts.Node)
+	head = binary.AppendUvarint(head, unixMillis(now))
 	at := 0
-	for range evidencePackets {
+	for range maxEvidencePackets {
 		if at >= len(v.queue) {
 			break
 		}
 		b := append(make([]byte, 0, MaxDatagram), head...)
-		base := millis(now)
+		base := unixMillis(now)
 		b = binary.BigEndian.AppendUint64(b, base)
-		for ; at < len(v.queue) && len(b) < n.o.Datagram-40; at++ {
+		for ; at < len(v.queue) && len(b) < n.opts.Datagram-40; at++ {
 			k := v.queue[at]
 			delete(v.queued, k)
 			r := v.find(k, 0)
@@ -322,12 +327,12 @@ func (n *Node) flushEvidence(now time.Time) {
 			} else {
 				b = binary.BigEndian.AppendUint32(append(b, 4), uint32(k.addr))
 			}
-			b = binary.AppendVarint(b, int64(r.stamp)-int64(base))
-			b = binary.AppendUvarint(b, uint64(r.bad))
+			b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
+			b = binary.AppendUvarint(b, uint64(r.penalty))
 			b = binary.AppendUvarint(b, uint64(r.accepted))
 		}
 		for _, to := range n.members {
-			n.send(to, b)
+			n.queueMessage(to, b)
 		}
 	}
 	if v.queue = v.queue[at:]; len(v.queue) == 0 {
@@ -336,61 +341,61 @@ func (n *Node) flushEvidence(now time.Time) {
 }
 
 func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
-	origin, _, base := r.name(), r.clock(), r.u64()
-	if r.bad || base >= 1<<48 {
-		return wireError(kindEvidence)
+	origin, _, base := r.readName(), r.readTime(), r.readUint64()
+	if r.failed || base >= 1<<48 {
+		return malformedError(kindEvidence)
 	}
 	type item struct {
-		k             sourceKey
-		stamp         uint64
-		bad, accepted uint32
+		k                 sourceKey
+		timestamp         uint64
+		penalty, accepted uint32
 	}
 	var list []item
-	for !r.bad && len(r.b) > 0 {
+	for !r.failed && len(r.buf) > 0 {
 		var it item
-		switch r.byte() {
+		switch r.readUint8() {
 		case 4:
-			if t := r.take(4); t != nil {
+			if t := r.readBytes(4); t != nil {
 				it.k = sourceKey{uint64(binary.BigEndian.Uint32(t)), false}
 			}
 		case 6:
-			it.k = sourceKey{r.u64(), true}
+			it.k = sourceKey{r.readUint64(), true}
 		default:
 			r.fail()
 		}
-		stamp := int64(base) + r.varint()
-		it.bad, it.accepted = uint32(min(r.uvarint(), math.MaxUint32)), uint32(min(r.uvarint(), math.MaxUint32))
-		if stamp < 0 || stamp >= 1<<48 {
+		timestamp := int64(base) + r.readVarint()
+		it.penalty, it.accepted = uint32(min(r.readUvarint(), math.MaxUint32)), uint32(min(r.readUvarint(), math.MaxUint32))
+		if timestamp < 0 || timestamp >= 1<<48 {
 			r.fail()
 		}
-		it.stamp = uint64(stamp)
+		it.timestamp = uint64(timestamp)
 		list = append(list, it)
 	}
-	if r.bad {
-		return wireError(kindEvidence)
+	if r.failed {
+		return malformedError(kindEvidence)
 	}
 	if origin != from {
-		return errForged
+		return errForgedOrigin
 	}
-	v, at := &n.evidence, millis(now)
+	v, at := &n.evidence, unixMillis(now)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	id := v.id(origin)
+	id := v.originID(origin)
 	if id == 0 {
 		v.dropped += uint64(len(list))
 		return nil
 	}
 	for _, it := range list {
-		if it.stamp+v.life() <= at || it.stamp > at+uint64(block.MaxAhead/time.Millisecond) {
+		if it.timestamp+v.ttlMillis() <= at || it.timestamp > at+uint64(block.MaxAhead/time.Millisecond) {
 			v.dropped++
 			continue
 		}
-		news, room := v.put(it.k, id, it.stamp, it.bad, it.accepted)
-		if !room {
+		stored, hasCapacity := v.put(it.k, id, it.timestamp, it.penalty, it.accepted)
+		if !hasCapacity {
 			v.dropped++
 		}
-		if news && n.o.Heard != nil {
-			n.heard = append(n.heard, HeardEvidence{it.k.prefix(), it.bad >= v.o.Floor})
+		if stored && n.opts.Heard != nil {
+			n.pendingEvidence = append(n.pendingEvidence, HeardEvidence{it.k.prefix(), it.penalty >= v.opts.Floor})
 		}
 	}
 	return nil

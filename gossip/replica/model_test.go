@@ -12,9 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file is what must hold, in the plainest words, over plain lists.
+// This file contains the reference model: a naive implementation of the block table's rules on plain slices.
 
-// entriesOf is all that a table holds with a number.
+// entriesOf returns all entries of a table that have a sequence number.
 func entriesOf(t *block.Table) (list []block.Entry) {
 	for _, l := range t.Logs() {
 		t.Log(l.Origin, l.Epoch, 1, math.MaxUint64, func(e *block.Entry) bool {
@@ -25,7 +25,7 @@ func entriesOf(t *block.Table) (list []block.Entry) {
 	return list
 }
 
-func words(list []block.Entry) string {
+func formatEntries(list []block.Entry) string {
 	var b strings.Builder
 	for _, e := range list {
 		e.Reason = ""
@@ -34,78 +34,80 @@ func words(list []block.Entry) string {
 	return b.String()
 }
 
-// view is how one node must see a state.
-type simView struct {
-	self      string
-	entries   []block.Entry
-	never     []block.Never
-	suspended []string
-	refuses   []uint16
-	budget    block.Budget
-	now       time.Time
+// referenceModel computes the decisions that one node must make for a given set of entries.
+type referenceModel struct {
+	self            string
+	entries         []block.Entry
+	neverBlock      []block.Never
+	suspended       []string
+	rejectingDNSBLs []uint16
+	budget          block.Budget
+	now             time.Time
 
-	newestFirst bool // a broken rule: budgets have room for the newest blocks
+	newestFirst bool // injected fault that spends the budget on the newest blocks
 }
 
-func (v *simView) early(e *block.Entry) bool {
+func (v *referenceModel) isFuture(e *block.Entry) bool {
 	return e.Origin != v.self && e.Stamp.Time().After(v.now.Add(time.Minute))
 }
 
-func upto(c *block.Entry) block.Stamp {
+func clearedUpTo(c *block.Entry) block.Stamp {
 	if c.Until.IsZero() {
 		return c.Stamp
 	}
 	return max(c.Stamp, block.StampAt(c.Until))
 }
 
-// counts says whether an origin clear counts: no later one that counts ends it.
-func (v *simView) counts(c *block.Entry) bool {
-	return !slices.Contains(v.suspended, c.Origin) && !v.early(c) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return ends(&d, c) && v.counts(&d) })
+// originClearApplies reports whether the origin clear c is in effect, which requires that no later effective one
+// revokes it.
+func (v *referenceModel) originClearApplies(c *block.Entry) bool {
+	return !slices.Contains(v.suspended, c.Origin) && !v.isFuture(c) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return revokes(&d, c) && v.originClearApplies(&d) })
 }
 
-// ends says that d is a later clear of the origin that made c.
-func ends(d, c *block.Entry) bool {
+// revokes reports whether d is a later origin clear that targets the origin of c.
+func revokes(d, c *block.Entry) bool {
 	later := d.Stamp > c.Stamp || d.Stamp == c.Stamp && d.Origin > c.Origin
-	return d.Kind == block.OriginClear && d.Target == c.Origin && later && upto(d) >= c.Stamp
+	return d.Kind == block.OriginClear && d.Target == c.Origin && later && clearedUpTo(d) >= c.Stamp
 }
 
-// may says whether an origin clear may count where the clock was set back, and with surely whether it must: what is early
-// by it may have come before, and counts then, or after, and waits.
-func (v *simView) may(c *block.Entry, surely bool) bool {
-	return !slices.Contains(v.suspended, c.Origin) && !(surely && v.early(c)) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return ends(&d, c) && v.may(&d, !surely) })
+// originClearMayApply reports whether the origin clear c may be in effect after the clock was set back, or, if surely
+// is set, whether it must be. An entry with a future timestamp is in effect if it arrived before the clock change, and
+// is deferred if it arrived afterwards.
+func (v *referenceModel) originClearMayApply(c *block.Entry, surely bool) bool {
+	return !slices.Contains(v.suspended, c.Origin) && !(surely && v.isFuture(c)) && !slices.ContainsFunc(v.entries, func(d block.Entry) bool { return revokes(&d, c) && v.originClearMayApply(&d, !surely) })
 }
 
-// mayBeVoid is void where the clock was set back.
-func (v *simView) mayBeVoid(e *block.Entry) bool {
+// mayBeVoid reports whether an origin clear may have voided e, allowing for a clock that was set back.
+func (v *referenceModel) mayBeVoid(e *block.Entry) bool {
 	return slices.ContainsFunc(v.entries, func(c block.Entry) bool {
-		return c.Kind == block.OriginClear && c.Target == e.Origin && upto(&c) >= e.Stamp && v.may(&c, false)
+		return c.Kind == block.OriginClear && c.Target == e.Origin && clearedUpTo(&c) >= e.Stamp && v.originClearMayApply(&c, false)
 	})
 }
 
-func (v *simView) void(e *block.Entry) bool {
+func (v *referenceModel) isVoid(e *block.Entry) bool {
 	for i := range v.entries {
 		c := &v.entries[i]
-		if c.Kind == block.OriginClear && c.Target == e.Origin && upto(c) >= e.Stamp && v.counts(c) {
+		if c.Kind == block.OriginClear && c.Target == e.Origin && clearedUpTo(c) >= e.Stamp && v.originClearApplies(c) {
 			return true
 		}
 	}
 	return false
 }
 
-// heeds says whether the mail server refuses by the list on which e stands, if it stands on one alone.
-func (v *simView) heeds(e *block.Entry) bool {
-	return e.List == 0 || slices.Contains(v.refuses, e.List)
+// honorsDNSBL reports whether e is a regular entry or is based on a DNSBL by which the MTA rejects mail.
+func (v *referenceModel) honorsDNSBL(e *block.Entry) bool {
+	return e.List == 0 || slices.Contains(v.rejectingDNSBLs, e.List)
 }
 
-// visible returns the entries that count.
-func (v *simView) visible() (list []block.Entry) {
+// effectiveEntries returns the entries that are in effect.
+func (v *referenceModel) effectiveEntries() (list []block.Entry) {
 	blocks := map[string][]block.Entry{}
 	for _, e := range v.entries {
 		switch {
-		case e.Kind == block.OriginClear || v.void(&e):
+		case e.Kind == block.OriginClear || v.isVoid(&e):
 		case e.Automatic() && e.Origin != v.self:
-			blocks[e.Origin] = append(blocks[e.Origin], e) // all of them use up the budget
-		case !v.early(&e) && !slices.Contains(v.suspended, e.Origin) && v.heeds(&e):
+			blocks[e.Origin] = append(blocks[e.Origin], e) // even blocks that are not in effect use the budget
+		case !v.isFuture(&e) && !slices.Contains(v.suspended, e.Origin) && v.honorsDNSBL(&e):
 			list = append(list, e)
 		}
 	}
@@ -117,9 +119,9 @@ func (v *simView) visible() (list []block.Entry) {
 		if v.newestFirst {
 			slices.Reverse(b)
 		}
-		for _, e := range b[:min(len(b), v.budget.Live)] { // the rate has had room for them since
+		for _, e := range b[:min(len(b), v.budget.Live)] { // enough time has passed for the rate limit to admit them
 			single := e.Prefix.Addr().Is4() && e.Prefix.Bits() == 32 || e.Prefix.Addr().Is6() && e.Prefix.Bits() >= 64
-			if single && v.heeds(&e) && !v.early(&e) && !slices.Contains(v.suspended, o) {
+			if single && v.honorsDNSBL(&e) && !v.isFuture(&e) && !slices.Contains(v.suspended, o) {
 				list = append(list, e)
 			}
 		}
@@ -127,13 +129,13 @@ func (v *simView) visible() (list []block.Entry) {
 	return list
 }
 
-func cancelled(c, b *block.Entry) bool {
+func cancelsBlock(c, b *block.Entry) bool {
 	return c.Stamp >= b.Stamp || b.Automatic() && block.StampAt(c.Until) > b.Stamp
 }
 
-// decide is DESIGN's decision.
-func (v *simView) decide(visible []block.Entry, a netip.Addr) (scope block.Scope) {
-	for _, n := range v.never {
+// decide returns the scope with which the address a must be blocked.
+func (v *referenceModel) decide(visible []block.Entry, a netip.Addr) (scope block.Scope) {
+	for _, n := range v.neverBlock {
 		if n.Prefix.Contains(a) {
 			return block.ScopeNone
 		}
@@ -147,7 +149,7 @@ func (v *simView) decide(visible []block.Entry, a netip.Addr) (scope block.Scope
 		dead := false
 		for j := range visible {
 			c := &visible[j]
-			dead = dead || e.Kind == block.Block && c.Kind == block.Clear && c.Prefix.Contains(a) && cancelled(c, e)
+			dead = dead || e.Kind == block.Block && c.Kind == block.Clear && c.Prefix.Contains(a) && cancelsBlock(c, e)
 			dead = dead || e.Kind == block.Allow && c.Kind == block.Disallow && c.Prefix == e.Prefix && c.Stamp >= e.Stamp
 		}
 		switch {

@@ -1,22 +1,23 @@
-// Package replica keeps the block tables of a cluster equal. It gets the network, the clock and the list of members from its
-// caller, so that tests can simulate a bad network.
+// Package replica replicates the block tables of a cluster. The caller supplies the network, the clock and the member
+// list, so that tests can simulate an unreliable network.
 //
-// Each node numbers its entries: an entry is identified by its origin (the node that made it), an epoch (one run of that
-// node) and a sequence number. A node sends new entries to every member at once (Flush). Messages may be lost, late, doubled or
-// out of order.
+// An entry is identified by its origin (the node that created it), an epoch (one run of that node) and a sequence
+// number. The entries of one origin and epoch form an origin log. A node pushes new entries to every member (Flush).
+// Messages may be lost, delayed, duplicated or reordered.
 //
-// To find lost entries, a node remembers for each origin and epoch the set of numbers that it knows. Once a second it compares
-// its sets with those of one random member, and asks for what is missing, oldest first (pull). This is scuttlebutt
+// To detect lost entries, a node tracks the set of known sequence numbers for each origin log. Once a second it
+// compares these sets with those of a random member and pulls what is missing, oldest first. This is Scuttlebutt
 // reconciliation (van Renesse et al. 2008).
 //
-// A known number need not have an entry any more: the entry may have ended, or a newer one may have replaced it. If a reply has no
-// entry for such a number, the receiver counts the number as known only after it has everything else that the sender knew of
-// that origin. Otherwise it might miss the replacement and never ask for it. If a node dies before anybody heard of an entry, the
-// entry's number stays a gap in all sets, which costs nothing.
+// A known sequence number may no longer have an entry, because the entry expired or was superseded. If a reply has no
+// entry for such a number, the receiver marks the number as known only after it has everything else that the sender
+// knew of that origin. Otherwise it could miss the superseding entry and never request it. If a node dies before any
+// peer has received an entry, the entry's number remains a harmless gap in all sets.
 //
-// Blocks that stand on one DNS list alone have epochs of their own (block.ListEpoch). Nodes before version 3 never hear of these.
+// Blocks based on a single DNSBL have separate epochs (block.ListEpoch), which are never sent to nodes older than
+// protocol version 3.
 //
-// Package block decides which entries count.
+// Package block decides which entries take effect.
 package replica
 
 import (
@@ -37,19 +38,21 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Net carries messages to other nodes. *gossip.Cluster implements it. Its methods must not call the Node. They may keep a message
-// but not change it, since the same message goes to several peers.
+// Net transports messages to other nodes. *gossip.Cluster implements it. Its methods must not call into the Node. They
+// may retain a message but must not modify it, since the same message is sent to several peers.
 type Net interface {
 	// Peers lists the names of the other live nodes.
 	Peers() []string
-	// Send sends a message of at most Options.Datagram bytes, which may get lost. It returns false if it did not send it.
+	// Send sends a message of at most Options.Datagram bytes, which may be lost. It returns false if the message was
+	// not sent.
 	Send(peer string, msg []byte) bool
-	// Stream sends a message of at most MaxMessage bytes, which arrives unless the peer dies. It returns false if it refuses.
+	// Stream sends a message of at most MaxMessage bytes, which arrives unless the peer fails. It returns false if the
+	// message was not accepted for sending.
 	Stream(peer string, msg []byte) bool
-	// WireVersion is the highest protocol version that both this node and the peer understand, or 0 if it is not known.
+	// WireVersion returns the highest protocol version that both this node and the peer support, or 0 if it is unknown.
 	WireVersion(peer string) uint32
-	// Behind is the age of the oldest message that was received and is not handled yet, the one in Receive included. It is 0
-	// if there is none.
+	// Behind returns the age of the oldest received message that has not been handled, including the one that Receive
+	// is processing. It returns 0 if there is none.
 	Behind() time.Duration
 }
 
@@ -60,122 +63,126 @@ type Options struct {
 	Rand  *rand.Rand
 	Net   Net
 	Table *block.Table
-	// State is what the method State returned before. It must come from the same state file as the entries of the table.
+	// State is a value returned by Node.State in an earlier run. It must come from the same state file as the table's
+	// entries.
 	State []byte
 	// Datagram is the size in bytes up to which messages are sent as datagrams. Default and maximum: MaxDatagram.
 	Datagram int
-	// Wire is the highest protocol version that this node speaks. Default: WireVersion.
+	// Wire is the highest protocol version that this node supports. The default is WireVersion.
 	Wire uint32
-	// Accepted says how much mail was accepted from a source lately. Senders counts the sources whose mail was accepted. The
-	// breaker needs both: it suspends a node that blocks BreakerHosts such sources within BreakerTime, if much mail came from
-	// them, or if they are a large part of what that node blocks or of all senders. Without Accepted there is no breaker.
+	// Accepted returns how much mail was recently accepted from a source, and Senders returns the number of sources
+	// whose mail was accepted. The breaker uses both. It suspends a node that blocks BreakerHosts such sources within
+	// BreakerTime, provided that they sent much mail or make up a large share of that node's blocks or of all senders.
+	// If Accepted is nil, the breaker is disabled.
 	Accepted     func(netip.Prefix) Standing
 	Senders      func() int
-	BreakerHosts int           // default 10
-	BreakerTime  time.Duration // default 10 min
-	// News gets the entries of other nodes that changed the table. It is called without locks. It must not keep the list, whose
-	// memory is used again.
+	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
+	BreakerTime  time.Duration // length of the breaker's counting window; default 10 min
+	// News is called with the entries from peers that changed the table. It is called without locks held and must not
+	// retain the slice, which is reused.
 	News func([]block.Entry)
-	// Learned is News with a list that it may keep.
+	// Learned is like News, but may retain the slice.
 	//
-	// Deprecated: use News, which is faster in a burst.
+	// Deprecated: Use News, which is faster in a burst.
 	Learned func([]block.Entry)
-	// Heard gets the sources about which other nodes sent new evidence. It is called without locks and may keep the list.
+	// Heard is called with the sources for which peers sent new evidence. It is called without locks held and may
+	// retain the slice.
 	Heard func([]HeardEvidence)
-	// Known returns part n of the senders that are known to this host, and the number of the next part, or 0 after the last one. The
-	// parts begin with 0. The node holds its lock meanwhile. HeardKnown gets who is known to other nodes. It is called without locks
-	// and may keep the list. Addresses of IPv6 stand for their /64.
+	// Known returns part n of this host's known senders, starting at 0, and the number of the next part, or 0 after the
+	// last one. It is called with the node's lock held. HeardKnown is called with the known senders of peers, without
+	// locks held, and may retain the slice. An IPv6 address represents its /64.
 	Known      func(n int) (list []netip.Addr, next int)
 	HeardKnown func([]netip.Addr)
-	// Guessed returns the accounts that are guessed here, those first that are tried most. It is called with the lock held, and HeardGuessed
-	// without locks.
+	// Guessed returns the accounts under brute force on this host, most attacked first. It is called with the node's
+	// lock held. HeardGuessed is called with a peer's list, without locks held.
 	Guessed      func() []Guessed
 	HeardGuessed func(member string, list []Guessed)
 	// Evidence configures how much the evidence of other nodes counts.
 	Evidence EvidenceOptions
 }
 
-// The pace and the limits of the protocol.
+// These are the timings and limits of the protocol.
 const (
-	round       = time.Second            // between two comparisons with another node
-	beat        = 250 * time.Millisecond // between two calls of Tick
-	grace       = time.Second            // how long an announced entry may be on its way before it is pulled
-	patience    = 5 * time.Second        // how long a peer may fail to send what it said it knows
-	pullTimeout = 500 * time.Millisecond // of the first pull; doubled after each timeout, up to maxTimeout
-	maxTimeout  = 8 * time.Second
-	maxTrip     = 15 * time.Second    // the longest timeout for a peer that is always slow
-	maxPulls    = 8                   // pulls at the same time, one for each origin and epoch
-	maxAsked    = 32                  // spans in one pull
-	servedBytes = 16 << 20            // bytes of replies in one second
-	maxBacklog  = 8 << 20             // bytes that one Flush sends to everybody; the rest is pulled
-	maxJump     = 1 << 22             // how far a new number may be ahead of the highest known one
-	maxLanes    = 4096                // lanes, and names of nodes elsewhere
-	laneLife    = 37 * 24 * time.Hour // how long an epoch without entries is remembered: the longest hold and the longest block
+	syncInterval           = time.Second            // time between digest comparisons with a peer
+	tickInterval           = 250 * time.Millisecond // time between calls of Tick
+	pullDelay              = time.Second            // how long an announced entry may be in flight before it is pulled
+	seriesTimeout          = 5 * time.Second        // how long a peer may fail to send entries that it claimed to have
+	initialPullTimeout     = 500 * time.Millisecond // timeout of the first pull; doubles up to maxPullBackoff
+	maxPullBackoff         = 8 * time.Second
+	maxRTT                 = 15 * time.Second    // longest pull timeout for a peer that is consistently slow
+	maxPulls               = 8                   // concurrent pulls; each origin log has at most one
+	maxRangesPerPull       = 32                  // ranges requested in one pull
+	maxReplyBytesPerSecond = 16 << 20            // limit on the reply bytes sent per second
+	maxFlushBytes          = 8 << 20             // bytes that one Flush pushes to each member; the rest is pulled
+	maxSeqJump             = 1 << 22             // how far a new sequence number may exceed the highest known one
+	maxOriginLogs          = 4096                // limit on origin logs; also bounds other maps keyed by node name
+	emptyLogTTL            = 37 * 24 * time.Hour // retention of an empty epoch: longest grace period plus longest block
 )
 
-// lane is what this node knows of one origin and epoch.
-type lane struct {
+// originLog is this node's replication state for one origin and epoch.
+type originLog struct {
+	origin            string
+	epoch             uint64
+	known             rangeSet                         // sequence numbers whose entries are in the table, expired or superseded
+	skipped           rangeSet                         // sequence numbers of unusable entries, which are neither requested nor advertised
+	highestSeq        uint64                           // highest sequence number that any node has announced
+	highestSeqHistory [pullDelay / tickInterval]uint64 // values of highestSeq at the last few ticks, newest first
+
+	offer struct { // a peer that has entries which this node lacks
+		peer       string
+		available  rangeSet
+		receivedAt time.Time
+	}
+	lag struct { // age of the oldest missing entry; see trackLag
+		since          time.Time
+		highestMissing uint64
+	}
+	pull           pullRequest   // the pull in progress
+	timedOutPull   pullRequest   // an earlier pull that timed out, whose reply may still arrive
+	minPullTimeout time.Duration // minimum timeout of the next pull, raised after each timeout
+	series         struct {      // consecutive replies from one peer; received becomes known once all of required has arrived
+		peer        string
+		received    rangeSet
+		required    map[uint64]rangeSet // the peer's known numbers by epoch, as an entry may supersede one of another epoch
+		lastReplyAt time.Time           // arrival time of the last reply
+	}
+	nextPullAt time.Time // earliest time of the next pull
+	backoff    time.Duration
+
+	missingSummaries   rangeSet  // blocks received without an evidence summary, possibly with others in between
+	summaryAttempts    int       // number of members queried for the missing summaries
+	nextSummaryRequest time.Time // earliest time of the next summary request
+
+	// The following fields are used only for the logs that this node writes.
+	sentSeq           uint64    // highest sequence number pushed to the peers
+	flushedAt         time.Time // time of the last push
+	announcementsLeft int       // remaining announcements of sentSeq; see announceLastSeq
+}
+
+// baseEpoch returns the epoch of l without the DNSBL flag, which is the epoch of the origin's regular entries in the
+// same run.
+func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
+
+// isDNSBL reports whether l holds blocks that are based on a single DNSBL.
+func (l *originLog) isDNSBL() bool { return l.epoch != l.baseEpoch() }
+
+// pullRequest is a request for missing entries.
+type pullRequest struct {
+	id        uint64 // request ID, or 0 if there is no request
+	peer      string
+	requested rangeSet
+	sentAt    time.Time
+	deadline  time.Time
+}
+
+type originLogMap map[logKey]*originLog
+
+type logKey struct {
 	origin string
 	epoch  uint64
-	know   spans                // numbers whose entries are in the table, or have ended or been replaced
-	skip   spans                // numbers of entries that this node cannot use: it neither asks for them nor claims to know them
-	latest uint64               // the highest number that anybody mentioned
-	ripe   [grace / beat]uint64 // latest, as it was at the last beats
-
-	offer struct { // a peer that has what is missing here
-		peer string
-		have spans
-		at   time.Time
-	}
-	lag struct { // see trackLag
-		since time.Time
-		top   uint64
-	}
-	pull     pull          // the present one
-	late     pull          // an earlier one that timed out; the reply may still come
-	patience time.Duration // the least timeout of the next pull, after some timeouts
-	series   struct {      // replies of one peer; got becomes known when everything in need is here
-		peer string
-		got  spans
-		need map[uint64]spans // what the peer knew, by epoch: an entry may replace one of another epoch
-		last time.Time        // when the last reply came
-	}
-	quiet   time.Time // no pull before this time
-	backoff time.Duration
-
-	bare   spans     // blocks that came without their grounds, and maybe others between them; see askWhy
-	asked  int       // how many members were asked for these grounds
-	resume time.Time // not before this time again
-
-	// If this node writes here:
-	sent    uint64    // the highest number that was sent
-	flushed time.Time // when that was
-	tips    int       // see tip
 }
 
-// current returns the epoch in which a node numbers its other entries, while it numbers in l.epoch.
-func (l *lane) current() uint64 { return l.epoch &^ block.ListEpoch(0) }
-
-// listed reports whether l is for blocks that stand on one DNS list alone.
-func (l *lane) listed() bool { return l.epoch != l.current() }
-
-// pull is a request for missing entries.
-type pull struct {
-	id       uint64 // 0: none
-	peer     string
-	asked    spans
-	sent     time.Time
-	deadline time.Time
-}
-
-type lanes map[laneKey]*lane
-
-type laneKey struct {
-	origin string
-	epoch  uint64
-}
-
-type outgoing struct {
+type outgoingMessage struct {
 	to     string
 	msg    []byte
 	stream bool
@@ -183,45 +190,46 @@ type outgoing struct {
 
 // Node replicates the table of one node. It is safe for concurrent use.
 type Node struct {
-	mu      sync.Mutex
-	o       Options
-	table   *block.Table
-	lanes   lanes
-	newest  map[string]uint64 // origin -> its newest epoch
-	own     [2]*lane          // where this node writes now; the second is for blocks that stand on one DNS list alone
-	members members
-	later   members // those of them that understand version 3
-	clock   clock
-	trips   map[string]*trip // by peer
+	mu          sync.Mutex
+	opts        Options
+	table       *block.Table
+	logs        originLogMap
+	newestEpoch map[string]uint64 // newest epoch per origin
+	ownLogs     [2]*originLog     // logs that this node writes: regular entries, then single-DNSBL blocks
+	members     memberList
+	v3Members   memberList // members that support protocol version 3
+	clock       clockMonitor
+	rtts        map[string]*rttEstimator // round-trip time estimates by peer
 
-	receipts map[string]receipt // by peer
+	receipts map[string]receipt // latest confirmations by peer
 
-	came                           time.Time // when the message arrived that is handled now
-	fromLater                      bool      // its sender understands version 3
-	lastBeat, nextRound, nextSweep time.Time
-	renumbered                     time.Time
-	pullID                         uint64
-	pulls                          int
-	whyAsked                       time.Time // when askWhy last asked
-	served                         int
-	servedAt                       int64
-	full                           time.Time
+	msgArrivedAt                  time.Time // arrival time of the message being handled
+	msgFromV3                     bool      // true if that message's sender supports protocol version 3
+	lastTick, nextSync, nextSweep time.Time
+	epochStartedAt                time.Time
+	lastPullID                    uint64
+	activePulls                   int
+	lastSummaryRequest            time.Time // time of the last request for evidence summaries
+	replyBytes                    int
+	replyBytesSecond              int64
+	tableFullAt                   time.Time
 
-	breakers breakers
-	evidence evidence
-	known    acquaintances
-	guesses  guesses
-	alarms   alarms
-	stats    Stats
-	out      []outgoing
-	news     []*run
-	heard    []HeardEvidence
+	breakers        breakers
+	evidence        evidenceStore
+	knownSenders    knownSenderSync
+	loginFailures   loginFailureSync
+	alarms          alarmSet
+	stats           Stats
+	outbox          []outgoingMessage
+	pendingChanges  []*recordRun
+	pendingEvidence []HeardEvidence
 }
 
-// New returns the node of a table, which must hold the entries of the state file already. It begins a new epoch.
+// New returns a Node that replicates o.Table, and starts a new epoch. The table must already hold the entries from the
+// state file.
 func New(o Options) (*Node, error) {
-	if o.Node == "" || len(o.Node) > maxName {
-		return nil, fmt.Errorf("node name %.40q: 1 to %d bytes", o.Node, maxName)
+	if o.Node == "" || len(o.Node) > maxNameLen {
+		return nil, fmt.Errorf("node name %.40q: 1 to %d bytes", o.Node, maxNameLen)
 	}
 	if o.Datagram == 0 || o.Datagram > MaxDatagram {
 		o.Datagram = MaxDatagram
@@ -229,7 +237,7 @@ func New(o Options) (*Node, error) {
 	if o.Wire == 0 {
 		o.Wire = WireVersion
 	}
-	o.Datagram = max(o.Datagram, 512) // what comes before the first record must fit
+	o.Datagram = max(o.Datagram, 512) // the message header must fit
 	if o.News == nil && o.Learned != nil {
 		o.News = func(list []block.Entry) { o.Learned(slices.Clone(list)) }
 	}
@@ -240,12 +248,12 @@ func New(o Options) (*Node, error) {
 		o.BreakerTime = 10 * time.Minute
 	}
 	n := &Node{
-		o: o, table: o.Table, lanes: lanes{}, newest: map[string]uint64{}, trips: map[string]*trip{}, receipts: map[string]receipt{}, alarms: alarms{},
+		opts: o, table: o.Table, logs: originLogMap{}, newestEpoch: map[string]uint64{}, rtts: map[string]*rttEstimator{}, receipts: map[string]receipt{}, alarms: alarmSet{},
 	}
-	n.clock.own, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
-	n.breakers = breakers{&n.o, n.alarms, &n.stats, map[string]*breaker{}, map[string]*opening{}, nil}
+	n.clock.selfName, n.clock.table, n.clock.alarms, n.clock.peers = o.Node, o.Table, n.alarms, map[string]*peerClock{}
+	n.breakers = breakers{&n.opts, n.alarms, &n.stats, map[string]*breaker{}, map[string]*unblockCounter{}, nil}
 	n.evidence.init(o.Evidence)
-	n.known.tours, n.known.credit = map[string]*tour{}, map[string]time.Time{}
+	n.knownSenders.cursors, n.knownSenders.quotaUsedUntil = map[string]*senderCursor{}, map[string]time.Time{}
 	now := o.Clock()
 	var ownEpochs []block.LogInfo
 	for _, l := range o.Table.Logs() {
@@ -253,21 +261,21 @@ func New(o Options) (*Node, error) {
 			ownEpochs = append(ownEpochs, l)
 		}
 	}
-	wrote, err := n.load(o.State, now)
+	savedEpoch, err := n.restoreState(o.State, now)
 	if err != nil {
 		return nil, err
 	}
 	for _, l := range ownEpochs {
-		// Of the last epoch in this state file, the node has all of its own entries, up to some number. Of its other epochs
-		// it may have only what it learned from others, after an earlier state file was lost.
-		if x := n.lane(l.Origin, l.Epoch); x.current() == wrote || len(o.State) == 0 {
-			x.know = x.know.add(1, l.Top)
-			x.latest = x.know.top()
+		// For the last epoch in this state file, the node has all of its own entries up to some sequence number. For
+		// its other epochs, it may have only what it pulled from peers after an earlier state file was lost.
+		if x := n.getOrCreateLog(l.Origin, l.Epoch); x.baseEpoch() == savedEpoch || len(o.State) == 0 {
+			x.known = x.known.add(1, l.Top)
+			x.highestSeq = x.known.highest()
 		}
 	}
 	o.Table.Groundless(func(origin string, epoch, from, to uint64) {
-		l := n.lane(origin, epoch)
-		l.bare = l.bare.add(from, to)
+		l := n.getOrCreateLog(origin, epoch)
+		l.missingSummaries = l.missingSummaries.add(from, to)
 	})
 	// Entries of old epochs with few entries are moved to the new epoch. Otherwise each restart would add an epoch.
 	slices.SortFunc(ownEpochs, func(a, b block.LogInfo) int { return b.Live - a.Live })
@@ -275,7 +283,7 @@ func New(o Options) (*Node, error) {
 	for i, l := range ownEpochs {
 		keep[l.Epoch] = i < 8 && l.Live > 100
 	}
-	n.begin(now, func(l block.LogInfo) uint64 {
+	n.startEpoch(now, func(l block.LogInfo) uint64 {
 		if keep[l.Epoch] {
 			return math.MaxUint64
 		}
@@ -284,24 +292,25 @@ func New(o Options) (*Node, error) {
 	return n, nil
 }
 
-// begin starts a new epoch of this node. Entries of an old epoch with numbers above move's result are renumbered into it.
-func (n *Node) begin(now time.Time, move func(block.LogInfo) uint64) {
+// startEpoch starts a new epoch for this node. Entries of an old epoch whose sequence numbers exceed the result of move
+// are renumbered into it.
+func (n *Node) startEpoch(now time.Time, move func(block.LogInfo) uint64) {
 	last, _ := n.table.Number()
-	epoch := block.NewEpoch(now, n.o.Rand.Uint64())
-	if least := max(last, n.newest[n.o.Node]); epoch <= least {
-		epoch = least + 1 // the clock was ahead once
+	epoch := block.NewEpoch(now, n.opts.Rand.Uint64())
+	if previous := max(last, n.newestEpoch[n.opts.Node]); epoch <= previous {
+		epoch = previous + 1 // an earlier epoch was created while the clock was ahead
 	}
 	n.table.Renumber(epoch, move)
-	n.own = [2]*lane{n.lane(n.o.Node, epoch), n.lane(n.o.Node, block.ListEpoch(epoch))}
-	n.renumbered = now
+	n.ownLogs = [2]*originLog{n.getOrCreateLog(n.opts.Node, epoch), n.getOrCreateLog(n.opts.Node, block.ListEpoch(epoch))}
+	n.epochStartedAt = now
 }
 
-// writes reports whether this node writes in l now.
-func (n *Node) writes(l *lane) bool { return l == n.own[0] || l == n.own[1] }
+// isOwnLog reports whether this node currently writes its entries to l.
+func (n *Node) isOwnLog(l *originLog) bool { return l == n.ownLogs[0] || l == n.ownLogs[1] }
 
-// given returns the last number that this node gave in l, where it writes.
-func (n *Node) given(l *lane) (seq uint64) {
-	if l.listed() {
+// lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
+func (n *Node) lastAssignedSeq(l *originLog) (seq uint64) {
+	if l.isDNSBL() {
 		_, seq = n.table.ListNumber()
 	} else {
 		_, seq = n.table.Number()
@@ -309,20 +318,21 @@ func (n *Node) given(l *lane) (seq uint64) {
 	return seq
 }
 
-func (n *Node) lane(origin string, epoch uint64) *lane {
-	k := laneKey{origin, epoch}
-	l := n.lanes[k]
+func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
+	k := logKey{origin, epoch}
+	l := n.logs[k]
 	if l == nil {
-		l = &lane{origin: origin, epoch: epoch}
-		n.lanes[k] = l
-		n.newest[origin] = max(n.newest[origin], l.current())
+		l = &originLog{origin: origin, epoch: epoch}
+		n.logs[k] = l
+		n.newestEpoch[origin] = max(n.newestEpoch[origin], l.baseEpoch())
 	}
 	return l
 }
 
-// meet returns the lane that a message is about, and makes it if it is new. It returns nil if the epoch is refused.
-func (n *Node) meet(origin string, epoch uint64, now time.Time) *lane {
-	if l := n.lanes[laneKey{origin, epoch}]; l != nil {
+// admitLog returns the origin log that a message refers to, creating it if necessary. It returns nil if the epoch is
+// rejected.
+func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
+	if l := n.logs[logKey{origin, epoch}]; l != nil {
 		return l
 	}
 	if at := block.EpochTime(epoch); at.After(now.Add(block.MaxAhead)) {
@@ -330,43 +340,44 @@ func (n *Node) meet(origin string, epoch uint64, now time.Time) *lane {
 		n.alarms.raise("epoch "+origin, fmt.Sprintf("an epoch of host %.64q begins at %s, which is ahead of the clock: refused until then", origin, at.Format(time.RFC3339)), now)
 		return nil
 	}
-	if len(n.lanes) >= maxLanes {
+	if len(n.logs) >= maxOriginLogs {
 		n.stats.Refused++
-		n.alarms.raise("lanes", fmt.Sprintf("%d epochs of hosts are known, and no more are taken", len(n.lanes)), now)
+		n.alarms.raise("lanes", fmt.Sprintf("%d epochs of hosts are known, and no more are taken", len(n.logs)), now)
 		return nil
 	}
-	return n.lane(origin, epoch)
+	return n.getOrCreateLog(origin, epoch)
 }
 
-// hear notes that somebody mentioned number top.
-func (n *Node) hear(l *lane, top uint64, now time.Time) {
-	if top <= l.latest {
+// observeSeq records that a peer announced the sequence number top for l.
+func (n *Node) observeSeq(l *originLog, top uint64, now time.Time) {
+	if top <= l.highestSeq {
 		return
 	}
-	if n.writes(l) {
-		if top > n.given(l) {
-			n.conflict(top, now)
+	if n.isOwnLog(l) {
+		if top > n.lastAssignedSeq(l) {
+			n.resolveSeqConflict(top, now)
 		}
 		return
 	}
-	base := max(l.latest, l.know.top())
-	if limit := base + maxJump; top > limit { // if top is right after all, several steps lead there
+	base := max(l.highestSeq, l.known.highest())
+	if limit := base + maxSeqJump; top > limit { // if top is correct, later messages reach it in several steps
 		n.stats.Refused++
 		n.alarms.raise("jump "+l.origin, fmt.Sprintf("the numbers of host %.64q jump from %d to %d", l.origin, base, top), now)
 		top = limit
 	}
-	l.latest = top
+	l.highestSeq = top
 }
 
-// conflict begins a new epoch, since the others know numbers in this one that this node never used.
-func (n *Node) conflict(top uint64, now time.Time) {
-	if now.Sub(n.renumbered) < time.Minute && n.stats.Conflicts > 0 {
+// resolveSeqConflict starts a new epoch, because peers know sequence numbers in the current one that this node never
+// assigned.
+func (n *Node) resolveSeqConflict(top uint64, now time.Time) {
+	if now.Sub(n.epochStartedAt) < time.Minute && n.stats.Conflicts > 0 {
 		return
 	}
 	n.stats.Conflicts++
 	n.alarms.raise("own numbers", fmt.Sprintf("others know %d entries of this host's present epoch, and it made fewer: is there another host of this name?", top), now)
-	epochs := [2]uint64{n.own[0].epoch, n.own[1].epoch}
-	n.begin(now, func(l block.LogInfo) uint64 {
+	epochs := [2]uint64{n.ownLogs[0].epoch, n.ownLogs[1].epoch}
+	n.startEpoch(now, func(l block.LogInfo) uint64 {
 		if l.Epoch == epochs[0] || l.Epoch == epochs[1] {
 			return 0
 		}
@@ -374,52 +385,50 @@ func (n *Node) conflict(top uint64, now time.Time) {
 	})
 }
 
-// members are the names of the other nodes that are alive, sorted.
-type members []string
+// memberList holds the sorted names of the live peers.
+type memberList []string
 
-func others(list []string, own string) members {
-	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool { return m == own || m == "" || len(m) > maxName })
+func newMemberList(list []string, own string) memberList {
+	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool { return m == own || m == "" || len(m) > maxNameLen })
 	slices.Sort(list)
 	return slices.Compact(list)
 }
 
-func (m members) has(name string) bool {
+func (m memberList) contains(name string) bool {
 	_, ok := slices.BinarySearch(m, name)
 	return ok
 }
 
-// ---- sending
-
-func (n *Node) send(to string, msg []byte) {
-	n.out = append(n.out, outgoing{to, msg, len(msg) > n.o.Datagram})
+func (n *Node) queueMessage(to string, msg []byte) {
+	n.outbox = append(n.outbox, outgoingMessage{to, msg, len(msg) > n.opts.Datagram})
 }
 
-// unlock releases the lock, and then calls the callbacks and sends the collected messages.
-func (n *Node) unlock() {
-	out, news, heard, known, guessed := n.out, n.news, n.heard, n.known.heard, n.guesses.heard
-	n.out, n.news, n.heard, n.known.heard, n.guesses.heard = nil, nil, nil, nil, nil
+// unlockAndDispatch releases the lock, and then runs the pending callbacks and sends the queued messages.
+func (n *Node) unlockAndDispatch() {
+	out, changes, evidenceUpdates, known, loginReports := n.outbox, n.pendingChanges, n.pendingEvidence, n.knownSenders.pending, n.loginFailures.pending
+	n.outbox, n.pendingChanges, n.pendingEvidence, n.knownSenders.pending, n.loginFailures.pending = nil, nil, nil, nil, nil
 	n.mu.Unlock()
-	for _, t := range news {
-		n.o.News(t.entries)
-		t.free()
+	for _, t := range changes {
+		n.opts.News(t.entries)
+		t.release()
 	}
-	if len(heard) > 0 {
-		n.o.Heard(heard)
+	if len(evidenceUpdates) > 0 {
+		n.opts.Heard(evidenceUpdates)
 	}
 	if len(known) > 0 {
-		n.o.HeardKnown(known)
+		n.opts.HeardKnown(known)
 	}
-	for _, g := range guessed {
-		n.o.HeardGuessed(g.from, g.list)
+	for _, g := range loginReports {
+		n.opts.HeardGuessed(g.from, g.list)
 	}
 	var sent, bytes, failed uint64
 	for _, m := range out {
-		ok, version := false, min(n.o.Wire, n.o.Net.WireVersion(m.to))
-		m.msg = inVersion(m.msg, version)
+		ok, version := false, min(n.opts.Wire, n.opts.Net.WireVersion(m.to))
+		m.msg = withVersion(m.msg, version)
 		if m.stream {
-			ok = n.o.Net.Stream(m.to, m.msg)
+			ok = n.opts.Net.Stream(m.to, m.msg)
 		} else {
-			ok = n.o.Net.Send(m.to, m.msg)
+			ok = n.opts.Net.Send(m.to, m.msg)
 		}
 		if ok {
 			sent++
@@ -439,108 +448,108 @@ func (n *Node) unlock() {
 
 // Flush sends this node's new entries and evidence to every member. Call it every 25 to 50 ms.
 func (n *Node) Flush(now time.Time) {
-	members := others(n.o.Net.Peers(), n.o.Node)
-	later := n.understand(members, 3)
+	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+	v3Members := n.filterByVersion(members, 3)
 	n.mu.Lock()
-	defer n.unlock()
-	n.members, n.later = members, later
-	n.flush(now)
+	defer n.unlockAndDispatch()
+	n.members, n.v3Members = members, v3Members
+	n.flushOwnLogs(now)
 	n.flushEvidence(now)
 }
 
-// understands reports whether a member understands a version. Call it without the lock.
-func (n *Node) understands(member string, version uint32) bool {
-	return min(n.o.Wire, n.o.Net.WireVersion(member)) >= version
+// supportsVersion reports whether a member supports a protocol version. The caller must not hold the lock.
+func (n *Node) supportsVersion(member string, version uint32) bool {
+	return min(n.opts.Wire, n.opts.Net.WireVersion(member)) >= version
 }
 
-// understand returns those members that understand a version. Call it without the lock.
-func (n *Node) understand(list members, version uint32) members {
-	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return !n.understands(m, version) })
+// filterByVersion returns the members that support a protocol version. The caller must not hold the lock.
+func (n *Node) filterByVersion(list memberList, version uint32) memberList {
+	return slices.DeleteFunc(slices.Clone(list), func(m string) bool { return !n.supportsVersion(m, version) })
 }
 
-// hearers returns the members that may hear of l.
-func (n *Node) hearers(l *lane) members {
-	if l.listed() {
-		return n.later
+// recipients returns the members to which entries of l may be sent.
+func (n *Node) recipients(l *originLog) memberList {
+	if l.isDNSBL() {
+		return n.v3Members
 	}
 	return n.members
 }
 
-func (n *Node) flush(now time.Time) {
-	if n.clock.muted(now) {
+func (n *Node) flushOwnLogs(now time.Time) {
+	if n.clock.isMuted(now) {
 		return
 	}
-	for _, l := range n.own {
-		n.flushLane(l, now)
+	for _, l := range n.ownLogs {
+		n.flushLog(l, now)
 	}
 }
 
-func (n *Node) flushLane(l *lane, now time.Time) {
-	from, seq := l.sent, n.given(l)
+func (n *Node) flushLog(l *originLog, now time.Time) {
+	from, seq := l.sentSeq, n.lastAssignedSeq(l)
 	if seq <= from {
 		return
 	}
-	l.know = l.know.add(from+1, seq)
-	l.latest, l.sent = seq, seq
-	hearers := n.hearers(l)
-	if len(hearers) == 0 {
+	l.known = l.known.add(from+1, seq)
+	l.highestSeq, l.sentSeq = seq, seq
+	recipients := n.recipients(l)
+	if len(recipients) == 0 {
 		return
 	}
-	l.flushed, l.tips = now, 2
-	packets, total := n.pack(l, from+1, seq, now)
-	for _, to := range hearers {
-		if total <= chunk {
+	l.flushedAt, l.announcementsLeft = now, 2
+	packets, total := n.encodePackets(l, from+1, seq, now)
+	for _, to := range recipients {
+		if total <= maxChunkSize {
 			for _, p := range packets {
-				n.send(to, p)
+				n.queueMessage(to, p)
 			}
 			continue
 		}
-		for _, b := range bundles(packets) {
-			n.out = append(n.out, outgoing{to, b, true})
+		for _, b := range bundlePackets(packets) {
+			n.outbox = append(n.outbox, outgoingMessage{to, b, true})
 		}
 	}
 }
 
-// pack encodes this node's entries in l with the numbers from ... to as datagrams.
-func (n *Node) pack(l *lane, from, to uint64, now time.Time) (packets [][]byte, total int) {
-	head := header(nil, kindRecords)
-	head = putString(head, n.o.Node)
+// encodePackets encodes this node's entries of l in the inclusive range from..to as datagrams.
+func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (packets [][]byte, total int) {
+	head := appendHeader(nil, kindRecords)
+	head = appendString(head, n.opts.Node)
 	head = binary.BigEndian.AppendUint64(head, l.epoch)
-	head = binary.AppendUvarint(head, millis(now))
+	head = binary.AppendUvarint(head, unixMillis(now))
 	head = binary.AppendUvarint(head, to)
-	w := runWriter{plain: len(n.later) == 0}
-	seal := func() {
-		if w.n > 0 {
-			packets = append(packets, w.b)
-			total += len(w.b)
+	w := runWriter{omitSummaries: len(n.v3Members) == 0}
+	finishPacket := func() {
+		if w.count > 0 {
+			packets = append(packets, w.buf)
+			total += len(w.buf)
 		}
 	}
-	n.table.Log(n.o.Node, l.epoch, from, to, func(e *block.Entry) bool {
-		if w.n > 0 && w.add(e, n.o.Datagram) {
+	n.table.Log(n.opts.Node, l.epoch, from, to, func(e *block.Entry) bool {
+		if w.count > 0 && w.add(e, n.opts.Datagram) {
 			return true
 		}
-		if seal(); total > maxBacklog {
+		if finishPacket(); total > maxFlushBytes {
 			n.stats.Dropped++
-			w.n = 0
+			w.count = 0
 			return false
 		}
-		w.b = append(make([]byte, 0, n.o.Datagram), head...)
+		w.buf = append(make([]byte, 0, n.opts.Datagram), head...)
 		w.start(e.Seq-1, e.Stamp)
 		w.add(e, MaxMessage) // a single record with two long names may be too long for a datagram
 		return true
 	})
-	seal()
+	finishPacket()
 	return packets, total
 }
 
-func bundles(packets [][]byte) (list [][]byte) {
+func bundlePackets(packets [][]byte) (list [][]byte) {
 	var b []byte
 	for _, p := range packets {
-		if b == nil || len(b)+len(p)+4 > chunk {
+		if b == nil || len(b)+len(p)+4 > maxChunkSize {
 			if b != nil {
 				list = append(list, b)
 			}
-			b = header(make([]byte, 0, chunk), kindBundle)
+			b = appendHeader(make([]byte, 0, maxChunkSize), kindBundle)
 		}
 		b = append(binary.AppendUvarint(b, uint64(len(p))), p...)
 	}
@@ -550,220 +559,220 @@ func bundles(packets [][]byte) (list [][]byte) {
 	return list
 }
 
-// tip sends everybody the last number of a burst, shortly after it. So they notice if the last packet of the burst was lost.
-func (n *Node) tip(l *lane, now time.Time) {
-	if l.tips == 0 || now.Sub(l.flushed) < time.Duration(3-l.tips)*beat || n.clock.mute != "" {
+// announceLastSeq sends the last sequence number of a burst to all members shortly after the burst, so that they can
+// detect the loss of its final packet.
+func (n *Node) announceLastSeq(l *originLog, now time.Time) {
+	if l.announcementsLeft == 0 || now.Sub(l.flushedAt) < time.Duration(3-l.announcementsLeft)*tickInterval || n.clock.muteReason != "" {
 		return
 	}
-	l.tips--
-	b := header(nil, kindRecords)
-	b = putString(b, n.o.Node)
+	l.announcementsLeft--
+	b := appendHeader(nil, kindRecords)
+	b = appendString(b, n.opts.Node)
 	b = binary.BigEndian.AppendUint64(b, l.epoch)
-	b = binary.AppendUvarint(b, millis(now))
-	b = binary.AppendUvarint(b, l.sent)
+	b = binary.AppendUvarint(b, unixMillis(now))
+	b = binary.AppendUvarint(b, l.sentSeq)
 	var w runWriter
-	w.b = b
-	w.start(l.sent, 0)
-	for _, to := range n.hearers(l) {
-		n.send(to, w.b)
+	w.buf = b
+	w.start(l.sentSeq, 0)
+	for _, to := range n.recipients(l) {
+		n.queueMessage(to, w.buf)
 	}
 }
 
-// Tick compares sets, pulls and cleans up when these are due. Call it four times a second.
+// Tick runs the periodic work that is due: digest comparison, pulls and cleanup. Call it four times a second.
 func (n *Node) Tick(now time.Time) {
-	members, behind := others(n.o.Net.Peers(), n.o.Node), n.o.Net.Behind()
-	hearers, later := n.understand(members, 2), n.understand(members, 3)
+	members, inboxDelay := newMemberList(n.opts.Net.Peers(), n.opts.Node), n.opts.Net.Behind()
+	recipients, v3Members := n.filterByVersion(members, 2), n.filterByVersion(members, 3)
 	n.mu.Lock()
-	defer n.unlock()
-	n.members, n.later = members, later
-	if d := now.Sub(n.lastBeat); d < 0 || d >= beat-beat/10 {
-		n.lastBeat = now
-		for _, l := range n.lanes {
-			copy(l.ripe[1:], l.ripe[:])
-			l.ripe[0] = l.latest
+	defer n.unlockAndDispatch()
+	n.members, n.v3Members = members, v3Members
+	if d := now.Sub(n.lastTick); d < 0 || d >= tickInterval-tickInterval/10 {
+		n.lastTick = now
+		for _, l := range n.logs {
+			copy(l.highestSeqHistory[1:], l.highestSeqHistory[:])
+			l.highestSeqHistory[0] = l.highestSeq
 			n.trackLag(l, now)
 		}
 	}
 	n.clock.check(now)
-	n.flush(now)
-	for _, l := range n.own {
-		n.tip(l, now)
+	n.flushOwnLogs(now)
+	for _, l := range n.ownLogs {
+		n.announceLastSeq(l, now)
 	}
-	n.tellKnown(hearers, now)
-	n.tellGuessed(hearers, now)
-	n.askWhy(now)
-	if d := n.nextRound.Sub(now); (d <= 0 || d > 2*round) && len(n.members) > 0 {
-		n.nextRound = now.Add(round - beat/2 + time.Duration(n.o.Rand.Int64N(int64(beat))))
-		n.hello(n.members[n.o.Rand.IntN(len(n.members))], now)
+	n.sendKnownSenders(recipients, now)
+	n.sendLoginFailures(recipients, now)
+	n.requestSummaries(now)
+	if d := n.nextSync.Sub(now); (d <= 0 || d > 2*syncInterval) && len(n.members) > 0 {
+		n.nextSync = now.Add(syncInterval - tickInterval/2 + time.Duration(n.opts.Rand.Int64N(int64(tickInterval))))
+		n.sendHello(n.members[n.opts.Rand.IntN(len(n.members))], now)
 	}
 	if d := n.nextSweep.Sub(now); d <= 0 || d > time.Hour {
 		n.nextSweep = now.Add(time.Minute)
 		n.sweep(now)
 	}
-	for _, l := range n.lanes.sorted() {
-		if p := &l.pull; p.id != 0 && p.overdue(now, now.Add(-behind), n.members.has(p.peer)) {
+	for _, l := range n.logs.sorted() {
+		if p := &l.pull; p.id != 0 && p.isOverdue(now, now.Add(-inboxDelay), n.members.contains(p.peer)) {
 			n.stats.Timeouts++
-			if l.late.peer != p.peer || now.Sub(l.late.sent).Abs() > maxTrip {
-				l.late = *p
+			if l.timedOutPull.peer != p.peer || now.Sub(l.timedOutPull.sentAt).Abs() > maxRTT {
+				l.timedOutPull = *p
 			}
-			n.donePull(l)
-			l.patience = min(max(2*l.patience, 2*pullTimeout), maxTimeout)
+			n.endPull(l)
+			l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
 			l.offer.peer, l.series.peer = "", ""
 		}
 		n.tryPull(l, now)
 	}
 }
 
-// sorted returns the lanes in an order that does not depend on chance.
-func (m lanes) sorted() []*lane {
-	list := make([]*lane, 0, len(m))
+// sorted returns the logs ordered by origin and epoch, so that iteration is deterministic.
+func (m originLogMap) sorted() []*originLog {
+	list := make([]*originLog, 0, len(m))
 	for _, l := range m {
 		list = append(list, l)
 	}
-	slices.SortFunc(list, func(a, b *lane) int {
+	slices.SortFunc(list, func(a, b *originLog) int {
 		return cmp.Or(strings.Compare(a.origin, b.origin), cmp.Compare(a.epoch, b.epoch))
 	})
 	return list
 }
 
 func (n *Node) sweep(now time.Time) {
-	for k, l := range n.lanes {
-		old := l.current() != n.newest[k.origin] && now.Sub(block.EpochTime(k.epoch)) > laneLife
-		empty := len(l.know) == 0 && len(l.skip) == 0 && l.pull.id == 0 // somebody spoke of it, and nobody has it
-		if !n.writes(l) && (old || empty) && n.table.Live(k.origin, k.epoch) == 0 {
+	for k, l := range n.logs {
+		old := l.baseEpoch() != n.newestEpoch[k.origin] && now.Sub(block.EpochTime(k.epoch)) > emptyLogTTL
+		empty := len(l.known) == 0 && len(l.skipped) == 0 && l.pull.id == 0 // announced, but no peer has any entries
+		if !n.isOwnLog(l) && (old || empty) && n.table.Live(k.origin, k.epoch) == 0 {
 			if l.pull.id != 0 {
-				n.donePull(l)
+				n.endPull(l)
 			}
-			delete(n.lanes, k)
-		} else if !n.full.IsZero() {
-			l.skip = nil // there may be room again
+			delete(n.logs, k)
+		} else if !n.tableFullAt.IsZero() {
+			l.skipped = nil // the table may have free space again
 		}
 	}
-	n.full = time.Time{}
-	clear(n.newest)
-	for k, l := range n.lanes {
-		n.newest[k.origin] = max(n.newest[k.origin], l.current())
+	n.tableFullAt = time.Time{}
+	clear(n.newestEpoch)
+	for k, l := range n.logs {
+		n.newestEpoch[k.origin] = max(n.newestEpoch[k.origin], l.baseEpoch())
 	}
 	n.clock.sweep(now)
-	maps.DeleteFunc(n.trips, func(name string, _ *trip) bool { return !n.members.has(name) })
-	maps.DeleteFunc(n.receipts, func(name string, _ receipt) bool { return !n.members.has(name) })
+	maps.DeleteFunc(n.rtts, func(name string, _ *rttEstimator) bool { return !n.members.contains(name) })
+	maps.DeleteFunc(n.receipts, func(name string, _ receipt) bool { return !n.members.contains(name) })
 	for k, a := range n.alarms {
 		if now.Sub(a.Last).Abs() > 10*time.Minute {
 			delete(n.alarms, k)
 		}
 	}
 	n.evidence.sweep(now)
-	n.known.sweep(n.members)
-	n.guesses.sweep(n.members)
+	n.knownSenders.sweep(n.members)
+	n.loginFailures.sweep(n.members)
 }
 
-// ---- state
-
-// The versions of the state. They differ only in that the second one has lanes for blocks that stand on one DNS list alone. Release
-// 0.2.0 refuses that, instead of taking their epochs for those of a time to come.
+// These are the versions of the saved state. The second differs only in that it includes logs of single-DNSBL blocks.
+// Release 0.2.0 rejects it instead of mistaking their epochs for future ones.
 const (
-	stateVersion       = 1
-	stateVersionListed = 2
+	stateVersion      = 1
+	stateVersionDNSBL = 2
 )
 
-// State returns what must be saved with the entries of the table. Call it before the table's Drain, and save the results of both in
-// one transaction: then the saved state never claims to know entries that the file does not have.
+// State returns the replication state to persist with the table's entries. Call it before the table's Drain and save
+// both results in one transaction, so that the saved state never claims entries that the file lacks.
 func (n *Node) State() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	b := binary.BigEndian.AppendUint64([]byte{stateVersion}, n.own[0].epoch)
+	b := binary.BigEndian.AppendUint64([]byte{stateVersion}, n.ownLogs[0].epoch)
 	names := n.table.Suspended()
 	b = binary.AppendUvarint(b, uint64(len(names)))
 	for _, s := range names {
-		b = putString(b, s)
+		b = appendString(b, s)
 	}
-	list := make([]digestEntry, 0, len(n.lanes))
-	for _, l := range n.lanes.sorted() {
+	list := make([]digestEntry, 0, len(n.logs))
+	for _, l := range n.logs.sorted() {
 		switch {
-		case !l.listed():
-		case len(l.know) == 0:
+		case !l.isDNSBL():
+		case len(l.known) == 0:
 			continue
 		default:
-			b[0] = stateVersionListed
+			b[0] = stateVersionDNSBL
 		}
-		list = append(list, digestEntry{l.origin, l.epoch, l.know})
+		list = append(list, digestEntry{l.origin, l.epoch, l.known})
 	}
 	b, _ = appendDigest(b, list, math.MaxInt)
 	return b
 }
 
-var errState = errors.New("malformed state of the replication")
+var errBadState = errors.New("malformed state of the replication")
 
-// load restores what State returned, and returns the epoch of this node at that time.
-func (n *Node) load(b []byte, now time.Time) (epoch uint64, err error) {
+// restoreState loads a value returned by State, and returns the epoch that this node had when it was saved.
+func (n *Node) restoreState(b []byte, now time.Time) (epoch uint64, err error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
-	r := &reader{b: b}
-	if v := r.byte(); v != stateVersion && v != stateVersionListed {
-		return 0, errState
+	r := &reader{buf: b}
+	if v := r.readUint8(); v != stateVersion && v != stateVersionDNSBL {
+		return 0, errBadState
 	}
-	epoch = r.u64()
+	epoch = r.readUint64()
 	names := make([]string, 0, 8)
-	for k := r.uvarint(); k > 0 && !r.bad; k-- {
-		names = append(names, r.name())
+	for k := r.readUvarint(); k > 0 && !r.failed; k-- {
+		names = append(names, r.readName())
 	}
-	list := r.digest()
-	if r.bad || len(list) > maxLanes {
-		return 0, errState
+	list := r.readDigest()
+	if r.failed || len(list) > maxOriginLogs {
+		return 0, errBadState
 	}
 	for _, s := range names {
 		n.table.Suspend(s, true, now)
 	}
 	for _, d := range list {
-		l := n.lane(d.origin, d.epoch)
-		for _, a := range d.know {
-			l.know = l.know.add(a.from, a.to)
+		l := n.getOrCreateLog(d.origin, d.epoch)
+		for _, a := range d.known {
+			l.known = l.known.add(a.from, a.to)
 		}
-		l.latest = l.know.top()
+		l.highestSeq = l.known.highest()
 	}
 	return epoch, nil
 }
 
-// digestList is what this node tells a member of its sets: the epochs that still have entries, and the newest of each origin. later says
-// that the member understands version 3.
-func (n *Node) digestList(later bool) []digestEntry {
+// digestEntries returns the sets of known sequence numbers to advertise to a member. They cover the epochs that still
+// have entries, and the newest epoch of each origin. supportsV3 indicates that the member supports protocol version 3.
+func (n *Node) digestEntries(supportsV3 bool) []digestEntry {
 	var list []digestEntry
-	for _, l := range n.lanes.sorted() {
-		if l.listed() && !later {
+	for _, l := range n.logs.sorted() {
+		if l.isDNSBL() && !supportsV3 {
 			continue
 		}
-		if len(l.know) > 0 && (n.writes(l) || l.current() == n.newest[l.origin] || n.table.Live(l.origin, l.epoch) > 0) {
-			list = append(list, digestEntry{l.origin, l.epoch, l.know})
+		if len(l.known) > 0 && (n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin] || n.table.Live(l.origin, l.epoch) > 0) {
+			list = append(list, digestEntry{l.origin, l.epoch, l.known})
 		}
 	}
 	return list
 }
 
-func hashOf(list []digestEntry) uint64 {
+func hashDigest(list []digestEntry) uint64 {
 	h := fnv.New64a()
 	b, _ := appendDigest(nil, list, math.MaxInt)
 	_, _ = h.Write(b)
 	return h.Sum64()
 }
 
-// Digest returns a message of at most 8 KB with the sets of known numbers, which every member understands.
+// Digest returns a message of at most 8 KB with the sets of known sequence numbers, in a form that every protocol
+// version can read.
 func (n *Node) Digest() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.digest(n.digestList(false), 0, n.o.Clock())
+	return n.encodeDigest(n.digestEntries(false), 0, n.opts.Clock())
 }
 
-func (n *Node) digest(list []digestEntry, flags byte, now time.Time) []byte {
+func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byte {
 	head := func(flags byte) []byte {
-		return binary.AppendUvarint(append(header(nil, kindDigest), flags), millis(now))
+		return binary.AppendUvarint(append(appendHeader(nil, kindDigest), flags), unixMillis(now))
 	}
 	b, k := appendDigest(head(flags), list, maxDigest)
 	if k == len(list) {
 		return b
 	}
-	// It does not fit, so a random part is sent. It must begin with the first epoch of an origin.
-	at := n.o.Rand.IntN(len(list))
+	// The digest is too large, so send a random part of it. The part must start with the first epoch of an origin.
+	at := n.opts.Rand.IntN(len(list))
 	for at > 0 && list[at].origin == list[at-1].origin {
 		at--
 	}

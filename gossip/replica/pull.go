@@ -10,32 +10,32 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Receive handles a message of another node. A malformed message is counted and changes nothing.
+// Receive handles a message from a peer. A malformed message is counted and otherwise ignored.
 func (n *Node) Receive(from string, msg []byte) {
-	now := n.o.Clock()
-	came, later := now.Add(-n.o.Net.Behind()), n.understands(from, 3)
+	now := n.opts.Clock()
+	arrivedAt, supportsV3 := now.Add(-n.opts.Net.Behind()), n.supportsVersion(from, 3)
 	n.mu.Lock()
-	defer n.unlock()
-	n.came, n.fromLater = came, later
+	defer n.unlockAndDispatch()
+	n.msgArrivedAt, n.msgFromV3 = arrivedAt, supportsV3
 	n.stats.Received++
 	n.stats.ReceivedBytes += uint64(len(msg))
-	if from == n.o.Node {
+	if from == n.opts.Node {
 		return
 	}
 	n.receive(from, msg, now, true)
 }
 
 func (n *Node) receive(from string, msg []byte, now time.Time, outer bool) {
-	kind, r, err := open(msg, n.o.Wire)
+	kind, r, err := parseHeader(msg, n.opts.Wire)
 	if err == nil {
 		err = n.dispatch(from, kind, r, now, outer)
 	}
 	switch {
-	case errors.Is(err, errVersion):
+	case errors.Is(err, errUnknownVersion):
 		n.stats.UnknownVersion++
-	case errors.Is(err, errKind):
+	case errors.Is(err, errUnknownKind):
 		n.stats.UnknownKind++
-	case errors.Is(err, errForged):
+	case errors.Is(err, errForgedOrigin):
 		n.stats.Refused++
 		n.alarms.raise("forged "+from, fmt.Sprintf("host %.64q speaks in the name of another", from), now)
 	case err != nil:
@@ -57,105 +57,107 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, outer 
 		return n.onEvidence(from, r, now)
 	case kindHello:
 		return n.onHello(from, r, now)
-	case kindKnown:
-		return n.onKnown(from, r, now)
-	case kindGuessed:
-		return n.onGuessed(from, r, now)
-	case kindWhy:
-		return n.onWhy(from, r, now)
-	case kindBecause:
-		return n.onBecause(r, now)
+	case kindKnownSenders:
+		return n.onKnownSenders(from, r, now)
+	case kindLoginFailures:
+		return n.onLoginFailures(from, r, now)
+	case kindSummaryRequest:
+		return n.onSummaryRequest(from, r, now)
+	case kindSummaryReply:
+		return n.onSummaryReply(r, now)
 	case kindBundle:
 		if !outer {
-			return wireError(kind)
+			return malformedError(kind)
 		}
-		for len(r.b) > 0 {
-			m := r.take(int(min(r.uvarint(), MaxMessage)))
-			if r.bad {
-				return wireError(kind)
+		for len(r.buf) > 0 {
+			m := r.readBytes(int(min(r.readUvarint(), MaxMessage)))
+			if r.failed {
+				return malformedError(kind)
 			}
 			n.receive(from, m, now, false)
 		}
 		return nil
 	}
-	return errKind
+	return errUnknownKind
 }
 
 func (n *Node) onRecords(from string, r *reader, now time.Time) error {
-	origin, epoch, at, top := r.name(), r.u64(), r.clock(), r.uvarint()
-	var know spans
-	if l := n.lanes[laneKey{origin, epoch}]; l != nil {
-		know = l.know
+	origin, epoch, at, top := r.readName(), r.readUint64(), r.readTime(), r.readUvarint()
+	var known rangeSet
+	if l := n.logs[logKey{origin, epoch}]; l != nil {
+		known = l.known
 	}
-	told := r.run(origin, epoch, know)
-	if r.bad || top >= 1<<63 {
-		return wireError(kindRecords)
+	records := r.readRun(origin, epoch, known)
+	if r.failed || top >= 1<<63 {
+		return malformedError(kindRecords)
 	}
-	if origin != from { // entries of third nodes come only in replies
-		return errForged
+	if origin != from { // entries of other origins are relayed only in replies
+		return errForgedOrigin
 	}
-	n.clock.note(from, at, now)
-	l := n.meet(origin, epoch, now)
+	n.clock.observe(from, at, now)
+	l := n.admitLog(origin, epoch, now)
 	if l == nil {
 		return nil
 	}
-	if n.take(l, told, now); n.writes(l) || top <= max(l.latest, l.know.top())+maxJump {
-		n.hear(l, top, now)
+	if n.applyRun(l, records, now); n.isOwnLog(l) || top <= max(l.highestSeq, l.known.highest())+maxSeqJump {
+		n.observeSeq(l, top, now)
 	}
 	return nil
 }
 
-// take merges what a message tells of l into the table. The caller must not use t any more.
-func (n *Node) take(l *lane, t *run, now time.Time) {
-	if t.entries = n.learn(l, t, now); len(t.entries) > 0 && n.o.News != nil {
-		n.news = append(n.news, t)
+// applyRun merges the records of t into the table and queues the changes for Options.News. The caller must not use t
+// afterwards.
+func (n *Node) applyRun(l *originLog, t *recordRun, now time.Time) {
+	if t.entries = n.filterAndMerge(l, t, now); len(t.entries) > 0 && n.opts.News != nil {
+		n.pendingChanges = append(n.pendingChanges, t)
 	} else {
-		t.free()
+		t.release()
 	}
 }
 
-// learn does what take does, and returns the entries that changed the table.
-func (n *Node) learn(l *lane, t *run, now time.Time) (news []block.Entry) {
-	n.stats.UnknownRecords += uint64(len(t.foreign))
-	for _, seq := range t.foreign {
-		l.ignore(seq)
+// filterAndMerge drops the unacceptable records of t, merges the rest and returns the entries that changed the table.
+func (n *Node) filterAndMerge(l *originLog, t *recordRun, now time.Time) (changed []block.Entry) {
+	n.stats.UnknownRecords += uint64(len(t.unsupportedSeqs))
+	for _, seq := range t.unsupportedSeqs {
+		l.markSkipped(seq)
 	}
 	list := t.entries
-	if len(l.skip) > 0 {
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return l.skip.has(e.Seq) })
+	if len(l.skipped) > 0 {
+		list = slices.DeleteFunc(list, func(e block.Entry) bool { return l.skipped.contains(e.Seq) })
 	}
 	if len(list) == 0 {
 		return list
 	}
-	base := max(l.latest, l.know.top())
-	if top := list[len(list)-1].Seq; n.writes(l) || top > base+maxJump {
-		n.hear(l, top, now)
-		if n.writes(l) { // this node has its own entries: these are another node's of the same name
+	base := max(l.highestSeq, l.known.highest())
+	if top := list[len(list)-1].Seq; n.isOwnLog(l) || top > base+maxSeqJump {
+		n.observeSeq(l, top, now)
+		if n.isOwnLog(l) { // these entries come from another node with the same name as this one
 			return list[:0]
 		}
-		list = slices.DeleteFunc(list, func(e block.Entry) bool { return e.Seq > base+maxJump })
+		list = slices.DeleteFunc(list, func(e block.Entry) bool { return e.Seq > base+maxSeqJump })
 	}
-	n.breakers.watch(l.origin, list, now)
-	return n.merge(l, slices.DeleteFunc(list, func(e block.Entry) bool {
+	n.breakers.checkBlocks(l.origin, list, now)
+	return n.mergeEntries(l, slices.DeleteFunc(list, func(e block.Entry) bool {
 		if e.Cause == block.Feed {
-			n.refuse(l, e.Seq, errFeed, now)
+			n.rejectEntry(l, e.Seq, errFeedEntry, now)
 		}
 		return e.Cause == block.Feed
 	}), now)
 }
 
-// merge merges entries of l into the table. It returns those that changed the table, in the memory of list.
-func (n *Node) merge(l *lane, list []block.Entry, now time.Time) (news []block.Entry) {
-	opens, early := false, block.StampAt(now.Add(block.MaxAhead))|0xffff
-	news = list[:0] // in the places of entries that are merged already
+// mergeEntries merges entries of l into the table. It returns those that changed the table, reusing the storage of
+// list.
+func (n *Node) mergeEntries(l *originLog, list []block.Entry, now time.Time) (changed []block.Entry) {
+	unblocks, early := false, block.StampAt(now.Add(block.MaxAhead))|0xffff
+	changed = list[:0] // overwrites only entries that have already been merged
 	n.table.MergeAll(list, now, func(i int, isNew bool, err error) {
 		e := &list[i]
 		if err != nil {
-			n.refuse(l, e.Seq, err, now)
+			n.rejectEntry(l, e.Seq, err, now)
 			return
 		}
 		n.stats.Merged++
-		l.learn(e.Seq, e.Seq)
+		l.markKnown(e.Seq, e.Seq)
 		if e.Stamp > early {
 			n.stats.Early++
 			n.alarms.raise("early "+l.origin, fmt.Sprintf("entries of host %.64q are stamped %s, ahead of the clock: they wait for their time", l.origin, e.Stamp.Time().Format(time.RFC3339)), now)
@@ -163,237 +165,236 @@ func (n *Node) merge(l *lane, list []block.Entry, now time.Time) (news []block.E
 		if !isNew {
 			return
 		}
-		opens = opens || e.Opens()
-		if news = news[:len(news)+1]; len(news) <= i {
-			news[len(news)-1] = *e
+		unblocks = unblocks || e.Opens()
+		if changed = changed[:len(changed)+1]; len(changed) <= i {
+			changed[len(changed)-1] = *e
 		}
 	})
-	if opens {
-		n.breakers.watchOpening(l.origin, now)
+	if unblocks {
+		n.breakers.checkUnblocks(l.origin, now)
 	}
-	return news
+	return changed
 }
 
-// refuse notes that the table does not take an entry.
-func (n *Node) refuse(l *lane, seq uint64, err error, now time.Time) {
+// rejectEntry raises an alarm for an entry that cannot be merged, and marks the entry as skipped.
+func (n *Node) rejectEntry(l *originLog, seq uint64, err error, now time.Time) {
 	if errors.Is(err, block.ErrFull) {
-		n.full = now
+		n.tableFullAt = now
 		n.alarms.raise("full", "entries of other hosts do not fit any more: "+err.Error(), now)
 	} else {
 		n.alarms.raise("refused "+l.origin, fmt.Sprintf("an entry of host %.64q is refused: %v", l.origin, err), now)
 	}
 	n.stats.Refused++
-	l.ignore(seq)
+	l.markSkipped(seq)
 }
 
-var errFeed = errors.New("every host has its own feeds")
+var errFeedEntry = errors.New("every host has its own feeds")
 
-// learn notes that all entries with the numbers from ... to are known.
-func (l *lane) learn(from, to uint64) {
-	l.know = l.know.add(from, to)
-	if len(l.know) > maxSpans {
-		l.know = l.know[:maxSpans]
+// markKnown records that all sequence numbers in the inclusive range from..to are known.
+func (l *originLog) markKnown(from, to uint64) {
+	l.known = l.known.add(from, to)
+	if len(l.known) > maxRanges {
+		l.known = l.known[:maxRanges]
 	}
-	l.latest = max(l.latest, l.know.top())
+	l.highestSeq = max(l.highestSeq, l.known.highest())
 }
 
-// ignore notes an entry that this node does not take, so that it does not ask for it again.
-func (l *lane) ignore(seq uint64) {
-	if l.skip = l.skip.add(seq, seq); len(l.skip) > maxSpans {
-		l.skip = l.skip[1:]
+// markSkipped records that this node cannot use an entry, so that it does not request the entry again.
+func (l *originLog) markSkipped(seq uint64) {
+	if l.skipped = l.skipped.add(seq, seq); len(l.skipped) > maxRanges {
+		l.skipped = l.skipped[1:]
 	}
 }
 
-// ---- comparing
-
-func (n *Node) hello(to string, now time.Time) {
-	b := binary.AppendUvarint(header(nil, kindHello), millis(now))
-	n.send(to, binary.BigEndian.AppendUint64(b, hashOf(n.digestList(n.later.has(to)))))
+func (n *Node) sendHello(to string, now time.Time) {
+	b := binary.AppendUvarint(appendHeader(nil, kindHello), unixMillis(now))
+	n.queueMessage(to, binary.BigEndian.AppendUint64(b, hashDigest(n.digestEntries(n.v3Members.contains(to)))))
 }
 
 func (n *Node) onHello(from string, r *reader, now time.Time) error {
-	at, hash := r.clock(), r.u64()
-	if r.bad {
-		return wireError(kindHello)
+	at, hash := r.readTime(), r.readUint64()
+	if r.failed {
+		return malformedError(kindHello)
 	}
-	n.clock.note(from, at, now)
-	if list := n.digestList(n.fromLater); hashOf(list) != hash {
-		n.send(from, n.digest(list, digestAnswer, now))
+	n.clock.observe(from, at, now)
+	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
+		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
 	}
 	return nil
 }
 
 func (n *Node) onDigest(from string, r *reader, now time.Time) error {
-	flags, at, list := r.byte(), r.clock(), []digestEntry(nil)
-	if !r.bad {
-		list = r.digest()
+	flags, at, list := r.readUint8(), r.readTime(), []digestEntry(nil)
+	if !r.failed {
+		list = r.readDigest()
 	}
-	if r.bad {
-		return wireError(kindDigest)
+	if r.failed {
+		return malformedError(kindDigest)
 	}
-	n.clock.note(from, at, now)
-	theirs := make(map[laneKey]spans, len(list))
+	n.clock.observe(from, at, now)
+	theirs := make(map[logKey]rangeSet, len(list))
 	for _, d := range list {
-		theirs[laneKey{d.origin, d.epoch}] = d.know
-		l := n.meet(d.origin, d.epoch, now)
+		theirs[logKey{d.origin, d.epoch}] = d.known
+		l := n.admitLog(d.origin, d.epoch, now)
 		if l == nil {
 			continue
 		}
-		n.hear(l, d.know.top(), now)
-		if n.writes(l) {
+		n.observeSeq(l, d.known.highest(), now)
+		if n.isOwnLog(l) {
 			continue
 		}
-		if missing := d.know.minus(l.know).minus(l.skip); len(missing) > 0 {
-			l.offer.peer, l.offer.have, l.offer.at = from, d.know, now
+		if missing := d.known.minus(l.known).minus(l.skipped); len(missing) > 0 {
+			l.offer.peer, l.offer.available, l.offer.receivedAt = from, d.known, now
 			n.tryPull(l, now)
 		}
 	}
-	if flags&digestAnswer == 0 {
+	if flags&digestWantsReply == 0 {
 		return nil
 	}
-	mine := n.digestList(n.fromLater)
+	mine := n.digestEntries(n.msgFromV3)
 	for _, d := range mine {
-		t, ok := theirs[laneKey{d.origin, d.epoch}]
+		t, ok := theirs[logKey{d.origin, d.epoch}]
 		if !ok && flags&digestPartial != 0 {
 			continue
 		}
-		if len(d.know.minus(t)) > 0 {
-			n.send(from, n.digest(mine, 0, now))
+		if len(d.known.minus(t)) > 0 {
+			n.queueMessage(from, n.encodeDigest(mine, 0, now))
 			break
 		}
 	}
 	return nil
 }
 
-// tryPull asks for missing entries of l. It asks the peer that began a series of replies, else one that offered them, else
-// the origin.
-func (n *Node) tryPull(l *lane, now time.Time) {
-	if n.writes(l) || l.pull.id != 0 || n.pulls >= maxPulls || now.Before(l.quiet) && l.quiet.Sub(now) < time.Hour {
+// tryPull requests missing entries of l. It prefers the peer of the open reply series, then a peer that offered the
+// entries, and finally the origin.
+func (n *Node) tryPull(l *originLog, now time.Time) {
+	if n.isOwnLog(l) || l.pull.id != 0 || n.activePulls >= maxPulls || now.Before(l.nextPullAt) && l.nextPullAt.Sub(now) < time.Hour {
 		return
 	}
-	ripe := l.ripe[len(l.ripe)-1]
+	settledSeq := l.highestSeqHistory[len(l.highestSeqHistory)-1]
 	var to string
-	var missing spans
-	if s := &l.series; s.peer != "" && len(s.got) > 0 && now.Sub(s.last).Abs() > patience {
-		s.peer, s.got, s.need = "", nil, nil // the peer no longer has what it knew: ask others
+	var missing rangeSet
+	if s := &l.series; s.peer != "" && len(s.received) > 0 && now.Sub(s.lastReplyAt).Abs() > seriesTimeout {
+		s.peer, s.received, s.required = "", nil, nil // the peer no longer has the entries, so try other peers
 		l.offer.peer = ""
 	}
-	if s := &l.series; s.peer != "" && !n.settle(l) {
-		if to, missing = s.peer, s.need[l.epoch].minus(l.know).minus(l.skip).minus(s.got).upto(ripe); len(missing) == 0 {
-			return // it is on its way
+	if s := &l.series; s.peer != "" && !n.tryFinishSeries(l) {
+		if to, missing = s.peer, s.required[l.epoch].minus(l.known).minus(l.skipped).minus(s.received).upTo(settledSeq); len(missing) == 0 {
+			return // the remaining entries are probably in flight
 		}
 	}
 	if o := &l.offer; o.peer != "" && len(missing) == 0 {
-		if missing = o.have.minus(l.know).minus(l.skip); len(missing) == 0 {
-			o.peer, o.have = "", nil
+		if missing = o.available.minus(l.known).minus(l.skipped); len(missing) == 0 {
+			o.peer, o.available = "", nil
 		}
-		to, missing = o.peer, missing.upto(ripe)
+		to, missing = o.peer, missing.upTo(settledSeq)
 	}
-	if len(missing) == 0 && ripe > 0 && n.hearers(l).has(l.origin) && l.current() == n.newest[l.origin] && l.origin != n.o.Node {
-		to, missing = l.origin, spans{{1, ripe}}.minus(l.know).minus(l.skip)
+	if len(missing) == 0 && settledSeq > 0 && n.recipients(l).contains(l.origin) && l.baseEpoch() == n.newestEpoch[l.origin] && l.origin != n.opts.Node {
+		to, missing = l.origin, rangeSet{{1, settledSeq}}.minus(l.known).minus(l.skipped)
 	}
 	if len(missing) == 0 {
 		return
 	}
 	if to != l.series.peer {
-		l.series.peer, l.series.got, l.series.need = to, nil, nil
+		l.series.peer, l.series.received, l.series.required = to, nil, nil
 	}
-	n.pullID++
-	wait := max(l.patience, pullTimeout)
-	if t := n.trips[to]; t != nil {
+	n.lastPullID++
+	wait := max(l.minPullTimeout, initialPullTimeout)
+	if t := n.rtts[to]; t != nil {
 		wait = max(wait, t.timeout())
 	}
-	l.pull = pull{n.pullID, to, slices.Clone(missing.lowest(maxAsked)), now, now.Add(wait)}
+	l.pull = pullRequest{n.lastPullID, to, slices.Clone(missing.firstRanges(maxRangesPerPull)), now, now.Add(wait)}
 	p := &l.pull
-	n.pulls++
+	n.activePulls++
 	n.stats.Pulls++
-	b := binary.AppendUvarint(header(nil, kindPull), p.id)
-	b = putString(b, l.origin)
+	b := binary.AppendUvarint(appendHeader(nil, kindPull), p.id)
+	b = appendString(b, l.origin)
 	b = binary.BigEndian.AppendUint64(b, l.epoch)
-	b = binary.AppendUvarint(b, chunk)
-	n.send(to, putSpans(b, p.asked))
+	b = binary.AppendUvarint(b, maxChunkSize)
+	n.queueMessage(to, appendRanges(b, p.requested))
 }
 
-// settle ends the series of l if this node has everything that the peer knew. It returns true if no series is open.
-func (n *Node) settle(l *lane) bool {
+// tryFinishSeries closes the reply series of l if this node has everything that the peer knew. It reports whether no
+// series remains open.
+func (n *Node) tryFinishSeries(l *originLog) bool {
 	s := &l.series
 	if s.peer == "" {
 		return true
 	}
-	if l.pull.id != 0 || len(s.got) == 0 {
+	if l.pull.id != 0 || len(s.received) == 0 {
 		return false
 	}
-	for epoch, need := range s.need {
-		o := n.lanes[laneKey{l.origin, epoch}]
+	for epoch, need := range s.required {
+		o := n.logs[logKey{l.origin, epoch}]
 		if o == nil {
 			return false
 		}
-		lack := need.minus(o.know).minus(o.skip)
+		lack := need.minus(o.known).minus(o.skipped)
 		if o.series.peer == s.peer {
-			lack = lack.minus(o.series.got)
+			lack = lack.minus(o.series.received)
 		}
 		if len(lack) > 0 {
 			return false
 		}
 	}
-	for _, a := range s.got {
-		l.learn(a.from, a.to)
+	for _, a := range s.received {
+		l.markKnown(a.from, a.to)
 	}
-	s.peer, s.got, s.need = "", nil, nil
+	s.peer, s.received, s.required = "", nil, nil
 	return true
 }
 
-// overdue reports whether the reply to a pull is late. All messages that came before seen were received; later ones may wait
-// behind others. live says that the peer is still a member.
-func (p *pull) overdue(now, seen time.Time, live bool) bool {
+// isOverdue reports whether the pull has timed out. All messages that arrived before handledUntil have been processed,
+// and later ones may still be queued. live indicates that the peer is still a member.
+func (p *pullRequest) isOverdue(now, handledUntil time.Time, live bool) bool {
 	wait := p.deadline
 	if !live {
-		wait = p.sent.Add(pullTimeout)
+		wait = p.sentAt.Add(initialPullTimeout)
 	}
-	return seen.After(wait) || p.deadline.Sub(now) > time.Minute // the clock was set back
+	return handledUntil.After(wait) || p.deadline.Sub(now) > time.Minute // the clock was set back
 }
 
-func (n *Node) donePull(l *lane) {
-	l.pull = pull{}
-	n.pulls--
+func (n *Node) endPull(l *originLog) {
+	l.pull = pullRequest{}
+	n.activePulls--
 }
 
-// answered finds the pull that a reply belongs to, and ends it. A late reply is accepted too, unless another peer was asked
-// since: the series of that peer would not account for the numbers in the reply.
-func (n *Node) answered(l *lane, id uint64, from string) (asked spans, ok bool) {
-	var p pull
+// matchReply finds and completes the pull that a reply belongs to. A late reply is accepted unless another peer has
+// been queried since, because that peer's series would not account for the sequence numbers in the reply.
+func (n *Node) matchReply(l *originLog, id uint64, from string) (requested rangeSet, ok bool) {
+	var p pullRequest
 	switch now := l.pull; {
 	case id == 0:
 		return nil, false
 	case now.id == id && now.peer == from:
 		p = now
-	case l.late.id == id && l.late.peer == from && (now.id == 0 || now.peer == from):
-		p = l.late
+	case l.timedOutPull.id == id && l.timedOutPull.peer == from && (now.id == 0 || now.peer == from):
+		p = l.timedOutPull
 		if l.series.peer != from {
-			l.series.peer, l.series.got, l.series.need = from, nil, nil
+			l.series.peer, l.series.received, l.series.required = from, nil, nil
 		}
 	default:
 		return nil, false
 	}
-	t := n.trips[from]
+	t := n.rtts[from]
 	if t == nil {
-		t = &trip{}
-		n.trips[from] = t
+		t = &rttEstimator{}
+		n.rtts[from] = t
 	}
-	t.measure(n.came.Sub(p.sent))
+	t.addSample(n.msgArrivedAt.Sub(p.sentAt))
 	if l.pull.id != 0 {
-		n.donePull(l)
+		n.endPull(l)
 	}
-	l.late, l.patience = pull{}, 0
-	return p.asked, true
+	l.timedOutPull, l.minPullTimeout = pullRequest{}, 0
+	return p.requested, true
 }
 
-// mayServe reports whether this node has not sent too much in this second to answer once more.
+// mayServe reports whether this second's reply budget allows another reply.
 func (n *Node) mayServe(now time.Time) bool {
-	if s := now.Unix(); s != n.servedAt {
-		n.servedAt, n.served = s, 0
+	if s := now.Unix(); s != n.replyBytesSecond {
+		n.replyBytesSecond, n.replyBytes = s, 0
 	}
-	if n.served >= servedBytes {
+	if n.replyBytes >= maxReplyBytesPerSecond {
 		n.stats.Dropped++
 		return false
 	}
@@ -401,32 +402,32 @@ func (n *Node) mayServe(now time.Time) bool {
 }
 
 func (n *Node) onPull(from string, r *reader, now time.Time) error {
-	id, origin, epoch, limit, asked := r.uvarint(), r.name(), r.u64(), r.uvarint(), r.spans()
-	if r.bad {
-		return wireError(kindPull)
+	id, origin, epoch, limit, requested := r.readUvarint(), r.readName(), r.readUint64(), r.readUvarint(), r.readRanges()
+	if r.failed {
+		return malformedError(kindPull)
 	}
-	if !n.mayServe(now) { // the peer will ask again
+	if !n.mayServe(now) { // the peer will retry
 		return nil
 	}
-	var known spans
-	l := n.lanes[laneKey{origin, epoch}]
-	if origin == n.o.Node && n.clock.muted(now) { // entries that it does not tell may have replaced those that it told
+	var known rangeSet
+	l := n.logs[logKey{origin, epoch}]
+	if origin == n.opts.Node && n.clock.isMuted(now) { // withheld entries may have superseded published ones
 		l = nil
 	}
 	if l != nil {
-		if n.writes(l) {
-			n.flush(now)
+		if n.isOwnLog(l) {
+			n.flushOwnLogs(now)
 		}
-		known = l.know
+		known = l.known
 	}
-	have := asked.and(known)
-	size := int(min(limit, chunk)) - 1024 // for what comes before the records
-	w := runWriter{plain: !n.fromLater}
-	var complete spans
-	for _, a := range have.lowest(maxSpans) {
+	have := requested.intersect(known)
+	size := int(min(limit, maxChunkSize)) - 1024 // reserve space for the reply header
+	w := runWriter{omitSummaries: !n.msgFromV3}
+	var complete rangeSet
+	for _, a := range have.firstRanges(maxRanges) {
 		cut := uint64(0)
 		n.table.Log(origin, epoch, a.from, a.to, func(e *block.Entry) bool {
-			if w.b == nil {
+			if w.buf == nil {
 				w.start(e.Seq-1, e.Stamp)
 			}
 			if !w.add(e, size) {
@@ -437,102 +438,102 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 		})
 		if cut > 0 {
 			if cut > a.from {
-				complete = append(complete, span{a.from, cut - 1})
+				complete = append(complete, seqRange{a.from, cut - 1})
 			}
 			break
 		}
 		complete = append(complete, a)
 	}
-	if w.b == nil {
+	if w.buf == nil {
 		w.start(0, 0)
 	}
-	b := binary.AppendUvarint(header(make([]byte, 0, len(w.b)+1024), kindReply), id)
-	b = putString(b, origin)
+	b := binary.AppendUvarint(appendHeader(make([]byte, 0, len(w.buf)+1024), kindReply), id)
+	b = appendString(b, origin)
 	b = binary.BigEndian.AppendUint64(b, epoch)
-	b = binary.AppendUvarint(b, millis(now))
+	b = binary.AppendUvarint(b, unixMillis(now))
 	all := 0
 	at := len(b)
 	if l != nil {
-		for _, o := range n.lanes.sorted() {
-			if o.origin != origin || o.listed() != l.listed() || o != l && n.table.Live(origin, o.epoch) == 0 {
+		for _, o := range n.logs.sorted() {
+			if o.origin != origin || o.isDNSBL() != l.isDNSBL() || o != l && n.table.Live(origin, o.epoch) == 0 {
 				continue
 			}
-			known := o.know
-			if n.writes(o) { // include the newest entries: they may have replaced some that the reply lacks
-				if seq := n.given(o); seq > 0 {
-					known = spans{{1, seq}}
+			known := o.known
+			if n.isOwnLog(o) { // include the newest entries, which may supersede some that the reply lacks
+				if seq := n.lastAssignedSeq(o); seq > 0 {
+					known = rangeSet{{1, seq}}
 				}
 			}
-			b = putSpans(binary.BigEndian.AppendUint64(b, o.epoch), known)
+			b = appendRanges(binary.BigEndian.AppendUint64(b, o.epoch), known)
 			all++
 		}
 	}
 	b = slices.Insert(b, at, binary.AppendUvarint(nil, uint64(all))...)
-	b = append(putSpans(b, complete), w.b...)
-	n.served += len(b)
-	n.send(from, b)
+	b = append(appendRanges(b, complete), w.buf...)
+	n.replyBytes += len(b)
+	n.queueMessage(from, b)
 	return nil
 }
 
 func (n *Node) onReply(from string, r *reader, now time.Time) error {
-	id, origin, epoch, at, known, complete := r.uvarint(), r.name(), r.u64(), r.clock(), r.known(), r.spans()
-	if r.bad {
-		return wireError(kindReply)
+	id, origin, epoch, at, known, complete := r.readUvarint(), r.readName(), r.readUint64(), r.readTime(), r.readKnownByEpoch(), r.readRanges()
+	if r.failed {
+		return malformedError(kindReply)
 	}
-	l := n.lanes[laneKey{origin, epoch}]
+	l := n.logs[logKey{origin, epoch}]
 	if l == nil {
 		return nil
 	}
-	if id == 0 && n.writes(l) { // the reply to a request of Confirmed
+	if id == 0 && n.isOwnLog(l) { // this is the reply to a request sent by Confirmed
 		n.receipts[from] = receipt{epoch, known[epoch]}
 		return nil
 	}
-	waited := id == l.pull.id || id == l.late.id
-	if !waited && len(complete.minus(l.know).minus(l.skip).minus(l.series.got)) == 0 {
-		n.stats.Late++ // everything in it is known already
+	waited := id == l.pull.id || id == l.timedOutPull.id
+	if !waited && len(complete.minus(l.known).minus(l.skipped).minus(l.series.received)) == 0 {
+		n.stats.Late++ // all entries in the reply are already known
 		return nil
 	}
-	told := r.run(origin, epoch, l.know)
-	if r.bad {
-		return wireError(kindReply)
+	records := r.readRun(origin, epoch, l.known)
+	if r.failed {
+		return malformedError(kindReply)
 	}
-	n.clock.note(from, at, now)
-	none := len(told.entries) == 0 && told.known == 0
-	l.noteBare(told.entries)
-	asked, ok := n.answered(l, id, from)
+	n.clock.observe(from, at, now)
+	none := len(records.entries) == 0 && records.knownCount == 0
+	l.recordMissingSummaries(records.entries)
+	requested, ok := n.matchReply(l, id, from)
 	if !ok {
 		n.stats.Late++
-		n.take(l, told, now) // the entries are good, whoever asked for them
+		n.applyRun(l, records, now) // the entries are valid even if no pull matches
 		return nil
 	}
-	n.take(l, told, now)
-	// Entries that the table refused are not known.
-	complete = complete.and(asked).minus(l.skip)
+	n.applyRun(l, records, now)
+	// Entries that the table rejected do not count as known.
+	complete = complete.intersect(requested).minus(l.skipped)
 	for _, a := range complete {
-		l.series.got = l.series.got.add(a.from, a.to)
+		l.series.received = l.series.received.add(a.from, a.to)
 	}
 	for epoch, k := range known {
-		o := n.meet(origin, epoch, now)
-		if o == nil { // the epoch is refused for now; the series stays open
+		o := n.admitLog(origin, epoch, now)
+		if o == nil { // the epoch is rejected for now, and the series stays open
 			continue
 		}
-		if n.writes(o) {
+		if n.isOwnLog(o) {
 			delete(known, epoch)
 			continue
 		}
-		k = k.upto(max(o.latest, o.know.top(), asked.top()) + maxJump)
+		k = k.upTo(max(o.highestSeq, o.known.highest(), requested.highest()) + maxSeqJump)
 		known[epoch] = k
-		n.hear(o, k.top(), now)
-		if o != l && o.offer.peer == "" && len(k.minus(o.know).minus(o.skip)) > 0 {
-			o.offer.peer, o.offer.have, o.offer.at = from, k, now
+		n.observeSeq(o, k.highest(), now)
+		if o != l && o.offer.peer == "" && len(k.minus(o.known).minus(o.skipped)) > 0 {
+			o.offer.peer, o.offer.available, o.offer.receivedAt = from, k, now
 		}
 	}
-	l.series.need, l.series.last = known, now
-	n.settle(l)
+	l.series.required, l.series.lastReplyAt = known, now
+	n.tryFinishSeries(l)
 	if len(complete) == 0 && none {
 		l.offer.peer, l.series.peer = "", ""
 		l.backoff = min(max(2*l.backoff, time.Second), time.Minute)
-		l.quiet = now.Add(l.backoff)
+		l.nextPullAt = now.Add(l.backoff)
 		return nil
 	}
 	l.backoff = 0

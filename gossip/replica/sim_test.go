@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// The simulator runs random histories of a small cluster and checks, on the way and after everything healed, what must
-// hold. MXSHIELD_SIM=N runs N histories, MXSHIELD_SIM_SEED=S begins at seed S (one history is one seed).
+// The simulator runs random histories of a small cluster. It checks invariants after each step and after all faults
+// have healed. MXSHIELD_SIM=N runs N histories, and MXSHIELD_SIM_SEED=S starts at seed S. Each history uses one seed.
 
 var simPrefixes, simAddrs = func() (p []netip.Prefix, a []netip.Addr) {
 	for i := range 8 {
@@ -37,48 +37,48 @@ var simPrefixes, simAddrs = func() (p []netip.Prefix, a []netip.Addr) {
 	return p, a
 }()
 
-var simWide = []netip.Prefix{
+var simWidePrefixes = []netip.Prefix{
 	netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("198.51.100.0/30"), netip.MustParsePrefix("198.51.0.0/16"),
 	netip.MustParsePrefix("2001:db8:1::/48"), netip.MustParsePrefix("2001:db8:1:1::25/128"),
 }
 
-var simNever = []block.Never{
+var simNeverBlock = []block.Never{
 	{Prefix: netip.MustParsePrefix("192.0.2.25/32"), Rule: "own address"},
 	{Prefix: netip.MustParsePrefix("192.0.2.64/26"), Rule: "allow in config line 1", Config: true},
 }
 
-// said is one entry of the history.
-type said struct {
+// createdEntry is an entry that a host created during a history.
+type createdEntry struct {
 	block.Entry
-	by, life int
-	lost     bool // every copy of it was destroyed
+	hostIndex, incarnation int
+	lost                   bool // true if every copy of the entry was destroyed
 }
 
 type history struct {
-	*world
-	seed   uint64
-	said   []said
-	liar   *simHost
-	lies   uint64
-	faults []string
-	trace  []string
+	*simCluster
+	seed           uint64
+	created        []createdEntry
+	malicious      *simHost
+	maliciousCount uint64
+	violations     []string
+	trace          []string
 }
 
 func (h *history) fail(f string, a ...any) {
-	if len(h.faults) < 10 {
-		h.faults = append(h.faults, fmt.Sprintf("%s: ", h.now.Sub(epoch0))+fmt.Sprintf(f, a...))
+	if len(h.violations) < 10 {
+		h.violations = append(h.violations, fmt.Sprintf("%s: ", h.now.Sub(simStart))+fmt.Sprintf(f, a...))
 	}
 }
 
-func (h *history) note(f string, a ...any) {
-	h.trace = append(h.trace, fmt.Sprintf("%8.2fs ", h.now.Sub(epoch0).Seconds())+fmt.Sprintf(f, a...))
+func (h *history) tracef(f string, a ...any) {
+	h.trace = append(h.trace, fmt.Sprintf("%8.2fs ", h.now.Sub(simStart).Seconds())+fmt.Sprintf(f, a...))
 }
 
 func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
 
-func (h *history) someone() *simHost {
+func (h *history) randomLiveHost() *simHost {
 	for range 20 {
-		if x := pick(h.r, h.hosts); x.up {
+		if x := pick(h.rng, h.hosts); x.up {
 			return x
 		}
 	}
@@ -87,101 +87,101 @@ func (h *history) someone() *simHost {
 			return x
 		}
 	}
-	x := pick(h.r, h.hosts)
+	x := pick(h.rng, h.hosts)
 	x.start()
 	return x
 }
 
-// fault breaks one rule, to show that the simulator notices. The zero value breaks none.
-type fault struct {
-	model func(*simView)     // what the model believes of a host in the end
-	disk  func(*block.Entry) // what a host loads when it starts
+// injectedFault violates one rule, to verify that the simulator detects it. The zero value violates none.
+type injectedFault struct {
+	model func(*referenceModel) // modifies the reference model before the final check
+	disk  func(*block.Entry)    // modifies each entry that a host loads at startup
 }
 
-// simulate runs the history of a seed.
-func simulate(seed uint64, broken fault) *history {
+// simulate runs the history that the seed determines.
+func simulate(seed uint64, broken injectedFault) *history {
 	r := rand.New(rand.NewPCG(seed, 99))
-	h := &history{world: newWorld(seed, 3+r.IntN(3)), seed: seed}
-	h.spoil, h.budget = broken.disk, block.Budget{Minute: 6, Live: 12}
-	h.world.never = simNever
-	h.net = network{loss: pick(r, []float64{0, 0.05, 0.3}), dup: 0.05, slow: pick(r, []float64{0, 0.1}), refuse: 0.02, delay: 50 * time.Millisecond}
-	h.good[simPrefixes[11]] = true
+	h := &history{simCluster: newSimCluster(seed, 3+r.IntN(3)), seed: seed}
+	h.corruptEntry, h.budget = broken.disk, block.Budget{Minute: 6, Live: 12}
+	h.simCluster.neverBlock = simNeverBlock
+	h.net = networkConditions{lossRate: pick(r, []float64{0, 0.05, 0.3}), duplicateRate: 0.05, slowRate: pick(r, []float64{0, 0.1}), streamFailureRate: 0.02, delay: 50 * time.Millisecond}
+	h.legitimate[simPrefixes[11]] = true
 	for i := range 4 {
-		h.good[simPrefixes[i]] = r.IntN(3) == 0
+		h.legitimate[simPrefixes[i]] = r.IntN(3) == 0
 	}
 	for _, x := range h.hosts {
-		x.refuses = []uint16{uint16(1 + r.IntN(3)), uint16(1 + r.IntN(3))}
+		x.rejectingDNSBLs = []uint16{uint16(1 + r.IntN(3)), uint16(1 + r.IntN(3))}
 	}
 	h.startAll()
 	if r.IntN(3) == 0 {
-		h.liar = pick(r, h.hosts)
+		h.malicious = pick(r, h.hosts)
 	}
 	h.run(time.Second)
-	for range 20 + h.r.IntN(30) {
-		h.step()
-		h.run(time.Duration(h.r.Int64N(int64(1500 * time.Millisecond))))
-		h.safe()
+	for range 20 + h.rng.IntN(30) {
+		h.randomStep()
+		h.run(time.Duration(h.rng.Int64N(int64(1500 * time.Millisecond))))
+		h.checkInvariants()
 	}
 	h.heal()
-	h.check(broken.model)
+	h.checkConvergence(broken.model)
 	return h
 }
 
-// apply lets a host say something, as its scorer or its ctl would.
+// apply creates an entry on a host, as its scorer or mxshieldctl would.
 func (h *history) apply(x *simHost, e block.Entry) {
 	now := x.clock()
 	res, err := x.table.Apply(e, now)
 	if err != nil || res.Entry.Stamp == 0 {
 		return
 	}
-	h.note("%s says %s %s %s until %s (stamp %s)", x.name, e.Kind, e.Prefix, e.Cause, res.Entry.Until.Format(time.RFC3339), res.Entry.Stamp.Time().Format(time.RFC3339Nano))
+	h.tracef("%s creates %s %s %s until %s (stamp %s)", x.name, e.Kind, e.Prefix, e.Cause, res.Entry.Until.Format(time.RFC3339), res.Entry.Stamp.Time().Format(time.RFC3339Nano))
 	if !res.Entry.Automatic() {
-		x.commit() // before it is acknowledged
+		x.commit() // manual entries are persisted before they are acknowledged
 	}
 	for i, o := range h.hosts {
 		if o == x {
-			h.said = append(h.said, said{Entry: res.Entry, by: i, life: x.life})
+			h.created = append(h.created, createdEntry{Entry: res.Entry, hostIndex: i, incarnation: x.incarnation})
 		}
 	}
-	x.soon()
+	x.scheduleFlush()
 }
 
-func (h *history) step() {
-	x := h.someone()
+func (h *history) randomStep() {
+	x := h.randomLiveHost()
 	now := x.clock()
-	i := h.r.IntN(len(simPrefixes))
+	i := h.rng.IntN(len(simPrefixes))
 	p := simPrefixes[i]
-	if h.r.IntN(6) == 0 {
-		p = pick(h.r, simWide)
+	if h.rng.IntN(6) == 0 {
+		p = pick(h.rng, simWidePrefixes)
 	}
-	hours := func(list ...int) time.Time { return now.Add(time.Duration(pick(h.r, list)) * time.Hour) }
-	switch n := h.r.IntN(100); {
+	hours := func(list ...int) time.Time { return now.Add(time.Duration(pick(h.rng, list)) * time.Hour) }
+	switch n := h.rng.IntN(100); {
 	case n < 2:
-		x.refuses = pick(h.r, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
-		h.note("the mail server of %s refuses by the lists %v", x.name, x.refuses)
-		x.table.SetRefusing(x.refuses, now)
+		x.rejectingDNSBLs = pick(h.rng, [][]uint16{{1}, {2}, {1, 2}, {1, 2, 3}})
+		h.tracef("the mail server of %s rejects by the DNSBLs %v", x.name, x.rejectingDNSBLs)
+		x.table.SetRefusing(x.rejectingDNSBLs, now)
 	case n < 24:
-		c := pick(h.r, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
-		h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: c, Scope: c.Scope(), Until: hours(1, 20, 72, 168), Hits: uint32(h.r.IntN(100)), Grounds: pick(h.r, []block.Grounds{"", "a", "b"})})
-	case n < 32: // on the word of one DNS list
-		if list := uint16(1 + h.r.IntN(3)); slices.Contains(x.refuses, list) {
+		c := pick(h.rng, []block.Cause{block.Dictionary, block.AuthBrute, block.DNSBL})
+		h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: c, Scope: c.Scope(), Until: hours(1, 20, 72, 168), Hits: uint32(h.rng.IntN(100)), Grounds: pick(h.rng, []block.Grounds{"", "a", "b"})})
+	case n < 32: // a block based on a single DNSBL
+		if list := uint16(1 + h.rng.IntN(3)); slices.Contains(x.rejectingDNSBLs, list) {
 			h.apply(x, block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: hours(1, 6), List: list})
 		}
-	case n < 34: // many at once
+	case n < 34: // a burst of blocks
 		for j, q := range simPrefixes {
 			if j != i {
 				h.apply(x, block.Entry{Prefix: q, Kind: block.Block, Cause: block.Trap, Scope: block.ScopeMX, Until: hours(72), Hits: 1})
 			}
 		}
 	case n < 48:
-		e := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(time.Duration(pick(h.r, []int{1, 24, 24 * 12, 24 * 30})) * time.Hour)}
-		if h.r.IntN(8) == 0 {
+		e := block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(time.Duration(pick(h.rng, []int{1, 24, 24 * 12, 24 * 30})) * time.Hour)}
+		if h.rng.IntN(8) == 0 {
 			e.Until = time.Time{}
 		}
 		h.apply(x, e)
 	case n < 54:
 		e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
-		if h.r.IntN(2) == 0 {
+		if h.rng.IntN(2) == 0 {
 			e.Until = hours(1, 50)
 		}
 		h.apply(x, e)
@@ -190,76 +190,76 @@ func (h *history) step() {
 	case n < 61:
 		h.apply(x, block.Entry{Prefix: p, Kind: block.Disallow})
 	case n < 63:
-		target := pick(h.r, h.hosts)
+		target := pick(h.rng, h.hosts)
 		if e, err := x.table.ClearOrigin(target.name, now); err == nil {
-			h.note("%s clears origin %s", x.name, target.name)
+			h.tracef("%s clears origin %s", x.name, target.name)
 			x.commit()
-			x.soon()
+			x.scheduleFlush()
 			_ = e
 		}
 	case n < 66:
-		if o := pick(h.r, h.hosts); o != x {
-			h.note("%s suspends %s", x.name, o.name)
+		if o := pick(h.rng, h.hosts); o != x {
+			h.tracef("%s suspends %s", x.name, o.name)
 			x.node.Suspend(o.name)
 		}
 	case n < 68:
 		for _, o := range x.table.Suspended() {
-			h.note("%s resumes %s", x.name, o)
+			h.tracef("%s resumes %s", x.name, o)
 			x.node.Resume(o)
 		}
 	case n < 74:
 		for _, o := range h.hosts {
-			o.side = h.r.IntN(2)
+			o.partition = h.rng.IntN(2)
 		}
-		h.note("partition: %s", h.sides())
+		h.tracef("partition: %s", h.formatPartition())
 	case n < 78:
 		for _, o := range h.hosts {
-			o.side = 0
+			o.partition = 0
 		}
-		h.note("no partition")
+		h.tracef("no partition")
 	case n < 84:
-		wipe := h.r.IntN(3) == 0
-		h.note("%s dies, disk lost: %v", x.name, wipe)
+		wipe := h.rng.IntN(3) == 0
+		h.tracef("%s dies, disk lost: %v", x.name, wipe)
 		x.crash(wipe)
-		h.mourn()
-		h.after(time.Duration(h.r.Int64N(int64(20*time.Second))), func() {
+		h.markLostEntries()
+		h.after(time.Duration(h.rng.Int64N(int64(20*time.Second))), func() {
 			if !x.up {
-				h.note("%s starts", x.name)
+				h.tracef("%s starts", x.name)
 				x.start()
 			}
 		})
 	case n < 89:
-		x.skew = time.Duration(h.r.Int64N(int64(20*time.Minute))) - 10*time.Minute
-		if h.r.IntN(3) == 0 {
+		x.skew = time.Duration(h.rng.Int64N(int64(20*time.Minute))) - 10*time.Minute
+		if h.rng.IntN(3) == 0 {
 			x.skew /= 40
 		}
-		h.note("the clock of %s is off by %s", x.name, x.skew)
+		h.tracef("the clock of %s is off by %s", x.name, x.skew)
 	case n < 92:
 		for _, o := range h.hosts {
 			o.skew = 0
 		}
-		h.note("clocks are right")
+		h.tracef("clocks are right")
 	case n < 95:
-		d := time.Duration(pick(h.r, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
-		h.note("%s go by", d)
-		h.leap(d, 6)
+		d := time.Duration(pick(h.rng, []int{1, 12, 24 * 6, 24 * 8, 24 * 11})) * time.Hour
+		h.tracef("%s pass", d)
+		h.fastForward(d, 6)
 	default:
-		if h.liar != nil && h.liar.up {
-			h.lie()
+		if h.malicious != nil && h.malicious.up {
+			h.sendMaliciousMessage()
 		}
 	}
 }
 
-func (h *history) sides() string {
+func (h *history) formatPartition() string {
 	var b strings.Builder
 	for _, o := range h.hosts {
-		b.WriteByte('0' + byte(o.side))
+		b.WriteByte('0' + byte(o.partition))
 	}
 	return b.String()
 }
 
-// mourn finds what nobody has any more.
-func (h *history) mourn() {
+// markLostEntries marks the created entries that no host has any longer, in memory or on disk.
+func (h *history) markLostEntries() {
 	have := map[string]bool{}
 	key := func(e *block.Entry) string { return fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Stamp) }
 	for _, x := range h.hosts {
@@ -272,56 +272,57 @@ func (h *history) mourn() {
 			}
 		}
 	}
-	for i := range h.said {
-		s := &h.said[i]
+	for i := range h.created {
+		s := &h.created[i]
 		s.lost = s.lost || !have[key(&s.Entry)]
 	}
 }
 
-// lie sends what no honest node would, in the liar's name.
-func (h *history) lie() {
-	x := h.liar
+// sendMaliciousMessage makes the malicious host send a message that no correct node would send.
+func (h *history) sendMaliciousMessage() {
+	x := h.malicious
 	now := x.clock()
-	// In an epoch of its own: two records with the same number are beyond what nodes without identities can notice.
-	h.lies++
-	e := block.Entry{Origin: x.name, Epoch: block.NewEpoch(epoch0.Add(-time.Hour), 1), Seq: h.lies * 100, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Prefix: pick(h.r, simPrefixes), Until: now.Add(time.Hour), Since: now, Stamp: block.StampAt(now)}
+	// Use a separate epoch, because nodes without cryptographic identities cannot detect two records with the same
+	// sequence number.
+	h.maliciousCount++
+	e := block.Entry{Origin: x.name, Epoch: block.NewEpoch(simStart.Add(-time.Hour), 1), Seq: h.maliciousCount * 100, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Prefix: pick(h.rng, simPrefixes), Until: now.Add(time.Hour), Since: now, Stamp: block.StampAt(now)}
 	var list []block.Entry
-	switch n := h.r.IntN(9); n {
-	case 0: // from the future
-		e.Stamp = block.StampAt(now.Add(time.Duration(1+h.r.IntN(9)) * time.Minute))
-	case 1: // for ever
+	switch n := h.rng.IntN(9); n {
+	case 0: // a future timestamp
+		e.Stamp = block.StampAt(now.Add(time.Duration(1+h.rng.IntN(9)) * time.Minute))
+	case 1: // an expiry in the distant future
 		e.Until = now.Add(10000 * time.Hour)
-	case 2: // wide
-		e.Prefix = pick(h.r, []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("198.0.0.0/8"), netip.MustParsePrefix("2001:db8:1::/48")})
-	case 3: // the numbers jump
+	case 2: // an excessively wide prefix
+		e.Prefix = pick(h.rng, []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("198.0.0.0/8"), netip.MustParsePrefix("2001:db8:1::/48")})
+	case 3: // a sequence number jump
 		e.Seq += 1 << 24
-	case 4: // a clear of everything
+	case 4: // an unblock of half the IPv4 address space
 		e.Kind, e.Cause, e.Scope, e.Prefix = block.Clear, block.NoCause, 0, netip.MustParsePrefix("0.0.0.0/1")
-	case 5: // a flood
+	case 5: // a flood of blocks
 		for i := range 60 {
 			f := e
 			f.Seq, f.Prefix = e.Seq+uint64(i), netip.PrefixFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 32)
 			f.Stamp += block.Stamp(i)
 			list = append(list, f)
 		}
-	case 6: // an epoch of tomorrow
+	case 6: // an epoch that starts tomorrow
 		e.Epoch = block.NewEpoch(now.Add(24*time.Hour), 1)
-	case 7: // noise
-		msg := make([]byte, h.r.IntN(200))
+	case 7: // random bytes
+		msg := make([]byte, h.rng.IntN(200))
 		for i := range msg {
-			msg[i] = byte(h.r.Uint32())
+			msg[i] = byte(h.rng.Uint32())
 		}
 		if len(msg) > 2 {
-			msg[0], msg[1], msg[2] = WireVersion, byte(h.r.IntN(kindBecause+2)), 0
+			msg[0], msg[1], msg[2] = WireVersion, byte(h.rng.IntN(kindSummaryReply+2)), 0
 		}
 		for _, to := range x.Peers() {
 			x.Send(to, msg)
 		}
 		return
-	case 8: // one that does not know what it says: a digest of numbers that nobody gave
-		b := binary.AppendUvarint(append(header(nil, kindDigest), 0), millis(now))
-		o := pick(h.r, h.hosts)
-		b, _ = appendDigest(b, []digestEntry{{o.name, o.node.own[0].epoch, spans{{1, uint64(1000 + h.r.IntN(1<<20))}}}}, 1000)
+	case 8: // a digest with sequence numbers that were never assigned
+		b := binary.AppendUvarint(append(appendHeader(nil, kindDigest), 0), unixMillis(now))
+		o := pick(h.rng, h.hosts)
+		b, _ = appendDigest(b, []digestEntry{{o.name, o.node.ownLogs[0].epoch, rangeSet{{1, uint64(1000 + h.rng.IntN(1<<20))}}}}, 1000)
 		for _, to := range x.Peers() {
 			x.Send(to, b)
 		}
@@ -331,12 +332,12 @@ func (h *history) lie() {
 		list = []block.Entry{e}
 	}
 	for _, l := range list {
-		h.said = append(h.said, said{Entry: l, lost: true})
+		h.created = append(h.created, createdEntry{Entry: l, lost: true})
 	}
-	h.note("%s lies: %s", x.name, strings.TrimSpace(words(list[:1])))
-	b := binary.BigEndian.AppendUint64(putString(header(nil, kindRecords), x.name), list[0].Epoch)
-	b = binary.AppendUvarint(binary.AppendUvarint(b, millis(now)), list[len(list)-1].Seq)
-	w := runWriter{b: b}
+	h.tracef("%s forges: %s", x.name, strings.TrimSpace(formatEntries(list[:1])))
+	b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindRecords), x.name), list[0].Epoch)
+	b = binary.AppendUvarint(binary.AppendUvarint(b, unixMillis(now)), list[len(list)-1].Seq)
+	w := runWriter{buf: b}
 	w.start(list[0].Seq-1, list[0].Stamp)
 	for i := range list {
 		if !w.add(&list[i], MaxDatagram) {
@@ -344,17 +345,18 @@ func (h *history) lie() {
 		}
 	}
 	for _, to := range x.Peers() {
-		if h.r.IntN(2) == 0 {
-			x.Send(to, w.b)
+		if h.rng.IntN(2) == 0 {
+			x.Send(to, w.buf)
 		}
 	}
 }
 
-// clearsKnown returns the newest clears that must count on x: those that x made or, at the end, anybody.
-func (h *history) clearsKnown(x *simHost, all bool) (list []block.Entry) {
+// requiredUnblocks returns the newest unblock records that must be in effect on x. These are the ones that x created
+// or, if all is set, that any host created.
+func (h *history) requiredUnblocks(x *simHost, all bool) (list []block.Entry) {
 	newest := map[string]block.Entry{}
-	for _, s := range h.said {
-		if s.Kind != block.Clear || s.lost || !all && (h.hosts[s.by] != x || s.life != x.life) {
+	for _, s := range h.created {
+		if s.Kind != block.Clear || s.lost || !all && (h.hosts[s.hostIndex] != x || s.incarnation != x.incarnation) {
 			continue
 		}
 		k := fmt.Sprint(s.Origin, s.Prefix)
@@ -368,40 +370,40 @@ func (h *history) clearsKnown(x *simHost, all bool) (list []block.Entry) {
 	return list
 }
 
-func single(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// safe checks what must hold at any moment.
-func (h *history) safe() {
+// checkInvariants checks the properties that must hold at all times.
+func (h *history) checkInvariants() {
 	for _, x := range h.hosts {
 		if x.up {
-			x.table.Expire(x.clock()) // a clock that was just set is noticed then
-			h.safeAt(x, h.clearsKnown(x, false))
+			x.table.Expire(x.clock()) // Expire makes the table notice a clock change
+			h.checkHostInvariants(x, h.requiredUnblocks(x, false))
 		}
 	}
 }
 
-func (h *history) safeAt(x *simHost, clears []block.Entry) {
+func (h *history) checkHostInvariants(x *simHost, clears []block.Entry) {
 	now := x.clock()
 	suspended := x.table.Suspended()
-	v := simView{self: x.name, suspended: suspended, now: now}
+	v := referenceModel{self: x.name, suspended: suspended, now: now}
 	v.entries = append(v.entries, x.table.OriginClears()...)
 	for _, a := range simAddrs {
-		d := x.table.Decide(single(a), now)
+		d := x.table.Decide(hostPrefix(a), now)
 		if !d.Drop {
 			continue
 		}
-		for _, n := range simNever {
+		for _, n := range simNeverBlock {
 			if n.Prefix.Contains(a) {
 				h.fail("%s drops %s, which is never blocked", x.name, a)
 			}
 		}
 		if d.By == nil {
-			h.fail("%s drops %s for nothing", x.name, a)
+			h.fail("%s drops %s without a block", x.name, a)
 			continue
 		}
 		b := d.By
 		if b.Automatic() && now.After(b.Stamp.Time().Add(block.MaxAutomatic+time.Second)) {
-			h.fail("%s drops %s by a block of %s, which outlived the longest life", x.name, a, b.Stamp.Time())
+			h.fail("%s drops %s by a block of %s, which exceeds the maximum duration", x.name, a, b.Stamp.Time())
 		}
 		for _, s := range suspended {
 			if b.Origin == s {
@@ -411,8 +413,8 @@ func (h *history) safeAt(x *simHost, clears []block.Entry) {
 		for i := range clears {
 			c := &clears[i]
 			forgotten := !b.Automatic() && now.After(c.Until.Add(block.MaxAutomatic+time.Minute))
-			if c.Prefix.Contains(a) && cancelled(c, b) && !forgotten && !v.early(c) && !v.mayBeVoid(c) && !contains(suspended, c.Origin) {
-				h.fail("%s drops %s by %s although %s cleared it: %s", x.name, a, strings.TrimSpace(words([]block.Entry{*b})), c.Origin, strings.TrimSpace(words([]block.Entry{*c})))
+			if c.Prefix.Contains(a) && cancelsBlock(c, b) && !forgotten && !v.isFuture(c) && !v.mayBeVoid(c) && !contains(suspended, c.Origin) {
+				h.fail("%s drops %s by %s although %s cleared it: %s", x.name, a, strings.TrimSpace(formatEntries([]block.Entry{*b})), c.Origin, strings.TrimSpace(formatEntries([]block.Entry{*c})))
 			}
 		}
 	}
@@ -439,89 +441,90 @@ func contains(list []string, s string) bool {
 	return false
 }
 
-// heal ends all troubles and waits until nothing can be under way.
+// heal removes all faults and waits until no messages can be in flight.
 func (h *history) heal() {
-	h.note("everything heals")
-	h.net.loss, h.net.slow, h.net.refuse = 0.02, 0, 0
+	h.tracef("everything heals")
+	h.net.lossRate, h.net.slowRate, h.net.streamFailureRate = 0.02, 0, 0
 	for _, x := range h.hosts {
-		x.side, x.skew = 0, 0
+		x.partition, x.skew = 0, 0
 		if !x.up {
 			x.start()
 		}
 	}
 	h.run(30 * time.Second)
-	h.leap(71*time.Minute, 71) // stamps and clocks that were ahead, and the hour for which a table doubts its clock
+	h.fastForward(71*time.Minute, 71) // outlasts future timestamps and the hour in which a table distrusts its clock
 	h.run(30 * time.Second)
 }
 
-// check compares all hosts with each other, with the model, and with what was said. A test may spoil the model.
-func (h *history) check(spoil func(*simView)) {
+// checkConvergence compares all hosts with each other, with the reference model and with the created entries. If
+// corrupt is not nil, it modifies the model first.
+func (h *history) checkConvergence(corrupt func(*referenceModel)) {
 	for _, x := range h.hosts {
 		for range 3 {
 			x.table.Expire(x.clock().Add(2 * time.Minute))
 		}
 	}
 	h.now = h.now.Add(2 * time.Minute)
-	all := h.clearsKnown(nil, true)
-	first := words(h.settled(entriesOf(h.hosts[0].table)))
+	all := h.requiredUnblocks(nil, true)
+	first := formatEntries(h.withoutSuperseded(entriesOf(h.hosts[0].table)))
 	for _, x := range h.hosts {
 		if s := x.node.Stats(); s.Muted != "" {
 			h.fail("%s is still muted: %s", x.name, s.Muted)
 		}
 		entries := entriesOf(x.table)
-		if got := words(h.settled(entries)); got != first {
-			h.fail("%s differs from %s:\n%s", x.name, h.hosts[0].name, difference(first, got))
+		if got := formatEntries(h.withoutSuperseded(entries)); got != first {
+			h.fail("%s differs from %s:\n%s", x.name, h.hosts[0].name, diffLines(first, got))
 		}
-		h.safeAt(x, all)
-		v := simView{self: x.name, entries: entries, never: simNever, suspended: x.table.Suspended(), refuses: x.refuses, budget: h.budget, now: x.clock()}
-		if spoil != nil {
-			spoil(&v)
+		h.checkHostInvariants(x, all)
+		v := referenceModel{self: x.name, entries: entries, neverBlock: simNeverBlock, suspended: x.table.Suspended(), rejectingDNSBLs: x.rejectingDNSBLs, budget: h.budget, now: x.clock()}
+		if corrupt != nil {
+			corrupt(&v)
 		}
-		visible := v.visible()
+		visible := v.effectiveEntries()
 		for _, a := range simAddrs {
-			if got, want := x.table.Decide(single(a), x.clock()).Scope, v.decide(visible, a); got != want {
+			if got, want := x.table.Decide(hostPrefix(a), x.clock()).Scope, v.decide(visible, a); got != want {
 				h.fail("%s decides %s for %s, the model %s", x.name, got, a, want)
 			}
 		}
 	}
-	// Nothing is lost.
+	// Check that no entry was lost.
 	have := map[string]block.Stamp{}
 	for _, e := range entriesOf(h.hosts[0].table) {
 		k := fmt.Sprint(e.Origin, e.Prefix, e.Kind, e.Automatic(), e.List)
 		have[k] = max(have[k], e.Stamp)
 	}
 	newest := map[string]block.Stamp{}
-	for _, s := range h.said {
+	for _, s := range h.created {
 		k := fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)
 		newest[k] = max(newest[k], s.Stamp)
 	}
-	for _, s := range h.said {
+	for _, s := range h.created {
 		replaced := newest[fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)] > s.Stamp
 		ended := s.Kind != block.Clear && !s.Until.IsZero() && !s.Until.After(h.now)
-		if s.lost || replaced || ended || h.hosts[s.by] == h.liar { // whose lies may replace what it said
+		if s.lost || replaced || ended || h.hosts[s.hostIndex] == h.malicious { // forged entries may supersede the malicious host's real ones
 			continue
 		}
 		if have[fmt.Sprint(s.Origin, s.Prefix, s.Kind, s.Automatic(), s.List)] < s.Stamp {
-			h.fail("lost: %s", strings.TrimSpace(words([]block.Entry{s.Entry})))
+			h.fail("lost: %s", strings.TrimSpace(formatEntries([]block.Entry{s.Entry})))
 		}
 	}
 }
 
-// settled leaves out what only a host that was away can still have, for a while: automatic blocks that their origin
-// replaced with shorter ones, which ended meanwhile. That takes a lost disk, a lie, or a clear in between, which then
-// cancels them there too; and they end within 7 days.
-func (h *history) settled(list []block.Entry) []block.Entry {
+// withoutSuperseded removes automatic blocks that their origin replaced with shorter ones that have since expired. Only
+// a host that was offline can still hold them. This requires a lost disk, a malicious entry, or an intervening unblock,
+// which cancels them on that host too. Such blocks expire within 7 days.
+func (h *history) withoutSuperseded(list []block.Entry) []block.Entry {
 	return slices.DeleteFunc(slices.Clone(list), func(e block.Entry) bool {
 		if !e.Automatic() || e.Stamp.Time().Add(block.MaxAutomatic+time.Second).Before(h.now) {
 			return false
 		}
-		return slices.ContainsFunc(h.said, func(s said) bool {
+		return slices.ContainsFunc(h.created, func(s createdEntry) bool {
 			return s.Origin == e.Origin && s.Prefix == e.Prefix && s.Automatic() && s.List == e.List && s.Stamp > e.Stamp && s.Until.Before(e.Until) && s.Until.Before(h.now)
 		})
 	})
 }
 
-func difference(a, b string) string {
+func diffLines(a, b string) string {
 	var out strings.Builder
 	x, y := strings.Split(a, "\n"), strings.Split(b, "\n")
 	for _, s := range x {
@@ -548,7 +551,7 @@ func simSeed(t *testing.T) uint64 {
 	return rand.Uint64() >> 16
 }
 
-func TestHistories(t *testing.T) {
+func TestHistoriesKeepInvariantsAndConverge(t *testing.T) {
 	t.Parallel()
 	count := 200
 	if testing.Short() {
@@ -561,66 +564,68 @@ func TestHistories(t *testing.T) {
 		}
 	}
 	seed := simSeed(t)
-	t.Logf("%d histories from seed %d on", count, seed)
+	t.Logf("%d histories starting at seed %d", count, seed)
 	for i := range uint64(count) {
-		h := simulate(seed+i, fault{})
-		if len(h.faults) > 0 {
-			t.Fatalf("MXSHIELD_SIM=1 MXSHIELD_SIM_SEED=%d:\n%s\n\n%s", h.seed, strings.Join(h.faults, "\n"), strings.Join(h.trace, "\n"))
+		h := simulate(seed+i, injectedFault{})
+		if len(h.violations) > 0 {
+			t.Fatalf("MXSHIELD_SIM=1 MXSHIELD_SIM_SEED=%d:\n%s\n\n%s", h.seed, strings.Join(h.violations, "\n"), strings.Join(h.trace, "\n"))
 		}
 	}
 }
 
-// TestSimulatorFinds: a simulator that never fails proves nothing. So the model is given a broken rule, which the tables
-// do not have, and the simulator must see that the two disagree. A disk that changes entries must be noticed too.
-func TestSimulatorFinds(t *testing.T) {
+// A simulator that never fails proves nothing. This test breaks one rule in the reference model and expects the
+// simulator to notice that the model and the tables disagree. A disk that corrupts entries must be detected too.
+func TestSimulatorFindsInjectedFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
 	t.Parallel()
 	seed := simSeed(t)
-	for name, f := range map[string]fault{
-		"clears forgotten at stamp + 7 d": {model: forgetClears},
-		"no hold":                         {model: endHolds},
-		"last writer's until":             {model: shareEnds},
-		"budgets for the newest":          {model: func(v *simView) { v.newestFirst = true }},
-		"a restart ends the holds":        {disk: endHold},
-		"all hosts refuse by all lists":   {model: func(v *simView) { v.refuses = []uint16{1, 2, 3} }},
+	for name, f := range map[string]injectedFault{
+		"clears forgotten at stamp + 7 d": {model: expireUnblocksEarly},
+		"no hold":                         {model: dropGracePeriods},
+		"last writer's until":             {model: useLastWriterExpiry},
+		"budgets for the newest":          {model: func(v *referenceModel) { v.newestFirst = true }},
+		"a restart ends the holds":        {disk: dropGracePeriod},
+		"all hosts refuse by all lists":   {model: func(v *referenceModel) { v.rejectingDNSBLs = []uint16{1, 2, 3} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for i := range uint64(1000) {
-				if h := simulate(seed+i, f); len(h.faults) > 0 {
-					t.Logf("found in history %d (seed %d): %s", i+1, h.seed, h.faults[0])
+				if h := simulate(seed+i, f); len(h.violations) > 0 {
+					t.Logf("found in history %d (seed %d): %s", i+1, h.seed, h.violations[0])
 					return
 				}
 			}
-			t.Errorf("not found in 1000 histories from seed %d on", seed)
+			t.Errorf("not found in 1000 histories starting at seed %d", seed)
 		})
 	}
 }
 
-func endHolds(v *simView) {
+func dropGracePeriods(v *referenceModel) {
 	for i := range v.entries {
-		endHold(&v.entries[i])
+		dropGracePeriod(&v.entries[i])
 	}
 }
 
-// endHold makes a clear cancel older blocks only.
-func endHold(e *block.Entry) {
+// dropGracePeriod makes an unblock record cancel older blocks only.
+func dropGracePeriod(e *block.Entry) {
 	if e.Kind == block.Clear {
 		e.Until = e.Stamp.Time().Truncate(time.Second)
 	}
 }
 
-// forgetClears ends clears 7 days after their stamp, although they may hold for 30.
-func forgetClears(v *simView) {
+// expireUnblocksEarly removes unblock records 7 days after their timestamp, although their grace period may last 30
+// days.
+func expireUnblocksEarly(v *referenceModel) {
 	v.entries = slices.DeleteFunc(v.entries, func(e block.Entry) bool {
 		return e.Kind == block.Clear && e.Stamp.Time().Add(block.MaxAutomatic).Before(v.now)
 	})
 }
 
-// shareEnds gives the automatic blocks of a prefix, which are of several origins, the stamp and the end of the last one.
-func shareEnds(v *simView) {
+// useLastWriterExpiry gives all automatic blocks of a prefix, across origins, the timestamp and expiry of the newest
+// one.
+func useLastWriterExpiry(v *referenceModel) {
 	last := map[netip.Prefix]block.Entry{}
 	for _, e := range v.entries {
 		if e.Automatic() && e.Stamp > last[e.Prefix].Stamp {

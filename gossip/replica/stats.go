@@ -2,43 +2,43 @@ package replica
 
 import "time"
 
-// Stats describes the replication. The counts begin with the start of the node.
+// Stats describes the state of replication. The counters start at zero when the node starts.
 type Stats struct {
-	Sent, SentBytes         uint64 // messages handed to the network, and their bytes
+	Sent, SentBytes         uint64 // messages passed to the network, and their total size
 	Received, ReceivedBytes uint64
-	Unsent                  uint64 // messages that the network refused
-	Dropped                 uint64 // bursts that were too long to send at once, and pulls that got no reply
+	Unsent                  uint64 // messages that the network did not accept
+	Dropped                 uint64 // bursts too large to push at once, and requests left unanswered
 	Merged                  uint64 // entries of other nodes that were merged into the table
-	Early                   uint64 // merged entries with stamps ahead of the clock
-	Refused                 uint64 // entries, epochs and jumps of numbers that were refused
-	UnknownVersion          uint64 // messages
-	UnknownKind             uint64 // messages
+	Early                   uint64 // merged entries whose HLC timestamps were in the future
+	Refused                 uint64 // rejected entries, epochs and sequence number jumps
+	UnknownVersion          uint64 // messages with an unsupported protocol version
+	UnknownKind             uint64 // messages of an unknown kind
 	UnknownRecords          uint64
-	Malformed               uint64 // messages
-	Pulls, Timeouts, Late   uint64 // pulls, pulls without a reply in time, and replies that came too late or twice
-	Conflicts               uint64 // epochs begun because others knew numbers that this node never used
-	Suspensions             uint64 // by the breaker
-	EvidenceDropped         uint64 // evidence that was not sent or not stored
-	Evidence                int    // records of evidence
+	Malformed               uint64 // messages that could not be parsed
+	Pulls, Timeouts, Late   uint64 // pulls sent, pulls that timed out, and late or duplicate replies
+	Conflicts               uint64 // epochs started because peers knew sequence numbers that this node never used
+	Suspensions             uint64 // origins suspended by the breaker
+	EvidenceDropped         uint64 // evidence records that were not sent or not stored
+	Evidence                int    // evidence records currently stored
 
-	Offset  time.Duration // the median of the members' clocks, minus this node's
-	Muted   string        // why this node tells others nothing new; empty if it does
+	Offset  time.Duration // median of the members' clocks minus the local clock
+	Muted   string        // why this node publishes no new entries, or empty if it does
 	Origins []OriginStats
 	Alarms  []Alarm
 }
 
-// OriginStats describes what this node has of one origin and epoch.
+// OriginStats describes this node's replication state for one origin and epoch.
 type OriginStats struct {
 	Origin    string
 	Epoch     uint64
 	Live      int    // entries in the table
-	Top       uint64 // the highest number that anybody mentioned
-	Lag       uint64 // numbers that are missing here and that another node probably has
+	Top       uint64 // highest sequence number that any node has announced
+	Lag       uint64 // entries that this node lacks and a peer probably has
 	Suspended bool
-	LagSince  time.Time // since when the oldest of the missing numbers has been missing; zero: none is
+	LagSince  time.Time // start of the current lag, or zero if nothing is missing
 }
 
-// An Alarm tells people what is wrong. It ends ten minutes after it last happened.
+// An Alarm reports a replication problem to the operator. It expires ten minutes after its last occurrence.
 type Alarm struct {
 	Key         string
 	Text        string
@@ -46,15 +46,15 @@ type Alarm struct {
 	Count       uint64
 }
 
-// maxAlarms bounds the alarms, since a bad node can invent names.
+// maxAlarms bounds the number of alarms, since a malicious node can invent origin names.
 const maxAlarms = 256
 
-// alarms are the present alarms by key.
-type alarms map[string]Alarm
+// alarmSet holds the active alarms by key.
+type alarmSet map[string]Alarm
 
-func (l alarms) raise(key, text string, now time.Time) {
-	a, ok := l[key]
-	if !ok && len(l) >= maxAlarms {
+func (s alarmSet) raise(key, text string, now time.Time) {
+	a, ok := s[key]
+	if !ok && len(s) >= maxAlarms {
 		return
 	}
 	if !ok {
@@ -62,28 +62,28 @@ func (l alarms) raise(key, text string, now time.Time) {
 	}
 	a.Text, a.Last = text, now
 	a.Count++
-	l[key] = a
+	s[key] = a
 }
 
-// Stats returns the figures.
+// Stats returns a snapshot of the replication statistics.
 func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s, now := n.stats, n.o.Clock()
-	s.Offset, s.Muted = n.clock.offset, n.clock.mute
+	s, now := n.stats, n.opts.Clock()
+	s.Offset, s.Muted = n.clock.offset, n.clock.muteReason
 	n.evidence.mu.Lock()
-	s.Evidence, s.EvidenceDropped = len(n.evidence.recs)-n.evidence.unused, n.evidence.dropped
+	s.Evidence, s.EvidenceDropped = len(n.evidence.records)-n.evidence.freeCount, n.evidence.dropped
 	n.evidence.mu.Unlock()
 	suspended := map[string]bool{}
 	for _, name := range n.table.Suspended() {
 		suspended[name] = true
 	}
-	for _, l := range n.lanes.sorted() {
-		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.Live(l.origin, l.epoch), Top: max(l.latest, l.know.top()), Suspended: suspended[l.origin]}
-		if o.Lag = n.missing(l, now).count(); o.Lag > 0 {
+	for _, l := range n.logs.sorted() {
+		o := OriginStats{Origin: l.origin, Epoch: l.epoch, Live: n.table.Live(l.origin, l.epoch), Top: max(l.highestSeq, l.known.highest()), Suspended: suspended[l.origin]}
+		if o.Lag = n.missingSeqs(l, now).count(); o.Lag > 0 {
 			o.LagSince = l.lag.since
 		}
-		if o.Live == 0 && o.Lag == 0 && (l.listed() || l.epoch != n.newest[l.origin]) {
+		if o.Live == 0 && o.Lag == 0 && (l.isDNSBL() || l.epoch != n.newestEpoch[l.origin]) {
 			continue
 		}
 		s.Origins = append(s.Origins, o)

@@ -12,96 +12,97 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// WireVersion is the version of the wire format. A message is
+// WireVersion and WireMin are the highest and lowest supported versions of the wire format. A message is
 //
 //	version 1 | kind 1 | signature length 1 | signature (0 to 64 bytes, not used yet) | body
 //
-// Numbers in a body are unsigned varints (encoding/binary), or signed ones where it says zigzag. A digit is a size in bytes.
-// Strings have their length in front. Epochs and stamps are 8 bytes big-endian.
+// A number after a field name is its size in bytes. Other integers are unsigned varints (encoding/binary), or signed
+// ones where marked zigzag. Strings are prefixed with their length. Epochs and timestamps (stamp) are 8 bytes,
+// big-endian.
 //
-//	records   origin | epoch | clock | top | run
-//	digest    flags 1 | clock | { origin | epochs | { epoch | spans } }
-//	pull      id | origin | epoch | bytes | spans
-//	reply     id | origin | epoch | clock | epochs | { epoch | known spans } | complete spans | run
-//	evidence  origin | clock | base stamp | { form 1 | address 4 or 8 | ms since base, zigzag | bad | accepted }
-//	hello     clock | hash of the digest 8
-//	bundle    { length | message }
-//	known     count | { IPv4 address 4 } | { IPv6 network 8 }, from version 2 on
-//	guessed   { mark of a login 16 | sources }, from version 2 on
-//	why       origin | epoch | spans, from version 3 on
-//	because   origin | epoch | complete spans | run, from version 3 on
+//	records          origin | epoch | clock | highest seq | run
+//	digest           flags 1 | clock | { origin | epochs | { epoch | ranges } }
+//	pull             id | origin | epoch | bytes | ranges
+//	reply            id | origin | epoch | clock | epochs | { epoch | known ranges } | complete ranges | run
+//	evidence         origin | clock | base stamp |
+//	                 { form 1 | address 4 or 8 | ms since base, zigzag | penalty | accepted }
+//	hello            clock | hash of the digest 8
+//	bundle           { length | message }
+//	known senders    count | { IPv4 address 4 } | { IPv6 network 8 }, since version 2
+//	login failures   { login hash 16 | sources }, since version 2
+//	summary request  origin | epoch | ranges, since version 3
+//	summary reply    origin | epoch | complete ranges | run, since version 3
 //
-//	spans     count | { gap | length-1 }, from 1 on
+//	ranges    count | { gap | length-1 }, starting at 1
 //	run       base seq | base stamp | { length 1 | record }
 //	record    seq - last seq | ms - last ms, zigzag | counter | head 1 | cause + scope<<4 1 | address or target |
-//	          until - seconds of the stamp, zigzag, if there is one | seconds of the stamp - since, zigzag | hits |
-//	          number of the DNS list on which the block stands alone, if there is one |
-//	          length 1 | grounds, if there are any, from version 3 on
-//	head      kind (3 bits) | form (2 bits) | has until (1 bit) | has a DNS list (1 bit), from version 3 on | zero
+//	          until - seconds of the stamp, zigzag, if present | seconds of the stamp - since, zigzag | hits |
+//	          DNSBL ID, if the block is based on a single DNSBL |
+//	          length 1 | evidence summary, if present, since version 3
+//	head      kind (3 bits) | form (2 bits) | has until (1 bit) | has DNSBL ID (1 bit), since version 3 | zero
 //	form      0: IPv4, 4 bytes   1: IPv6 /64, 8 bytes   2: 4 bytes and prefix length   3: 16 bytes and prefix length
 //
-// clock is the sender's clock in ms since 1970. A reader skips records with an unknown kind or head, and unknown fields at the
-// end of a record. The only text is names of nodes: no message contains mailboxes, host names or log lines.
+// The clock field is the sender's Unix time in milliseconds. A reader skips records with an unknown kind or head, and
+// unknown fields at the end of a record. Node names are the only text: no message contains mailboxes, host names or log
+// lines.
 //
-// Each message has the highest version that both sides understand. A node understands all versions from WireMin on.
+// Each message uses the highest version that both sides support.
 const (
 	WireVersion = 3
 	WireMin     = 1
 )
 
-// The kinds of messages.
+// These are the message kinds on the wire.
 const (
-	kindRecords  = 1
-	kindDigest   = 2
-	kindPull     = 3
-	kindReply    = 4
-	kindEvidence = 5
-	kindHello    = 6
-	kindBundle   = 7
-	kindKnown    = 8
-	kindGuessed  = 9
-	kindWhy      = 10
-	kindBecause  = 11
+	kindRecords        = 1
+	kindDigest         = 2
+	kindPull           = 3
+	kindReply          = 4
+	kindEvidence       = 5
+	kindHello          = 6
+	kindBundle         = 7
+	kindKnownSenders   = 8
+	kindLoginFailures  = 9
+	kindSummaryRequest = 10
+	kindSummaryReply   = 11
 )
 
-// Sizes, in bytes.
+// These are the size limits of the wire format, in bytes.
 const (
-	MaxDatagram = 1200      // the largest message that is sent as a datagram
-	MaxMessage  = 512 << 10 // the largest message
-	maxDigest   = 8 << 10
-	chunk       = 256 << 10 // the largest reply or bundle
-	maxSig      = 64
-	maxName     = 255
+	MaxDatagram     = 1200      // the largest message that is sent as a datagram
+	MaxMessage      = 512 << 10 // the largest message
+	maxDigest       = 8 << 10
+	maxChunkSize    = 256 << 10 // size limit of a reply or bundle
+	maxSignatureLen = 64
+	maxNameLen      = 255
 )
 
 var (
-	errWire    = errors.New("malformed message")
-	errVersion = errors.New("message of another version")
-	errKind    = errors.New("message of an unknown kind")
-	errForged  = errors.New("message in another host's name")
+	errMalformed      = errors.New("malformed message")
+	errUnknownVersion = errors.New("message of another version")
+	errUnknownKind    = errors.New("message of an unknown kind")
+	errForgedOrigin   = errors.New("message in another host's name")
 )
 
-// ---- writing
+func appendHeader(b []byte, kind byte) []byte { return append(b, WireMin, kind, 0) }
 
-func header(b []byte, kind byte) []byte { return append(b, WireMin, kind, 0) }
-
-// inVersion writes a message in a version that its receiver understands. Up to now the versions differ only in their number:
-// a later one adds kinds of messages and records, which earlier ones skip and count.
-func inVersion(msg []byte, version uint32) []byte {
+// withVersion returns msg with its version byte set to one that the receiver supports. So far, nothing else needs
+// converting: later versions only add kinds of messages and records, which earlier versions skip and count.
+func withVersion(msg []byte, version uint32) []byte {
 	if version < WireMin || msg[0] == byte(version) {
 		return msg
 	}
-	msg = slices.Clone(msg) // it may go to others too
+	msg = slices.Clone(msg) // the same message may also be sent to other peers
 	msg[0] = byte(version)
 	return msg
 }
 
-func putString(b []byte, s string) []byte {
+func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-func putSpans(b []byte, s spans) []byte {
-	s = s.lowest(maxSpans)
+func appendRanges(b []byte, s rangeSet) []byte {
+	s = s.firstRanges(maxRanges)
 	b = binary.AppendUvarint(b, uint64(len(s)))
 	last := uint64(0)
 	for _, a := range s {
@@ -112,42 +113,43 @@ func putSpans(b []byte, s spans) []byte {
 	return b
 }
 
-func millis(t time.Time) uint64 { return uint64(max(0, t.UnixMilli())) }
+func unixMillis(t time.Time) uint64 { return uint64(max(0, t.UnixMilli())) }
 
 // runWriter appends records to a message.
 type runWriter struct {
-	b     []byte
-	seq   uint64
-	stamp block.Stamp
-	n     int
-	one   []byte
-	plain bool // leave out the grounds, because nobody before version 3 keeps them
+	buf           []byte
+	prevSeq       uint64
+	prevTimestamp block.Stamp
+	count         int
+	scratch       []byte
+	omitSummaries bool // omit evidence summaries, which nodes before version 3 discard
 }
 
-// start begins a run. The records' numbers and stamps are written as differences from seq and stamp.
+// start begins a run of records. Their sequence numbers and timestamps are delta-encoded, starting from seq and stamp.
 func (w *runWriter) start(seq uint64, stamp block.Stamp) {
-	w.seq, w.stamp, w.n = seq, stamp, 0
-	w.b = binary.AppendUvarint(w.b, seq)
-	w.b = binary.BigEndian.AppendUint64(w.b, uint64(stamp))
+	w.prevSeq, w.prevTimestamp, w.count = seq, stamp, 0
+	w.buf = binary.AppendUvarint(w.buf, seq)
+	w.buf = binary.BigEndian.AppendUint64(w.buf, uint64(stamp))
 }
 
 const (
-	headUntil   = 1 << 5
-	headList    = 1 << 6
-	headUnknown = 1 << 7
+	flagHasExpiry = 1 << 5
+	flagHasDNSBL  = 1 << 6
+	flagReserved  = 1 << 7
 )
 
-// add appends e, whose number must be above the last one. It returns false if the message would be longer than limit.
+// add appends e, whose sequence number must exceed the previous one. It returns false if the message would exceed limit
+// bytes.
 func (w *runWriter) add(e *block.Entry, limit int) bool {
-	r := binary.AppendUvarint(w.one[:0], e.Seq-w.seq)
-	r = binary.AppendVarint(r, int64(e.Stamp>>16)-int64(w.stamp>>16))
+	r := binary.AppendUvarint(w.scratch[:0], e.Seq-w.prevSeq)
+	r = binary.AppendVarint(r, int64(e.Stamp>>16)-int64(w.prevTimestamp>>16))
 	r = binary.AppendUvarint(r, uint64(e.Stamp&0xffff))
 	head := byte(e.Kind)
 	if !e.Until.IsZero() {
-		head |= headUntil
+		head |= flagHasExpiry
 	}
 	if e.List != 0 {
-		head |= headList
+		head |= flagHasDNSBL
 	}
 	var a [16]byte
 	addr := a[:0]
@@ -166,7 +168,7 @@ func (w *runWriter) add(e *block.Entry, limit int) bool {
 	}
 	r = append(r, head, byte(e.Cause)|byte(e.Scope)<<4)
 	if r = append(r, addr...); e.Kind == block.OriginClear {
-		r = putString(r, e.Target)
+		r = appendString(r, e.Target)
 	}
 	at := e.Stamp.Time().Unix()
 	if !e.Until.IsZero() {
@@ -181,86 +183,84 @@ func (w *runWriter) add(e *block.Entry, limit int) bool {
 	if e.List != 0 {
 		r = binary.AppendUvarint(r, uint64(e.List))
 	}
-	if e.Grounds != "" && !w.plain {
+	if e.Grounds != "" && !w.omitSummaries {
 		r = append(append(r, byte(len(e.Grounds))), e.Grounds...)
 	}
-	w.one = r
-	if len(r) > 255 || len(w.b)+1+len(r) > limit {
+	w.scratch = r
+	if len(r) > 255 || len(w.buf)+1+len(r) > limit {
 		return false
 	}
-	w.b = append(append(w.b, byte(len(r))), r...)
-	w.seq, w.stamp = e.Seq, e.Stamp
-	w.n++
+	w.buf = append(append(w.buf, byte(len(r))), r...)
+	w.prevSeq, w.prevTimestamp = e.Seq, e.Stamp
+	w.count++
 	return true
 }
 
-// ---- reading
-
-// reader parses a message. After the first error it returns zeros, and bad is set.
+// reader parses a message. After the first error, it sets failed and returns zero values.
 type reader struct {
-	b   []byte
-	bad bool
+	buf    []byte
+	failed bool
 }
 
-func (r *reader) fail() { r.b, r.bad = nil, true }
+func (r *reader) fail() { r.buf, r.failed = nil, true }
 
-func (r *reader) take(n int) []byte {
-	if n < 0 || n > len(r.b) {
+func (r *reader) readBytes(n int) []byte {
+	if n < 0 || n > len(r.buf) {
 		r.fail()
 		return nil
 	}
-	t := r.b[:n]
-	r.b = r.b[n:]
+	t := r.buf[:n]
+	r.buf = r.buf[n:]
 	return t
 }
 
-func (r *reader) byte() byte {
-	if t := r.take(1); t != nil {
+func (r *reader) readUint8() byte {
+	if t := r.readBytes(1); t != nil {
 		return t[0]
 	}
 	return 0
 }
 
-func (r *reader) uvarint() uint64 {
-	if len(r.b) > 0 && r.b[0] < 0x80 { // the usual case
-		v := r.b[0]
-		r.b = r.b[1:]
+func (r *reader) readUvarint() uint64 {
+	if len(r.buf) > 0 && r.buf[0] < 0x80 { // fast path for a one-byte value
+		v := r.buf[0]
+		r.buf = r.buf[1:]
 		return uint64(v)
 	}
-	v, n := binary.Uvarint(r.b)
+	v, n := binary.Uvarint(r.buf)
 	if n <= 0 {
 		r.fail()
 		return 0
 	}
-	r.b = r.b[n:]
+	r.buf = r.buf[n:]
 	return v
 }
 
-func (r *reader) varint() int64 {
-	v, n := binary.Varint(r.b)
+func (r *reader) readVarint() int64 {
+	v, n := binary.Varint(r.buf)
 	if n <= 0 {
 		r.fail()
 		return 0
 	}
-	r.b = r.b[n:]
+	r.buf = r.buf[n:]
 	return v
 }
 
-func (r *reader) u64() uint64 {
-	if t := r.take(8); t != nil {
+func (r *reader) readUint64() uint64 {
+	if t := r.readBytes(8); t != nil {
 		return binary.BigEndian.Uint64(t)
 	}
 	return 0
 }
 
-// name reads the name of a node. Terminals show it, so it must consist of printable ASCII without blanks.
-func (r *reader) name() string {
-	n := r.uvarint()
-	if n == 0 || n > maxName {
+// readName reads a node name. Names are shown on terminals, so they must consist of printable ASCII without spaces.
+func (r *reader) readName() string {
+	n := r.readUvarint()
+	if n == 0 || n > maxNameLen {
 		r.fail()
 		return ""
 	}
-	b := r.take(int(n))
+	b := r.readBytes(int(n))
 	for _, c := range b {
 		if c <= ' ' || c > '~' {
 			r.fail()
@@ -270,9 +270,9 @@ func (r *reader) name() string {
 	return string(b)
 }
 
-// clock reads a time in ms.
-func (r *reader) clock() time.Time {
-	ms := r.uvarint()
+// readTime reads a Unix time in milliseconds.
+func (r *reader) readTime() time.Time {
+	ms := r.readUvarint()
 	if ms >= 1<<48 {
 		r.fail()
 		return time.Time{}
@@ -280,134 +280,136 @@ func (r *reader) clock() time.Time {
 	return time.UnixMilli(int64(ms))
 }
 
-func (r *reader) spans() spans {
-	n := r.uvarint()
-	if n > maxSpans {
+func (r *reader) readRanges() rangeSet {
+	n := r.readUvarint()
+	if n > maxRanges {
 		r.fail()
 		return nil
 	}
-	s := make(spans, 0, n)
+	s := make(rangeSet, 0, n)
 	last := uint64(0)
 	for i := range n {
-		gap, length := r.uvarint(), r.uvarint()
-		if r.bad || gap >= 1<<62 || length >= 1<<62 || last >= 1<<62 || gap == 0 && i > 0 {
+		gap, length := r.readUvarint(), r.readUvarint()
+		if r.failed || gap >= 1<<62 || length >= 1<<62 || last >= 1<<62 || gap == 0 && i > 0 {
 			r.fail()
 			return nil
 		}
-		s = append(s, span{last + gap + 1, last + gap + 1 + length})
+		s = append(s, seqRange{last + gap + 1, last + gap + 1 + length})
 		last += gap + 1 + length
 	}
 	return s
 }
 
-// open parses the header of a message. most is the highest version that it accepts.
-func open(msg []byte, most uint32) (kind byte, r *reader, err error) {
+// parseHeader parses the header of a message and rejects versions above maxVersion.
+func parseHeader(msg []byte, maxVersion uint32) (kind byte, r *reader, err error) {
 	if len(msg) < 3 || len(msg) > MaxMessage {
-		return 0, nil, errWire
+		return 0, nil, errMalformed
 	}
-	if msg[0] < WireMin || uint32(msg[0]) > most {
-		return 0, nil, errVersion
+	if msg[0] < WireMin || uint32(msg[0]) > maxVersion {
+		return 0, nil, errUnknownVersion
 	}
-	r = &reader{b: msg[2:]}
-	if n := r.byte(); n > maxSig || r.take(int(n)) == nil && n > 0 {
-		return 0, nil, errWire
+	r = &reader{buf: msg[2:]}
+	if n := r.readUint8(); n > maxSignatureLen || r.readBytes(int(n)) == nil && n > 0 {
+		return 0, nil, errMalformed
 	}
 	return msg[1], r, nil
 }
 
-// usualRecord is about the size in bytes of a record that blocks an IPv4 address. Most records are at least as long.
-const usualRecord = 16
+// typicalRecordSize is the approximate size in bytes of a record that blocks an IPv4 address. Most records are at least
+// this long.
+const typicalRecordSize = 16
 
-// run is what a message tells of one origin and epoch.
-type run struct {
-	entries []block.Entry
-	foreign []uint64 // the numbers of records that only later versions understand
-	known   int      // how many records were skipped, because this node knows their numbers
+// recordRun holds the decoded records of one message, which all have the same origin and epoch.
+type recordRun struct {
+	entries         []block.Entry
+	unsupportedSeqs []uint64 // sequence numbers of records that only later versions can decode
+	knownCount      int      // number of records skipped because they are already known
 }
 
-// runs has the memory of runs that are done with. New memory for each message would take as long as to merge it.
-var runs = sync.Pool{New: func() any { return new(run) }}
+// runPool recycles recordRun buffers. Allocating one per message would take as long as merging the message.
+var runPool = sync.Pool{New: func() any { return new(recordRun) }}
 
-func (t *run) free() {
-	*t = run{entries: t.entries[:0]}
-	runs.Put(t)
+func (r *recordRun) release() {
+	*r = recordRun{entries: r.entries[:0]}
+	runPool.Put(r)
 }
 
-// run reads records up to the end of the message. know has the numbers that this node knows.
-func (r *reader) run(origin string, epoch uint64, know spans) *run {
-	t := runs.Get().(*run)
-	seq, stamp := r.uvarint(), block.Stamp(r.u64())
+// readRun decodes records up to the end of the message. It skips those whose sequence numbers are in known.
+func (r *reader) readRun(origin string, epoch uint64, known rangeSet) *recordRun {
+	t := runPool.Get().(*recordRun)
+	seq, stamp := r.readUvarint(), block.Stamp(r.readUint64())
 	var grounds block.Grounds
-	for !r.bad && len(r.b) > 0 {
-		one := reader{b: r.take(int(r.byte()))}
-		d, ms, counter := one.uvarint(), int64(stamp>>16)+one.varint(), one.uvarint()
-		if one.bad || seq+d < seq || seq+d == 0 || seq+d >= 1<<63 || ms < 0 || ms >= 1<<48 || counter > 0xffff {
+	for !r.failed && len(r.buf) > 0 {
+		one := reader{buf: r.readBytes(int(r.readUint8()))}
+		d, ms, counter := one.readUvarint(), int64(stamp>>16)+one.readVarint(), one.readUvarint()
+		if one.failed || seq+d < seq || seq+d == 0 || seq+d >= 1<<63 || ms < 0 || ms >= 1<<48 || counter > 0xffff {
 			r.fail()
 			break
 		}
 		seq, stamp = seq+d, block.Stamp(ms)<<16|block.Stamp(counter)
-		if know.has(seq) {
-			t.known++
+		if known.contains(seq) {
+			t.knownCount++
 			continue
 		}
 		if t.entries == nil {
-			t.entries = make([]block.Entry, 0, len(r.b)/usualRecord+1)
+			t.entries = make([]block.Entry, 0, len(r.buf)/typicalRecordSize+1)
 		}
 		n := len(t.entries)
 		t.entries = append(t.entries, block.Entry{Origin: origin, Epoch: epoch, Seq: seq, Stamp: stamp})
-		if !one.record(&t.entries[n], &grounds) {
+		if !one.readRecord(&t.entries[n], &grounds) {
 			t.entries = t.entries[:n]
-			t.foreign = append(t.foreign, seq)
+			t.unsupportedSeqs = append(t.unsupportedSeqs, seq)
 		}
 	}
-	if r.bad {
-		return new(run)
+	if r.failed {
+		return new(recordRun)
 	}
 	return t
 }
 
-// record reads the rest of one record. It returns false if only a later version may understand it. last has the grounds of the record
-// before, because most of a run have the same, and these need no memory then.
-func (r *reader) record(e *block.Entry, last *block.Grounds) bool {
-	head, cs := r.byte(), r.byte()
+// readRecord decodes the remainder of one record. It returns false if the record may need a later protocol version.
+// last holds the evidence summary of the previous record. Most records of a run have the same summary, so reusing it
+// avoids allocations.
+func (r *reader) readRecord(e *block.Entry, last *block.Grounds) bool {
+	head, cs := r.readUint8(), r.readUint8()
 	e.Kind, e.Cause, e.Scope = block.Kind(head&7), block.Cause(cs&15), block.Scope(cs>>4&3)
-	if r.bad || head&headUnknown != 0 || cs>>6 != 0 || e.Kind < block.Block || e.Kind > block.OriginClear || e.Cause > block.Manual {
+	if r.failed || head&flagReserved != 0 || cs>>6 != 0 || e.Kind < block.Block || e.Kind > block.OriginClear || e.Cause > block.Manual {
 		return false
 	}
 	if e.Kind == block.OriginClear {
-		e.Target = r.name()
-	} else if !r.prefix(&e.Prefix, head>>3&3) {
+		e.Target = r.readName()
+	} else if !r.readPrefix(&e.Prefix, head>>3&3) {
 		return false
 	}
 	at := int64(e.Stamp>>16) / 1000
 	var ok1, ok2 bool
 	ok1 = true
-	if head&headUntil != 0 {
-		e.Until, ok1 = seconds(at, r.varint())
+	if head&flagHasExpiry != 0 {
+		e.Until, ok1 = timeFromDelta(at, r.readVarint())
 		ok1 = ok1 && !e.Until.IsZero()
 	}
-	e.Since, ok2 = seconds(at, -r.varint())
-	hits := r.uvarint()
+	e.Since, ok2 = timeFromDelta(at, -r.readVarint())
+	hits := r.readUvarint()
 	e.Hits = uint32(min(hits, 1<<32-1))
-	if head&headList != 0 {
-		list := r.uvarint()
+	if head&flagHasDNSBL != 0 {
+		list := r.readUvarint()
 		if list == 0 || list >= 1<<16 {
 			return false
 		}
 		e.List = uint16(list)
 	}
-	if len(r.b) > 0 && e.Automatic() && e.List == 0 {
-		if n := int(r.byte()); n <= min(len(r.b), block.MaxGrounds) { // otherwise it is a field of a later version
-			if b := r.take(n); string(b) != string(*last) {
+	if len(r.buf) > 0 && e.Automatic() && e.List == 0 {
+		if n := int(r.readUint8()); n <= min(len(r.buf), block.MaxGrounds) { // a longer field belongs to a later version
+			if b := r.readBytes(n); string(b) != string(*last) {
 				*last = block.Grounds(b)
 			}
 			e.Grounds = *last
 		}
 	}
-	return !r.bad && ok1 && ok2
+	return !r.failed && ok1 && ok2
 }
 
-func seconds(at, d int64) (time.Time, bool) {
+func timeFromDelta(at, d int64) (time.Time, bool) {
 	if d < -1<<40 || d > 1<<40 || at+d < 0 || at+d >= 1<<32 {
 		return time.Time{}, false
 	}
@@ -417,17 +419,17 @@ func seconds(at, d int64) (time.Time, bool) {
 	return time.Unix(at+d, 0).UTC(), true
 }
 
-func (r *reader) prefix(p *netip.Prefix, form byte) bool {
+func (r *reader) readPrefix(p *netip.Prefix, form byte) bool {
 	var a netip.Addr
 	switch form {
 	case 0, 2:
-		t := r.take(4)
+		t := r.readBytes(4)
 		if t == nil {
 			return false
 		}
 		a = netip.AddrFrom4([4]byte(t))
 	case 1:
-		t := r.take(8)
+		t := r.readBytes(8)
 		if t == nil {
 			return false
 		}
@@ -435,7 +437,7 @@ func (r *reader) prefix(p *netip.Prefix, form byte) bool {
 		copy(b[:], t)
 		a = netip.AddrFrom16(b)
 	case 3:
-		t := r.take(16)
+		t := r.readBytes(16)
 		if t == nil {
 			return false
 		}
@@ -445,27 +447,28 @@ func (r *reader) prefix(p *netip.Prefix, form byte) bool {
 		*p = netip.PrefixFrom(a, 32<<form)
 		return true
 	}
-	q, err := a.Prefix(int(r.byte()))
-	if r.bad || err != nil || q.Addr() != a || a.Is4In6() {
+	q, err := a.Prefix(int(r.readUint8()))
+	if r.failed || err != nil || q.Addr() != a || a.Is4In6() {
 		return false
 	}
 	*p = q
 	return true
 }
 
-// digestEntry is what a node knows of one origin and epoch.
+// digestEntry holds the sequence numbers that a node knows for one origin and epoch.
 type digestEntry struct {
 	origin string
 	epoch  uint64
-	know   spans
+	known  rangeSet
 }
 
 const (
-	digestPartial = 1 << 0 // there is more than fits
-	digestAnswer  = 1 << 1 // the receiver shall send its digest too, if the sender lacks something
+	digestPartial    = 1 << 0 // the digest is incomplete because of the size limit
+	digestWantsReply = 1 << 1 // the receiver must reply with its own digest if the sender lacks entries
 )
 
-// appendDigest appends entries, sorted by origin, as long as b stays within limit. n is how many it appended.
+// appendDigest appends entries, which must be sorted by origin, as long as b stays within limit bytes. n is the number
+// of entries appended.
 func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 	for n < len(list) {
 		k := n
@@ -473,10 +476,10 @@ func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 			k++
 		}
 		at := len(b)
-		b = putString(b, list[n].origin)
+		b = appendString(b, list[n].origin)
 		b = binary.AppendUvarint(b, uint64(k-n))
 		for _, d := range list[n:k] {
-			b = putSpans(binary.BigEndian.AppendUint64(b, d.epoch), d.know)
+			b = appendRanges(binary.BigEndian.AppendUint64(b, d.epoch), d.known)
 		}
 		if len(b) > limit {
 			return b[:at], n
@@ -486,29 +489,29 @@ func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, n int) {
 	return b, n
 }
 
-// digest reads the entries of a digest.
-func (r *reader) digest() (list []digestEntry) {
-	for !r.bad && len(r.b) > 0 {
-		name, n := r.name(), r.uvarint()
-		for i := uint64(0); i < n && !r.bad; i++ {
-			list = append(list, digestEntry{name, r.u64(), r.spans()})
+// readDigest reads the entries of a digest.
+func (r *reader) readDigest() (list []digestEntry) {
+	for !r.failed && len(r.buf) > 0 {
+		name, n := r.readName(), r.readUvarint()
+		for i := uint64(0); i < n && !r.failed; i++ {
+			list = append(list, digestEntry{name, r.readUint64(), r.readRanges()})
 		}
 	}
-	if r.bad {
+	if r.failed {
 		return nil
 	}
 	return list
 }
 
-// known reads the sets of numbers that a peer knows of an origin, by epoch.
-func (r *reader) known() map[uint64]spans {
-	n := r.uvarint()
-	m := make(map[uint64]spans, min(n, 16))
-	for i := uint64(0); i < n && !r.bad; i++ {
-		epoch := r.u64()
-		m[epoch] = r.spans()
+// readKnownByEpoch reads a peer's sets of known sequence numbers for one origin, keyed by epoch.
+func (r *reader) readKnownByEpoch() map[uint64]rangeSet {
+	n := r.readUvarint()
+	m := make(map[uint64]rangeSet, min(n, 16))
+	for i := uint64(0); i < n && !r.failed; i++ {
+		epoch := r.readUint64()
+		m[epoch] = r.readRanges()
 	}
 	return m
 }
 
-func wireError(kind byte) error { return fmt.Errorf("%w: kind %d", errWire, kind) }
+func malformedError(kind byte) error { return fmt.Errorf("%w: kind %d", errMalformed, kind) }

@@ -6,13 +6,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// User returns the user at the other end of a unix socket, as the kernel knows him (SO_PEERCRED, unix(7)).
+// PeerUID returns the user ID of the peer of a unix socket, as reported by the kernel (SO_PEERCRED, unix(7)).
 func User(c net.Conn) (uid uint32, known bool) {
 	uid, _, known = Credentials(c)
 	return uid, known
 }
 
-// Credentials returns the user ID and process ID of the peer of a unix socket. pid is 0 if the process is outside this PID namespace.
+// Credentials returns the user ID and process ID of the peer of a unix socket. pid is 0 if the process is outside this
+// PID namespace.
 func Credentials(c net.Conn) (uid uint32, pid int, known bool) {
 	u, ok := c.(*net.UnixConn)
 	if !ok {

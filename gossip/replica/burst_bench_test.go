@@ -10,14 +10,15 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// cpuTime is the processor time of this process.
+// cpuTime returns the CPU time used by this process.
 func cpuTime() time.Duration {
 	var u unix.Rusage
 	_ = unix.Getrusage(unix.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkBurst measures how long 100,000 blocks that one member makes at once take to reach the kernels of all members.
+// BenchmarkBurst measures how long a burst of 100,000 blocks from one member takes to reach the simulated kernel maps
+// of all members.
 func BenchmarkBurst(b *testing.B) {
 	burst := block.DefaultBudget.Minute
 	for _, nodes := range []int{5, 20, 50} {
@@ -25,16 +26,16 @@ func BenchmarkBurst(b *testing.B) {
 			var took, cpu time.Duration
 			for b.Loop() {
 				b.StopTimer()
-				w := newOurs(b, nodes)
-				began, before := time.Now(), cpuTime()
+				w := newReplicaCluster(b, nodes)
+				startedAt, before := time.Now(), cpuTime()
 				b.StartTimer()
 				for i := range burst {
-					w.say(prefix(i))
+					w.addBlock(benchPrefix(i))
 				}
 				for _, k := range w.kernels() {
-					wait(b, "all blocks are everywhere", func() bool { return k.n.Load() >= int64(burst) })
+					waitFor(b, "all blocks are everywhere", func() bool { return k.insertCount.Load() >= int64(burst) })
 				}
-				took += time.Since(began)
+				took += time.Since(startedAt)
 				cpu += cpuTime() - before
 			}
 			b.ReportMetric(took.Seconds()/float64(b.N), "burst-s")

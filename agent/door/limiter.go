@@ -1,0 +1,167 @@
+// Package door limits the number of open connections. When all slots are in use and another connection arrives, one
+// connection is evicted, so idle clients cannot lock others out.
+//
+//	l := door.Listen(inner, door.New(64), nil) // a net.Listener
+//
+// The connection to evict is chosen by these rules, in order:
+//
+//  1. A connection that has sent a complete request and awaits the response is kept while there are other candidates.
+//  2. The network with the most connections loses one, and within it the host with the most. An attacker thus gains
+//     nothing from using all addresses of a /64, or all /64s of a /48.
+//  3. The connection that has been idle longest is closed. Idle time counts from the last response, or from the start
+//     of the connection. Only a complete request ends it, so a client that trickles single bytes counts as idle.
+//
+// If all connections await responses, the newest one of the largest network is closed, which may be the one that just
+// arrived.
+//
+// The limiter keeps no state about closed connections. It does not protect against many unrelated hosts that together
+// connect faster than a legitimate client can send its request.
+//
+// This package is intended for mxshield's own components and may change in any release.
+package door
+
+import (
+	"cmp"
+	"net/netip"
+	"sync"
+)
+
+// Client identifies the network and host that a connection is counted against. Both strings are opaque and are only
+// compared for equality.
+type Caller struct{ Net, Host string }
+
+// ClientAt returns the Client for an IP address. A host is an IPv4 address or an IPv6 /64, and a network is a /24 or a
+// /48, since allocations of that size are easy to obtain. An IPv4-mapped IPv6 address counts as IPv4.
+func At(a netip.Addr) Caller {
+	a = a.Unmap().WithZone("")
+	host, net := 32, 24
+	if a.Is6() {
+		host, net = 64, 48
+	}
+	return Caller{Net: prefixString(a, net), Host: prefixString(a, host)}
+}
+
+func prefixString(a netip.Addr, bits int) string {
+	p, _ := a.Prefix(bits) // invalid addresses all share the zero prefix
+	return p.String()
+}
+
+// Limiter holds a fixed number of connection slots. Its methods and those of Slot are safe for concurrent use.
+type Places struct {
+	maxSlots int
+
+	mu           sync.Mutex
+	clock        uint64 // logical clock that advances on every event and orders slots by idle time
+	slots        map[*Place]struct{}
+	slotsPerNet  map[string]int // number of slots in use per network
+	slotsPerHost map[string]int
+}
+
+// New returns a Limiter with n slots.
+func New(n int) *Places {
+	return &Places{maxSlots: n, slots: map[*Place]struct{}{}, slotsPerNet: map[string]int{}, slotsPerHost: map[string]int{}}
+}
+
+// Slot is one connection's share of a Limiter. A new slot is idle.
+type Place struct {
+	limiter          *Places
+	client           Caller
+	onEvict          func()
+	changedAt        uint64 // logical time at which the slot became idle or began to wait
+	awaitingResponse bool   // true while the client awaits a response
+}
+
+// Acquire returns a slot, which the caller must free with Release. If all slots are in use, another connection is
+// evicted and its onEvict function is called without the lock held. Acquire returns nil if the new connection is the
+// one to evict.
+func (l *Places) Enter(from Caller, onEvict func()) *Place {
+	n := &Place{limiter: l, client: from, onEvict: onEvict}
+	evicted := l.add(n)
+	if evicted == n {
+		return nil
+	}
+	if evicted != nil {
+		evicted.onEvict()
+	}
+	return n
+}
+
+// InUse returns the number of occupied slots.
+func (l *Places) Taken() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.slots)
+}
+
+// add inserts n. If that exceeds the limit, it removes and returns the slot to evict, which may be n.
+func (l *Places) add(n *Place) (evicted *Place) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.slots[n] = struct{}{}
+	l.adjustCountsLocked(n.client, 1)
+	l.setStateLocked(n, true) // the client could not send a request yet, so idle clients are evicted first
+	if len(l.slots) > l.maxSlots {
+		for c := range l.slots {
+			if evicted == nil || l.evictsBeforeLocked(c, evicted) {
+				evicted = c
+			}
+		}
+		l.removeLocked(evicted)
+	}
+	n.awaitingResponse = false
+	return evicted
+}
+
+// evictsBeforeLocked reports whether a should be evicted before b. This is a strict total order, so the result of a
+// search does not depend on map iteration order.
+func (l *Places) evictsBeforeLocked(a, b *Place) bool {
+	if a.awaitingResponse != b.awaitingResponse {
+		return b.awaitingResponse
+	}
+	byCount := cmp.Or(cmp.Compare(l.slotsPerNet[a.client.Net], l.slotsPerNet[b.client.Net]), cmp.Compare(l.slotsPerHost[a.client.Host], l.slotsPerHost[b.client.Host]))
+	if byCount != 0 {
+		return byCount > 0
+	}
+	return (a.changedAt < b.changedAt) != a.awaitingResponse
+}
+
+func (l *Places) setStateLocked(c *Place, waiting bool) {
+	l.clock++
+	c.changedAt, c.awaitingResponse = l.clock, waiting
+}
+
+func (l *Places) removeLocked(c *Place) {
+	if _, ok := l.slots[c]; !ok {
+		return
+	}
+	delete(l.slots, c)
+	l.adjustCountsLocked(c.client, -1)
+}
+
+func (l *Places) adjustCountsLocked(from Caller, n int) {
+	if l.slotsPerNet[from.Net] += n; l.slotsPerNet[from.Net] == 0 {
+		delete(l.slotsPerNet, from.Net)
+	}
+	if l.slotsPerHost[from.Host] += n; l.slotsPerHost[from.Host] == 0 {
+		delete(l.slotsPerHost, from.Host)
+	}
+}
+
+// MarkRequestReceived records that a complete request has arrived and the client now awaits the response.
+func (s *Place) Asked() { s.setState(true) }
+
+// MarkResponded records that the response was sent. The connection is idle from then on.
+func (s *Place) Answered() { s.setState(false) }
+
+func (s *Place) setState(waiting bool) {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	s.limiter.setStateLocked(s, waiting)
+}
+
+// Release frees the slot. It is safe to call it more than once, or after the slot was evicted.
+func (s *Place) Leave() {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	s.limiter.removeLocked(s)
+}

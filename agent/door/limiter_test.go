@@ -1,0 +1,144 @@
+package door
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// namedClients acquires slots for named clients and records which of them were evicted.
+type namedClients struct {
+	*Places
+	slotByName map[string]*Place
+	evicted    []string
+}
+
+func newNamedClients(n int) *namedClients {
+	return &namedClients{New(n), map[string]*Place{}, nil}
+}
+
+// connect acquires a slot for a client whose name has the form net/host#number.
+func (c *namedClients) connect(name string) {
+	host, _, _ := strings.Cut(name, "#")
+	net, _, _ := strings.Cut(host, "/")
+	if c.slotByName[name] = c.Enter(Caller{Net: net, Host: host}, func() { c.evicted = append(c.evicted, name) }); c.slotByName[name] == nil {
+		c.evicted = append(c.evicted, name)
+	}
+}
+
+// Each case fills three slots and then adds a fourth client. In the setup steps, "?a/1" means that a/1 sent a request
+// and "!a/1" that it received the response.
+func TestEvictionOrder(t *testing.T) {
+	for _, c := range []struct{ name, setup, newClient, wantEvicted string }{
+		{"the oldest connection has been idle longest", "a/1 b/1 c/1", "d/1", "a/1"},
+		{"a response resets the idle time", "a/1 b/1 c/1 ?a/1 !a/1", "d/1", "b/1"},
+		{"a connection that awaits a response is kept", "a/1 b/1 c/1 ?a/1 ?b/1", "d/1", "c/1"},
+		{"one of the largest network", "a/1 b/1 b/2", "c/1", "b/1"},
+		{"the new one may make it the largest", "a/1 b/1 c/1", "b/2", "b/1"},
+		{"one of the largest host in it", "b/1 b/2#1 b/2#2", "b/3", "b/2#1"},
+		{"no host of a smaller network, however many connections it has", "a/1#1 b/1 b/2", "b/3", "b/1"},
+		{"a waiting connection is kept although its network is large", "a/1 b/1 b/2 ?b/1 ?b/2", "c/1", "a/1"},
+		{"if all are waiting, the new connection is evicted", "a/1 b/1 c/1 ?a/1 ?b/1 ?c/1", "d/1", "d/1"},
+		{"if all are waiting, the largest network loses its newest connection", "a/1 a/2 a/3 ?a/3 ?a/2 ?a/1", "d/1", "a/1"},
+	} {
+		p := newNamedClients(3)
+		for _, step := range strings.Fields(c.setup) {
+			switch step[0] {
+			case '?':
+				p.slotByName[step[1:]].Asked()
+			case '!':
+				p.slotByName[step[1:]].Answered()
+			default:
+				p.connect(step)
+			}
+		}
+		if len(p.evicted) > 0 {
+			t.Errorf("%s: %v evicted before the limit was reached", c.name, p.evicted)
+		}
+		p.connect(c.newClient)
+		if !slices.Equal(p.evicted, []string{c.wantEvicted}) {
+			t.Errorf("%s: evicted %v, want %s", c.name, p.evicted, c.wantEvicted)
+		}
+	}
+}
+
+// An attacker that uses many addresses of its networks evicts only its own connections.
+func TestAttackerCannotEvictLegitimateClient(t *testing.T) {
+	legitimate := netip.MustParseAddr("2001:db8:1::25")
+	for what, addr := range map[string]func(i int) string{
+		"one address":        func(int) string { return "198.51.100.7" },
+		"a /24":              func(i int) string { return fmt.Sprintf("198.51.100.%d", i%256) },
+		"a /24, 4in6":        func(i int) string { return fmt.Sprintf("::ffff:198.51.100.%d", i%256) },
+		"a /64":              func(i int) string { return fmt.Sprintf("2001:db8:2::%x", i) },
+		"a /48 full of /64s": func(i int) string { return fmt.Sprintf("2001:db8:2:%x::1", i%65536) },
+		"eight /48s":         func(i int) string { return fmt.Sprintf("2001:db8:%x:%x::1", 2+i%8, i) },
+	} {
+		p := New(32)
+		attack := func(i int) { p.Enter(At(netip.MustParseAddr(addr(i))), func() {}) }
+		for i := range 1000 {
+			attack(i)
+		}
+		lost := false
+		slot := p.Enter(At(legitimate), func() { lost = true })
+		for i := range 1000 {
+			attack(i)
+		}
+		if slot == nil || lost {
+			t.Errorf("%s: the legitimate client was denied a slot or evicted", what)
+		}
+		if n := p.Taken(); n != 32 {
+			t.Errorf("%s: %d slots in use, want 32", what, n)
+		}
+	}
+}
+
+func TestReleaseLeavesNoState(t *testing.T) {
+	p := newNamedClients(10)
+	for i := range 100 {
+		p.connect(fmt.Sprintf("%d/%d#%d", i%7, i%13, i))
+	}
+	if len(p.evicted) != 90 {
+		t.Errorf("%d evictions, want 90", len(p.evicted))
+	}
+	for _, c := range p.slotByName {
+		if c != nil {
+			c.Leave()
+			c.Leave()
+			c.Answered()
+		}
+	}
+	if len(p.slots)+len(p.slotsPerNet)+len(p.slotsPerHost) != 0 {
+		t.Errorf("state remains after all slots were released: %v %v %v", p.slots, p.slotsPerNet, p.slotsPerHost)
+	}
+}
+
+func TestClientAtGroupsAddressesByPrefix(t *testing.T) {
+	for a, want := range map[string]Caller{
+		"192.0.2.7":             {"192.0.2.0/24", "192.0.2.7/32"},
+		"::ffff:192.0.2.7":      {"192.0.2.0/24", "192.0.2.7/32"},
+		"2001:db8:1:2:3:4:5:6":  {"2001:db8:1::/48", "2001:db8:1:2::/64"},
+		"fe80::1%eth0":          {"fe80::/48", "fe80::/64"},
+		"::ffff:192.0.2.7%eth0": {"192.0.2.0/24", "192.0.2.7/32"},
+	} {
+		if got := At(netip.MustParseAddr(a)); got != want {
+			t.Errorf("%s: %v, want %v", a, got, want)
+		}
+	}
+	if At(netip.Addr{}) != At(Addr(nil)) {
+		t.Error("invalid addresses map to different clients")
+	}
+}
+
+// BenchmarkFull measures Acquire when all slots are in use.
+func BenchmarkFull(b *testing.B) {
+	p := New(256)
+	from := make([]Caller, 4096)
+	for i := range from {
+		from[i] = At(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 1}))
+	}
+	for i := 0; b.Loop(); i++ {
+		p.Enter(from[i%len(from)], func() {})
+	}
+}

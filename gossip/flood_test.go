@@ -1,0 +1,220 @@
+package gossip
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/door"
+)
+
+// MaxJoinTime is how long a new member may take to join during a connection flood. It normally takes 0.1 s.
+const MaxJoinTime = 10 * time.Second
+
+// FloodConnections keeps n unauthenticated connections open until the test ends, and reopens any that are closed. Each
+// sends a valid frame header, which earns it the longest timeout, and then trickles single bytes. FloodConnections
+// returns once all of them have connected.
+func FloodConnections(t testing.TB, n int, dial func(i int) (net.Conn, error)) {
+	t.Helper()
+	header := withLabel(defaultLabel, []byte{typeEncrypt, 0, 0, 16, 0})
+	conns := make([]net.Conn, n)
+	round := func() error {
+		for i, c := range conns {
+			if c != nil {
+				if _, err := c.Write([]byte{0}); err == nil {
+					continue
+				}
+				c.Close()
+			}
+			c, err := dial(i)
+			if err != nil {
+				return fmt.Errorf("connection %d: %w", i, err)
+			}
+			conns[i] = c
+			_, _ = c.Write(header) // the node may already have closed the connection
+		}
+		return nil
+	}
+	if err := round(); err != nil {
+		t.Fatal(err)
+	}
+	stop, done := make(chan struct{}), make(chan error, 1)
+	go func() {
+		defer close(done)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(5 * time.Millisecond): // leave CPU time for the nodes under test
+			}
+			if err := round(); err != nil {
+				done <- err
+				return
+			}
+		}
+	}()
+	t.Cleanup(func() {
+		close(stop)
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+		for _, c := range conns {
+			c.Close()
+		}
+	})
+}
+
+// dialFrom opens a TCP connection from the local address a.
+func dialFrom(a netip.Addr, to netip.AddrPort) (net.Conn, error) {
+	d := net.Dialer{KeepAlive: -1, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(a, 0))}
+	return d.Dial("tcp", to.String())
+}
+
+// Hundreds of unauthenticated connections from as many addresses lock out neither existing nor new members.
+func TestConnectionFloodDoesNotLockOutMembers(t *testing.T) {
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+	FloodConnections(t, 300, func(i int) (net.Conn, error) {
+		return dialFrom(netip.AddrFrom4([4]byte{127, 99, byte(i / 100), byte(1 + i%100)}), a.Addr())
+	})
+	start := time.Now()
+	c := startNodeJoining(t, "c", a)
+	waitFor(t, "a receives a message from the new member", func() bool { return c.Send("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
+	took := time.Since(start)
+	if took > MaxJoinTime {
+		t.Errorf("joining took %s", took)
+	}
+	expectStreamsDelivered(t, b, a)
+	t.Logf("joined after %s; %d connections were evicted or denied", took, a.Counters().Busy)
+	if n := a.transport.unknownSlots.Taken(); n > maxUnknownStreams {
+		t.Errorf("%d connections from unknown addresses are open", n)
+	}
+}
+
+// Attackers that share a member's address, for example behind a NAT, occupy the member slots. The member must still get
+// through.
+func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+	FloodConnections(t, 150, func(int) (net.Conn, error) { return dialFrom(b.Addr().Addr(), a.Addr()) })
+	waitFor(t, "all member slots are in use", func() bool { return a.transport.memberSlots.Taken() == maxMemberStreams })
+	expectStreamsDelivered(t, b, a)
+}
+
+// If a stream is closed unread because no slot is free, the sender notices and retries.
+func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
+	nodes := startCluster(t, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+	var held []*door.Place
+	for limiter, n := range map[*door.Places]int{a.transport.memberSlots: maxMemberStreams, a.transport.unknownSlots: maxUnknownStreams} {
+		for range n {
+			p := limiter.Enter(door.At(b.Addr().Addr()), func() {})
+			p.Asked() // protect the slot from eviction by new connections
+			held = append(held, p)
+		}
+	}
+	if b.transport.sendReliable(a.Addr(), []byte("unread")) == nil {
+		t.Error("an unread message counts as delivered")
+	}
+	busy := a.Counters().Busy
+	if !b.Stream("a", []byte("hello")) {
+		t.Fatal("Stream returned false")
+	}
+	waitFor(t, "the stream is denied a slot", func() bool { return a.Counters().Busy > busy })
+	for _, p := range held {
+		p.Leave()
+	}
+	waitFor(t, "the message is resent", func() bool { return a.receivedCount("b: hello") > 0 })
+}
+
+// expectStreamsDelivered checks that a member can deliver messages over 20 consecutive TCP connections.
+func expectStreamsDelivered(t *testing.T, from, to *testNode) {
+	t.Helper()
+	for i := range 20 {
+		if !from.Stream(to.Name(), fmt.Appendf(nil, "%d", i)) {
+			t.Fatal("Stream returned false")
+		}
+		waitFor(t, "the member's message arrives", func() bool { return to.receivedCount(fmt.Sprintf("%s: %d", from.Name(), i)) > 0 })
+	}
+}
+
+// Connections that send nothing, or an incomplete header, time out and release their slots.
+func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
+	a := startNode(t, "a", testKey(1), nil)
+	var open []net.Conn
+	defer func() {
+		for _, c := range open {
+			c.Close()
+		}
+	}()
+	for i := range 100 {
+		c, err := dialFrom(netip.AddrFrom4([4]byte{127, 99, 0, byte(1 + i/3)}), a.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = c.Write([]byte{typeLabel}) // the node may already have closed the connection
+		open = append(open, c)
+	}
+	// Evicted connections count as Busy, and those that keep their slot until the timeout count as Refused. On a slow
+	// machine, the first ones time out before the last ones connect.
+	waitFor(t, "all connections are closed", func() bool { c := a.Counters(); return c.Busy+c.Refused == 100 })
+	if c := a.Counters(); c.Refused < maxUnknownStreams {
+		t.Errorf("%d connections timed out, want at least %d", c.Refused, maxUnknownStreams)
+	}
+	waitFor(t, "all slots are free", func() bool {
+		a.transport.mu.Lock()
+		defer a.transport.mu.Unlock()
+		return a.transport.unknownSlots.Taken() == 0 && len(a.transport.conns) == 0
+	})
+}
+
+// A UDP flood overflows the socket buffer, so some packets from members are lost too. Members then ping over TCP, so
+// none is declared failed and a new member can join.
+func TestMembershipSurvivesUDPFlood(t *testing.T) {
+	const probe = time.Second // the production default
+	nodes := startClusterWithProbeInterval(t, probe, testKey(1), "a", "b")
+	a, b := nodes[0], nodes[1]
+	garbage := withLabel(defaultLabel, append([]byte{encryptionVersion}, make([]byte, 1300)...))
+	var senders sync.WaitGroup
+	var enough atomic.Bool
+	start := time.Now()
+	for i := range 3 {
+		senders.Go(func() {
+			c, err := net.DialUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 99, 0, byte(1+i))}, net.UDPAddrFromAddrPort(a.Addr()))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer c.Close()
+			for !enough.Load() {
+				_, _ = c.Write(garbage) // packets that overflow the buffer are meant to be lost
+			}
+		})
+	}
+	defer senders.Wait()
+	defer enough.Store(true)
+	c := startNodeJoining(t, "c", a)
+	waitFor(t, "a receives a message from the new member", func() bool { return c.Stream("a", []byte("hello")) && a.receivedCount("c: hello") > 0 })
+	slowest := time.Duration(0)
+	for time.Since(start) < 6*probe { // long enough for an unresponsive member to be declared failed
+		sentAt := time.Now()
+		if err := b.transport.sendReliable(a.Addr(), append(appendEnvelope(nil, kindMessage, "b"), "hello"...)); err != nil {
+			t.Fatal(err)
+		}
+		slowest = max(slowest, time.Since(sentAt))
+	}
+	if slowest > probe/4 { // memberlist's probe timeout is half the probe interval
+		t.Skipf("this machine is too busy: a stream took %s", slowest)
+	}
+	for _, n := range []*testNode{a, b} {
+		if slices.ContainsFunc([]string{"leave a false", "leave b false"}, n.sawEvent) {
+			t.Errorf("%s declared a member failed", n.Name())
+		}
+	}
+	t.Logf("%d packets were rejected", a.Counters().Refused)
+}

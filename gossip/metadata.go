@@ -1,0 +1,141 @@
+package gossip
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"slices"
+)
+
+// nodeMeta is the metadata that a member advertises about itself. memberlist carries it in at most 512 bytes:
+//
+//	version 1, session, uvarint wire min, uvarint wire max, number of keys, 4 bytes for each (active key first),
+//	length of the agent's version, the version,
+//	if the node sends notifications: 1, number of alert IDs, 4 bytes for each,
+//	if it has optional features: 2, one byte of flags
+//
+// Later releases may append fields, which the parser ignores.
+type nodeMeta struct {
+	session    sessionID
+	wire       Wire
+	keys       []KeyID  // keys that the member holds, active key first
+	version    string   // agent version
+	sentAlerts []uint32 // IDs of the alerts that the member has sent; see Member.Told
+
+	features byte
+}
+
+const (
+	metaVersion   = 1
+	maxMetaSize   = 512
+	maxKeys       = 2
+	maxVersionLen = 64
+	maxSentAlerts = 16
+	tagSentAlerts = 1
+	tagFeatures   = 2
+
+	featureQuery = 1 << 0 // the node supports Cluster.Query
+)
+
+var errBadMeta = errors.New("node meta of no version known here")
+
+// sessionID is a random value chosen by each call of Open. A goodbye includes it, so that a replayed goodbye is invalid
+// after a restart.
+type sessionID [8]byte
+
+// Wire is a range of versions of the replication protocol.
+type Wire struct{ Min, Max uint32 }
+
+// highestCommon returns the highest version in both ranges, or 0 if they do not overlap.
+func (w Wire) highestCommon(o Wire) uint32 {
+	v := min(w.Max, o.Max)
+	if v < max(w.Min, o.Min) {
+		return 0
+	}
+	return v
+}
+
+// KeyID identifies a key without revealing it. It is the beginning of a hash of the key.
+type KeyID [4]byte
+
+func (k KeyID) String() string { return hex.EncodeToString(k[:]) }
+
+func (m nodeMeta) appendTo(b []byte) []byte {
+	b = append(b, metaVersion)
+	b = append(b, m.session[:]...)
+	b = binary.AppendUvarint(b, uint64(m.wire.Min))
+	b = binary.AppendUvarint(b, uint64(m.wire.Max))
+	b = append(b, byte(len(m.keys)))
+	for _, k := range m.keys {
+		b = append(b, k[:]...)
+	}
+	v := m.version[:min(len(m.version), maxVersionLen)]
+	b = append(b, byte(len(v)))
+	b = append(b, v...)
+	if m.sentAlerts != nil {
+		b = append(b, tagSentAlerts, byte(len(m.sentAlerts)))
+		for _, id := range m.sentAlerts {
+			b = binary.BigEndian.AppendUint32(b, id)
+		}
+	}
+	if m.features != 0 {
+		b = append(b, tagFeatures, m.features)
+	}
+	return b
+}
+
+func parseMeta(b []byte) (m nodeMeta, err error) {
+	if len(b) < 1+len(m.session) || len(b) > maxMetaSize || b[0] != metaVersion {
+		return m, errBadMeta
+	}
+	b = b[1+copy(m.session[:], b[1:]):]
+	for _, to := range []*uint32{&m.wire.Min, &m.wire.Max} {
+		v, n := binary.Uvarint(b)
+		if n <= 0 || v > 1<<16 {
+			return nodeMeta{}, errBadMeta
+		}
+		*to, b = uint32(v), b[n:]
+	}
+	if m.wire.Min == 0 || m.wire.Min > m.wire.Max || len(b) == 0 {
+		return nodeMeta{}, errBadMeta
+	}
+	n := int(b[0])
+	b = b[1:]
+	if n > maxKeys || len(b) < n*len(KeyID{})+1 {
+		return nodeMeta{}, errBadMeta
+	}
+	for range n {
+		k := KeyID(b[:len(KeyID{})])
+		if slices.Contains(m.keys, k) {
+			return nodeMeta{}, errBadMeta
+		}
+		m.keys, b = append(m.keys, k), b[len(k):]
+	}
+	n = int(b[0])
+	b = b[1:]
+	if n > maxVersionLen || len(b) < n {
+		return nodeMeta{}, errBadMeta
+	}
+	for _, c := range b[:n] {
+		if c < ' ' || c > '~' {
+			return nodeMeta{}, errBadMeta
+		}
+	}
+	m.version, b = string(b[:n]), b[n:]
+	m.parseOptional(b)
+	return m, nil
+}
+
+// parseOptional parses the optional fields and stops at the first unknown one.
+func (m *nodeMeta) parseOptional(b []byte) {
+	if len(b) >= 2 && b[0] == tagSentAlerts && b[1] <= maxSentAlerts && len(b) >= 2+4*int(b[1]) {
+		m.sentAlerts = make([]uint32, b[1])
+		for i := range m.sentAlerts {
+			m.sentAlerts[i] = binary.BigEndian.Uint32(b[2+4*i:])
+		}
+		b = b[2+4*len(m.sentAlerts):]
+	}
+	if len(b) >= 2 && b[0] == tagFeatures {
+		m.features = b[1]
+	}
+}

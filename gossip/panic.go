@@ -1,0 +1,64 @@
+package gossip
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// panicHandler recovers from panics, so that a message that triggers a bug is dropped without crashing the agent. Most
+// code in this package runs in memberlist's goroutines, which do not recover. Every function that memberlist calls
+// therefore defers recoverPanic, as does the one that runs the callbacks. Locks must be released with defer.
+//
+// Go cannot recover from a stack overflow or from concurrent map writes. Panics in memberlist's own code are not caught
+// either; frame.go filters out the messages that would cause them.
+type panicHandler struct {
+	log   *slog.Logger
+	count *atomic.Uint64
+	now   func() time.Time
+
+	mu         sync.Mutex
+	lastLogged time.Time // time at which a panic was last logged
+	suppressed int       // number of panics not logged since lastLogged
+}
+
+const (
+	panicLogInterval = time.Minute
+	maxStackBytes    = 8 << 10 // bytes of stack trace to log, innermost calls first
+)
+
+// errPanicked is returned by a function that has recovered from a panic.
+var errPanicked = errors.New("a fault of this program, see its log")
+
+// recoverPanic counts and logs a panic. It must be deferred directly, or recover has no effect.
+func (h *panicHandler) recoverPanic() {
+	r := recover()
+	if r == nil {
+		return
+	}
+	h.count.Add(1)
+	suppressed, ok := h.allowLog()
+	if !ok {
+		return
+	}
+	stack := debug.Stack()
+	h.log.Error("what a member sent met a fault of this program: it was dropped, and all else goes on",
+		"panic", fmt.Sprintf("%.300v", r), "left_out", suppressed, "stack", string(stack[:min(len(stack), maxStackBytes)]),
+		"hint", "please report it, with this line; an upgrade may have mended it")
+}
+
+func (h *panicHandler) allowLog() (suppressed int, ok bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := h.now()
+	if !h.lastLogged.IsZero() && now.Sub(h.lastLogged) < panicLogInterval {
+		h.suppressed++
+		return 0, false
+	}
+	suppressed, h.suppressed, h.lastLogged = h.suppressed, 0, now
+	return suppressed, true
+}

@@ -1,0 +1,353 @@
+package gossip
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// DefaultPort is the TCP and UDP port on which nodes listen by default.
+const DefaultPort = 7946
+
+const (
+	resolveTimeout     = 5 * time.Second
+	resolveInterval    = 5 * time.Minute // between lookups of a name whose addresses are all members
+	aliasRetryInterval = time.Minute     // between attempts for an address that responds but is not a member's own
+	maxAddrsPerName    = 64              // addresses used per host name
+	maxConcurrentJoins = 16              // concurrent join attempts
+)
+
+// rejoiner keeps contacting failed members, and configured peers that are not members, until they respond. memberlist
+// forgets failed members, so the two halves of a cluster would otherwise never reconnect after a long partition.
+//
+// It also contacts members that restarted before their failure was detected. If all configured peers restart at once,
+// they know only each other and would not learn of the remaining members until the next push/pull.
+type rejoiner struct {
+	interval    time.Duration
+	defaultPort uint16 // port for peers configured without one
+	isSelf      func(netip.AddrPort) bool
+	lookup      func(ctx context.Context, host string) ([]netip.Addr, error)
+	join        func(peer string, at netip.AddrPort) error
+	members     *memberTable
+
+	wg            sync.WaitGroup
+	joinSlots     chan struct{}
+	restartSignal chan struct{} // signals that a member was restarted
+
+	mu         sync.Mutex
+	configured []*configuredPeer
+	attempts   map[netip.AddrPort]*joinAttempt
+}
+
+// configuredPeer is a peer listed in the config.
+type configuredPeer struct {
+	configText string
+	host       string
+	port       uint16
+	isIP       bool // true if configured as an IP address rather than a host name
+
+	addrs      []netip.AddrPort
+	resolvedAt time.Time
+	err        error
+}
+
+type joinAttempt struct {
+	inProgress  bool
+	respondedAt time.Time // time at which the address last responded without being a member
+	err         error
+}
+
+// parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
+func parsePeer(s string, port uint16) (*configuredPeer, error) {
+	bad := func(err error) error {
+		return withHint(fmt.Errorf("%.100q is no peer: %w", s, err), "an address or a host name, with :port if it is not "+fmt.Sprint(port))
+	}
+	p := &configuredPeer{configText: s, port: port}
+	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
+		s = netip.AddrPortFrom(a, port).String()
+	}
+	host, ps, err := net.SplitHostPort(s)
+	if err != nil {
+		host, ps = s, ""
+		if strings.Contains(s, ":") {
+			return nil, bad(err)
+		}
+	}
+	if ps != "" {
+		ap, err := netip.ParseAddrPort("0.0.0.0:" + ps)
+		if err != nil || ap.Port() == 0 {
+			return nil, bad(fmt.Errorf("%.10q is no port", ps))
+		}
+		p.port = ap.Port()
+	}
+	p.host = host
+	if a, err := netip.ParseAddr(host); err == nil {
+		if a.IsUnspecified() || a.IsMulticast() {
+			return nil, bad(fmt.Errorf("%s is no address of a host", a))
+		}
+		p.isIP, p.addrs = true, []netip.AddrPort{netip.AddrPortFrom(a.Unmap(), p.port)}
+	} else if !validHost(host) {
+		return nil, bad(fmt.Errorf("%.80q is no host name", host))
+	}
+	return p, nil
+}
+
+// parsePeers parses the configured peers and removes duplicates.
+func parsePeers(list []string, port uint16) (peers []*configuredPeer, err error) {
+	for _, text := range list {
+		p, err := parsePeer(text, port)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(peers, func(o *configuredPeer) bool { return o.host == p.host && o.port == p.port }) {
+			peers = append(peers, p)
+		}
+	}
+	return peers, nil
+}
+
+// CheckPeer returns an error if s is not a valid peer address or host name.
+func CheckPeer(s string) error {
+	_, err := parsePeer(s, DefaultPort)
+	return err
+}
+
+// PeerAddr returns the IP address of a configured peer. It returns false if the peer is a host name.
+func PeerAddr(s string) (netip.Addr, bool) {
+	p, err := parsePeer(s, DefaultPort)
+	if err != nil || !p.isIP {
+		return netip.Addr{}, false
+	}
+	return p.addrs[0].Addr().WithZone(""), true
+}
+
+func validHost(s string) bool {
+	s = strings.TrimSuffix(s, ".")
+	if s == "" || len(s) > 253 {
+		return false
+	}
+	last := ""
+	for l := range strings.SplitSeq(s, ".") {
+		if len(l) > 63 || !validName(l) {
+			return false
+		}
+		last = l
+	}
+	return strings.Trim(last, "0123456789") != "" // a numeric last label, as in 192.0.2, is invalid
+}
+
+// run contacts missing peers immediately and then periodically, until ctx is done.
+func (r *rejoiner) run(ctx context.Context) {
+	wait := min(time.Second, r.interval)
+	for {
+		r.joinMissing(ctx)
+		// The first rounds are close together, since the other nodes may also be starting.
+		d := wait*4/5 + rand.N(wait*2/5+1)
+		wait = min(2*wait, r.interval)
+		for next := time.After(d); next != nil; {
+			select {
+			case <-ctx.Done():
+				r.wg.Wait()
+				return
+			case <-r.restartSignal:
+				r.joinRestarted(ctx)
+			case <-next:
+				next = nil
+			}
+		}
+	}
+}
+
+// notifyRestart wakes the rejoiner so that it contacts restarted members immediately.
+func (r *rejoiner) notifyRestart() {
+	select {
+	case r.restartSignal <- struct{}{}:
+	default:
+	}
+}
+
+func (r *rejoiner) joinRestarted(ctx context.Context) {
+	for _, n := range r.members.takeRestarted(r.interval) {
+		if a, ok := netip.AddrFromSlice(n.Addr); ok {
+			r.wg.Go(func() { _ = r.joinLimited(ctx, n.Name, netip.AddrPortFrom(a.Unmap(), n.Port)) })
+		}
+	}
+}
+
+// joinLimited contacts a peer as soon as fewer than maxConcurrentJoins attempts are in progress.
+func (r *rejoiner) joinLimited(ctx context.Context, peer string, at netip.AddrPort) error {
+	select {
+	case r.joinSlots <- struct{}{}:
+		defer func() { <-r.joinSlots }()
+		return r.join(peer, at)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (r *rejoiner) joinMissing(ctx context.Context) {
+	// All nodes learn of a new session through gossip at about the same time. Waiting for the next round staggers their
+	// join attempts.
+	r.joinRestarted(ctx)
+	r.resolveNames(ctx)
+	type target struct {
+		peer string
+		at   netip.AddrPort
+	}
+	var list []target
+	add := func(peer string, at netip.AddrPort) {
+		if !r.isSelf(at) && !r.members.isAlive(at) && !slices.ContainsFunc(list, func(t target) bool { return t.at == at }) {
+			list = append(list, target{peer, at})
+		}
+	}
+	r.mu.Lock()
+	for _, p := range r.configured {
+		for _, at := range p.addrs {
+			add("peer", at)
+		}
+	}
+	r.mu.Unlock()
+	for _, n := range r.members.failedNodes() {
+		if a, ok := netip.AddrFromSlice(n.Addr); ok {
+			add(n.Name, netip.AddrPortFrom(a.Unmap(), n.Port))
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for at, a := range r.attempts {
+		if !a.inProgress && !slices.ContainsFunc(list, func(t target) bool { return t.at == at }) && !r.isConfiguredLocked(at) {
+			delete(r.attempts, at)
+		}
+	}
+	for _, t := range list {
+		a := r.attempts[t.at]
+		if a == nil {
+			a = &joinAttempt{}
+			r.attempts[t.at] = a
+		}
+		if a.inProgress || time.Since(a.respondedAt) < aliasRetryInterval && a.err == nil && !a.respondedAt.IsZero() {
+			continue
+		}
+		a.inProgress = true
+		r.wg.Go(func() {
+			err := r.joinLimited(ctx, t.peer, t.at)
+			// aliasRetryInterval applies only to an address that responded but is still not a member. A member that
+			// fails again is retried without that delay.
+			member := err == nil && r.members.isAlive(t.at)
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			a.inProgress, a.err = false, err
+			a.respondedAt = time.Time{}
+			if err == nil && !member {
+				a.respondedAt = time.Now()
+			}
+		})
+	}
+}
+
+func (r *rejoiner) isConfiguredLocked(at netip.AddrPort) bool {
+	return slices.ContainsFunc(r.configured, func(p *configuredPeer) bool { return slices.Contains(p.addrs, at) })
+}
+
+// resolveNames looks up the configured host names concurrently. A name with an address that is not a member is looked
+// up on every call, and other names once per resolveInterval.
+func (r *rejoiner) resolveNames(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.configured {
+		if p.isIP {
+			continue
+		}
+		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, func(a netip.AddrPort) bool { return !r.isSelf(a) && !r.members.isAlive(a) })
+		if !missing && time.Since(p.resolvedAt) < resolveInterval {
+			continue
+		}
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			addrs, err := r.lookup(ctx, p.host)
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			p.err, p.resolvedAt = err, time.Now()
+			if err != nil || len(addrs) == 0 {
+				return // keep the old addresses, so that a DNS outage does not break the cluster
+			}
+			p.addrs = p.addrs[:0:0]
+			for _, a := range addrs[:min(len(addrs), maxAddrsPerName)] {
+				if a = a.Unmap(); !a.IsUnspecified() && !a.IsMulticast() {
+					p.addrs = append(p.addrs, netip.AddrPortFrom(a, p.port))
+				}
+			}
+		}()
+	}
+}
+
+// hasAddr reports whether a configured peer has the address a.
+func (r *rejoiner) hasAddr(a netip.Addr) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.configured, func(p *configuredPeer) bool {
+		return slices.ContainsFunc(p.addrs, func(o netip.AddrPort) bool { return o.Addr() == a })
+	})
+}
+
+// collectAddrs adds the addresses of the configured peers to the map, with their configured names as values.
+func (r *rejoiner) collectAddrs(to map[netip.Addr]string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.configured {
+		for _, at := range p.addrs {
+			to[at.Addr().WithZone("")] = p.configText
+		}
+	}
+}
+
+// printable sanitizes an error message for display on a terminal, since part of it may come from a remote host.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r > '~' {
+			return '?'
+		}
+		return r
+	}, text[:min(len(text), 200)])
+}
+
+// unreachedPeers lists the configured peers that are not among the members, with the last error.
+func (r *rejoiner) unreachedPeers(members []Member) (list []Member) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.configured {
+		reached := false
+		var problem error
+		for _, at := range p.addrs {
+			a := r.attempts[at]
+			if r.isSelf(at) || slices.ContainsFunc(members, func(m Member) bool { return m.Addr == at.String() }) || a != nil && a.err == nil && !a.respondedAt.IsZero() {
+				reached = true
+			} else if a != nil && a.err != nil {
+				problem = a.err
+			}
+		}
+		if reached {
+			continue
+		}
+		if problem == nil {
+			problem = p.err
+		}
+		m := Member{Name: p.configText, State: Unreached}
+		if problem != nil {
+			m.Problem = printable(problem.Error())
+		}
+		list = append(list, m)
+	}
+	return list
+}

@@ -1,0 +1,129 @@
+package replica
+
+import (
+	"encoding/hex"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// addDNSBLBlocks creates n blocks based on DNSBL 5 alone, and n regular blocks.
+func (h *simHost) addDNSBLBlocks(t *testing.T, from, n int) {
+	t.Helper()
+	for i := range n {
+		h.applyEntry(t, block.Entry{Prefix: testPrefix(from + i), Kind: block.Block, Cause: block.DNSBL, Scope: block.ScopeMX, Until: h.clock().Add(4 * time.Hour), Hits: 3, List: 5})
+		h.applyEntry(t, autoBlock(testPrefix(from+n+i).String(), time.Hour, h.clock()))
+	}
+}
+
+// Single-DNSBL blocks reach all version 3 members, even if their origin is gone and only a version 2 member was up the
+// whole time. The version 2 member neither receives nor requests them.
+func TestDNSBLBlocksSkipVersion2Peers(t *testing.T) {
+	const n = 500
+	w := newSimCluster(1, 4)
+	from, old, witness, late := w.hosts[0], w.hosts[1], w.hosts[2], w.hosts[3]
+	for _, h := range w.hosts {
+		h.rejectingDNSBLs = []uint16{5}
+	}
+	from.rejectingDNSBLs = []uint16{5, 6}
+	late.rejectingDNSBLs = nil
+	old.wire = 2
+	w.startAll()
+	late.crash(false)
+	w.run(time.Second)
+	from.addDNSBLBlocks(t, 0, n)
+	w.run(5 * time.Second)
+	from.crash(true)
+	late.start()
+	w.run(20 * time.Second)
+
+	count := func(h *simHost) (listed, others int) {
+		for _, e := range entriesOf(h.table) {
+			if e.List != 0 {
+				listed++
+			} else {
+				others++
+			}
+		}
+		return listed, others
+	}
+	for h, want := range map[*simHost]int{old: 0, witness: n, late: n} {
+		if listed, others := count(h); listed != want || others != n {
+			t.Errorf("%s has %d and %d blocks, want %d and %d", h.name, listed, others, want, n)
+		}
+		if st := h.node.Stats(); st.UnknownRecords+st.UnknownVersion+st.Malformed+st.Refused > 0 {
+			t.Errorf("%s: %+v", h.name, st)
+		}
+	}
+	if !witness.drops(testPrefix(0).String()) || late.drops(testPrefix(0).String()) {
+		t.Error("the block must be enforced only where the MTA rejects by that DNSBL")
+	}
+
+	// The replication state covers these blocks, so restarts cause no further transfers.
+	for _, h := range []*simHost{witness, late} {
+		h.commit()
+		h.crash(false)
+		h.start()
+	}
+	w.run(5 * time.Second)
+	w.sentBytes = 0
+	w.run(20 * time.Second)
+	if idle := w.sentBytes / 20 / 3; idle > 1000 {
+		t.Errorf("%d bytes per second and host", idle)
+	}
+	if listed, _ := count(late); listed != n {
+		t.Errorf("%d blocks are left after a restart", listed)
+	}
+}
+
+// The test checks the version 3 encoding of a single-DNSBL block.
+func TestDNSBLRecordEncoding(t *testing.T) {
+	e := sampleEntries()[0]
+	e.Cause, e.List, e.Epoch = block.DNSBL, 0x1234, block.ListEpoch(e.Epoch)
+	var w runWriter
+	w.start(0, e.Stamp)
+	at := len(w.buf)
+	if w.add(&e, MaxDatagram); hex.EncodeToString(w.buf[at:]) != "10010001"+"6112c6336407"+"80d21f"+"00"+"0c"+"b424" {
+		t.Errorf("%x", w.buf[at:])
+	}
+	decoded := (&reader{buf: w.buf}).readRun(e.Origin, e.Epoch, nil)
+	if len(decoded.entries) != 1 || decoded.entries[0] != e {
+		t.Errorf("%+v became %+v", e, decoded.entries)
+	}
+	for _, bad := range []string{"00", "808004", "80"} { // invalid DNSBL IDs: 0, 65536 and a truncated varint
+		b := append(slices.Clone(w.buf[:len(w.buf)-2]), must(hex.DecodeString(bad))...)
+		b[at] = byte(len(b) - at - 1)
+		if decoded := (&reader{buf: b}).readRun(e.Origin, e.Epoch, nil); len(decoded.entries) != 0 || len(decoded.unsupportedSeqs) != 1 {
+			t.Errorf("list %s: %+v", bad, decoded)
+		}
+	}
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// A single-DNSBL block in a regular epoch is rejected, because version 2 members would see a gap at its sequence
+// number.
+func TestDNSBLBlockInRegularEpochIsRejected(t *testing.T) {
+	now := simStart.Add(2 * time.Second)
+	n, _ := newStandaloneNode(t, "mx2", &now, Options{})
+	list := slices.Clone(sampleEntries()[:2])
+	list[1].Cause, list[1].List = block.DNSBL, 7
+	n.Receive("mx1", recordsMessage(list))
+	if s := n.Stats(); s.Merged != 1 || s.Refused != 1 {
+		t.Errorf("%+v", s)
+	}
+	for i := range list {
+		list[i].Epoch = block.ListEpoch(list[i].Epoch)
+	}
+	n.Receive("mx1", recordsMessage(list))
+	if s := n.Stats(); s.Merged != 2 || s.Refused != 2 {
+		t.Errorf("%+v", s)
+	}
+}

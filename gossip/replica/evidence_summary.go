@@ -1,0 +1,125 @@
+package replica
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A block normally carries its evidence summary (block.Grounds), but nodes older than protocol version 3 relay blocks
+// without it. A node remembers which blocks arrived without a summary and requests the summaries from version 3
+// members, one member at a time. A member responds for the blocks that it created or received with full information. If
+// it created a block without a summary, none exists, and the request is not repeated.
+const (
+	summaryRequestInterval = time.Second // time between summary requests
+	summaryRetryInterval   = time.Minute // pause after all members were queried without success
+	maxSummaryReplyBytes   = 64 << 10    // size limit of a summary reply
+	maxSummaryScan         = 10_000      // entries scanned per reply, limited because the table is locked meanwhile
+)
+
+// recordMissingSummaries remembers which of the entries arrived without an evidence summary.
+func (l *originLog) recordMissingSummaries(list []block.Entry) {
+	for i := range list {
+		e := &list[i]
+		if !e.Automatic() || e.Grounds != "" || e.List != 0 {
+			continue
+		}
+		l.missingSummaries = l.missingSummaries.add(e.Seq, e.Seq).coalesce()
+		l.summaryAttempts, l.nextSummaryRequest = 0, time.Time{}
+	}
+}
+
+// coalesce merges the lowest ranges until at most maxRanges remain. The gaps between them become part of the set.
+func (s rangeSet) coalesce() rangeSet {
+	if n := len(s) - maxRanges; n > 0 {
+		return s.add(s[0].from, s[n].to)
+	}
+	return s
+}
+
+// requestSummaries requests missing evidence summaries from one member.
+func (n *Node) requestSummaries(now time.Time) {
+	if d := now.Sub(n.lastSummaryRequest); len(n.v3Members) == 0 || d >= 0 && d < summaryRequestInterval {
+		return
+	}
+	for _, l := range n.logs.sorted() {
+		if len(l.missingSummaries) == 0 || now.Before(l.nextSummaryRequest) && l.nextSummaryRequest.Sub(now) <= summaryRetryInterval {
+			continue
+		}
+		if n.table.Live(l.origin, l.epoch) == 0 {
+			l.missingSummaries = nil
+			continue
+		}
+		if l.summaryAttempts >= len(n.v3Members) {
+			l.summaryAttempts, l.nextSummaryRequest = 0, now.Add(summaryRetryInterval)
+			continue
+		}
+		n.lastSummaryRequest = now
+		b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryRequest), l.origin), l.epoch)
+		n.queueMessage(n.v3Members[l.summaryAttempts], appendRanges(b, l.missingSummaries.firstRanges(maxRangesPerPull)))
+		l.summaryAttempts++
+		return
+	}
+}
+
+// onSummaryRequest replies with the requested blocks that have an evidence summary, and with the sequence numbers for
+// which the reply is complete.
+func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
+	origin, epoch, requested := r.readName(), r.readUint64(), r.readRanges()
+	if r.failed {
+		return malformedError(kindSummaryRequest)
+	}
+	l := n.logs[logKey{origin, epoch}]
+	if l == nil || !n.mayServe(now) {
+		return nil
+	}
+	var w runWriter
+	var complete rangeSet
+	scanned := 0
+	for _, a := range requested.intersect(l.known).minus(l.missingSummaries).firstRanges(maxRanges) {
+		last := a.to
+		n.table.Log(origin, epoch, a.from, a.to, func(e *block.Entry) bool {
+			if w.buf == nil {
+				w.start(e.Seq-1, e.Stamp)
+			}
+			if scanned++; scanned > maxSummaryScan || e.Grounds != "" && !w.add(e, maxSummaryReplyBytes) {
+				last = e.Seq - 1
+				return false
+			}
+			return true
+		})
+		complete = complete.add(a.from, last)
+		if last < a.to {
+			break
+		}
+	}
+	if len(complete) == 0 {
+		return nil
+	}
+	if w.buf == nil {
+		w.start(0, 0)
+	}
+	b := binary.BigEndian.AppendUint64(appendString(appendHeader(nil, kindSummaryReply), origin), epoch)
+	b = append(appendRanges(b, complete), w.buf...)
+	n.replyBytes += len(b)
+	n.queueMessage(from, b)
+	return nil
+}
+
+// onSummaryReply merges already known blocks again, this time with their evidence summaries.
+func (n *Node) onSummaryReply(r *reader, now time.Time) error {
+	origin, epoch, complete := r.readName(), r.readUint64(), r.readRanges()
+	records := r.readRun(origin, epoch, nil)
+	if r.failed {
+		return malformedError(kindSummaryReply)
+	}
+	l := n.logs[logKey{origin, epoch}]
+	if l == nil || len(l.missingSummaries.intersect(complete)) == 0 {
+		return nil
+	}
+	n.applyRun(l, records, now)
+	l.missingSummaries = l.missingSummaries.minus(complete).coalesce()
+	l.summaryAttempts, n.lastSummaryRequest = max(0, l.summaryAttempts-1), time.Time{} // send the next request to the same member
+	return nil
+}

@@ -1,0 +1,160 @@
+package replica
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Members share their known senders, so that a sender that has always delivered to one host is not delayed by another
+// host during a flood. Every second, a node sends the next part of its list to one member in a single datagram. Each
+// member receives the list again an hour after the previous pass began. This repairs any loss, so there are no
+// acknowledgements or retransmission requests.
+//
+// A node sends only its own known senders and never relays those of others. Suspending one node thus undoes its false
+// claims.
+//
+// These messages are not sent to nodes of protocol version 1.
+const (
+	knownSendersInterval       = time.Second
+	knownSendersResendInterval = time.Hour
+
+	// A member sends at most one message per second. The rate limit allows a burst, which can occur after a network
+	// stall.
+	minKnownSendersInterval = 500 * time.Millisecond
+	knownSendersBurstWindow = 10 * time.Second
+)
+
+// knownSenderSync is a node's state for the exchange of known senders.
+type knownSenderSync struct {
+	lastSent       time.Time // when the last message was sent
+	cursors        map[string]*senderCursor
+	quotaUsedUntil map[string]time.Time // per-member rate limiter state: the time up to which its quota is used
+	pending        []netip.Addr         // senders waiting to be passed to Options.HeardKnown
+}
+
+// senderCursor tracks how much of the list of known senders has been sent to one member.
+type senderCursor struct {
+	startedAt  time.Time
+	lastSent   time.Time    // time at which the last part was sent
+	nextPart   int          // next part to fetch from Options.Known
+	fetchedAll bool         // true if all parts have been fetched
+	unsent     []netip.Addr // fetched addresses that did not fit into a datagram yet
+}
+
+func (c *senderCursor) isDone() bool { return c.fetchedAll && len(c.unsent) == 0 }
+
+// sendKnownSenders sends the next part of the list to the recipient that has waited longest.
+func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
+	x := &n.knownSenders
+	if d := now.Sub(x.lastSent); n.opts.Known == nil || len(recipients) == 0 || d >= 0 && d < knownSendersInterval {
+		return
+	}
+	x.lastSent = now
+	var to string
+	for _, m := range recipients {
+		t := x.cursors[m]
+		if t == nil {
+			t = &senderCursor{startedAt: now}
+			x.cursors[m] = t
+		}
+		if t.isDone() && now.Sub(t.startedAt).Abs() >= knownSendersResendInterval {
+			*t = senderCursor{startedAt: now, lastSent: t.lastSent}
+		}
+		if !t.isDone() && (to == "" || t.lastSent.Before(x.cursors[to].lastSent)) {
+			to = m
+		}
+	}
+	if to != "" {
+		t := x.cursors[to]
+		t.lastSent = now
+		if list := n.nextKnownSenders(t); len(list) > 0 {
+			n.queueMessage(to, encodeKnownSenders(list))
+		}
+	}
+}
+
+// nextKnownSenders returns as many of the remaining known senders as fit into a datagram.
+func (n *Node) nextKnownSenders(t *senderCursor) (list []netip.Addr) {
+	const head = 8
+	for maxAddrs := n.opts.Datagram / 4; len(t.unsent) < maxAddrs && !t.fetchedAll; {
+		var more []netip.Addr
+		more, t.nextPart = n.opts.Known(t.nextPart)
+		t.unsent, t.fetchedAll = append(t.unsent, more...), t.nextPart == 0
+	}
+	size := head
+	for i, a := range t.unsent {
+		if size += a.BitLen() / 8; a.Is6() {
+			size -= 8 // only the /64 prefix is sent
+		}
+		if size > n.opts.Datagram {
+			list, t.unsent = t.unsent[:i], t.unsent[i:]
+			return list
+		}
+	}
+	list, t.unsent = t.unsent, nil
+	return list
+}
+
+func encodeKnownSenders(list []netip.Addr) []byte {
+	var v4, v6 []byte
+	for _, a := range list {
+		if a.Is4() {
+			v4 = append(v4, a.AsSlice()...)
+		} else {
+			v6 = append(v6, a.AsSlice()[:8]...)
+		}
+	}
+	b := binary.AppendUvarint(appendHeader(nil, kindKnownSenders), uint64(len(v4)/4))
+	return append(append(b, v4...), v6...)
+}
+
+func (n *Node) onKnownSenders(from string, r *reader, now time.Time) error {
+	count := r.readUvarint()
+	if r.failed || count > MaxDatagram/4 {
+		return malformedError(kindKnownSenders)
+	}
+	v4 := r.readBytes(4 * int(count))
+	if r.failed || len(r.buf)%8 != 0 || len(r.buf) > MaxDatagram {
+		return malformedError(kindKnownSenders)
+	}
+	if n.opts.HeardKnown == nil || slices.Contains(n.table.Suspended(), from) || !n.knownSenders.allowMessage(from, now) {
+		return nil
+	}
+	for b := range slices.Chunk(v4, 4) {
+		n.knownSenders.pending = append(n.knownSenders.pending, netip.AddrFrom4([4]byte(b)))
+	}
+	for b := range slices.Chunk(r.buf, 8) {
+		n.knownSenders.pending = append(n.knownSenders.pending, netip.AddrFrom16([16]byte(append(slices.Clone(b), make([]byte, 8)...))))
+	}
+	return nil
+}
+
+// allowMessage reports whether a member is within its rate limit. Without the limit, one member could fill the tables
+// of its peers.
+func (s *knownSenderSync) allowMessage(from string, now time.Time) bool {
+	at := s.quotaUsedUntil[from]
+	if at.Before(now) || at.Sub(now) > 2*knownSendersBurstWindow { // the clock was set back
+		at = now
+	}
+	if at.Sub(now) > knownSendersBurstWindow {
+		return false
+	}
+	s.quotaUsedUntil[from] = at.Add(minKnownSendersInterval)
+	return true
+}
+
+// sweep removes the state of former members.
+func (s *knownSenderSync) sweep(members memberList) {
+	for name := range s.cursors {
+		if !members.contains(name) {
+			delete(s.cursors, name)
+		}
+	}
+	for name := range s.quotaUsedUntil {
+		if !members.contains(name) {
+			delete(s.quotaUsedUntil, name)
+		}
+	}
+}

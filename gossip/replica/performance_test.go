@@ -1,0 +1,368 @@
+package replica
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// These tests measure the cluster's performance in virtual time and bytes, which do not depend on the machine. They run
+// at reduced scale by default, and at full scale with MXSHIELD_TEST_LONG=1.
+
+func isFullScale() bool { return os.Getenv("MXSHIELD_TEST_LONG") != "" }
+
+func byScale(whole, small int) int {
+	if isFullScale() {
+		return whole
+	}
+	return small
+}
+
+func testPrefix(i int) netip.Prefix {
+	return netip.PrefixFrom(netip.AddrFrom4([4]byte{byte(20 + i>>24), byte(i >> 16), byte(i >> 8), byte(i)}), 32)
+}
+
+// typicalSummary is the evidence summary of a typical block: ten unknown recipients.
+const typicalSummary = block.Grounds("\x00\x02\x0a")
+
+// addBlocks creates n blocks at once, for the test prefixes starting at index from.
+func (h *simHost) addBlocks(t testing.TB, from, n int) {
+	t.Helper()
+	now := h.clock()
+	for i := range n {
+		if _, err := h.table.Apply(block.Entry{Prefix: testPrefix(from + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour), Hits: 10, Grounds: typicalSummary}, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+	h.scheduleFlush()
+}
+
+// runUntilConverged runs the simulation until all hosts hold n entries, and returns the elapsed virtual time.
+func (w *simCluster) runUntilConverged(t testing.TB, n int, timeout time.Duration) time.Duration {
+	t.Helper()
+	start := w.now
+	for {
+		all := true
+		for _, h := range w.hosts {
+			all = all && h.up && h.table.Count(h.clock()).Entries == n
+		}
+		if all {
+			return w.now.Sub(start)
+		}
+		if w.now.Sub(start) > timeout {
+			for _, h := range w.hosts {
+				t.Logf("%s: %d entries; %+v", h.name, h.table.Count(h.clock()).Entries, h.node.Stats())
+			}
+			t.Fatalf("not converged after %s", timeout)
+		}
+		w.run(50 * time.Millisecond)
+	}
+}
+
+// The test measures the time from a block on one host to its enforcement on each of the others. Like the daemon, the
+// simulation batches the entries created within 25 ms. The packet delay of 1 to 3 ms is typical within a data centre.
+func TestFigureSingleBlockLatency(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	for hosts, limit := range map[int]time.Duration{50: 100 * time.Millisecond, byScale(200, 100): 250 * time.Millisecond} {
+		w := newSimCluster(1, hosts)
+		w.net = networkConditions{lossRate: 0.001, delay: 2 * time.Millisecond}
+		w.startAll()
+		w.run(2 * time.Second)
+		var took []time.Duration
+		for i := range byScale(100, 20) {
+			from := w.hosts[i%hosts]
+			from.addBlocks(t, i, 1)
+			createdAt, left := w.now, map[*simHost]bool{}
+			for _, h := range w.hosts {
+				left[h] = h != from
+			}
+			delete(left, from)
+			for len(left) > 0 && w.now.Sub(createdAt) < 10*time.Second {
+				w.run(time.Millisecond)
+				for h := range left {
+					if h.table.Decide(testPrefix(i), h.clock()).Drop {
+						took = append(took, w.now.Sub(createdAt))
+						delete(left, h)
+					}
+				}
+			}
+			if len(left) > 0 {
+				t.Fatalf("%d hosts never received block %d", len(left), i)
+			}
+		}
+		slices.Sort(took)
+		p50, p99 := took[len(took)/2], took[len(took)*99/100]
+		t.Logf("one block, %d hosts: p50 %s, p99 %s, max %s", hosts, p50, p99, took[len(took)-1])
+		if p99 > limit {
+			t.Errorf("p99 is %s, want at most %s", p99, limit)
+		}
+	}
+}
+
+// cpuTime returns the CPU time used by this process.
+func cpuTime() time.Duration {
+	var u unix.Rusage
+	_ = unix.Getrusage(unix.RUSAGE_SELF, &u)
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+func TestFigureConvergenceUnderSustainedLoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	seconds, rate, hosts := byScale(60, 3), byScale(5000, 2000), byScale(20, 8)
+	w := newSimCluster(1, hosts)
+	w.net = networkConditions{lossRate: 0.05, delay: 5 * time.Millisecond}
+	w.startAll()
+	w.run(2 * time.Second)
+	w.sentBytes = 0
+	made := 0
+	for range seconds * 20 {
+		for i, h := range w.hosts {
+			n := rate / 20 / hosts
+			if i < rate/20%hosts {
+				n++
+			}
+			h.addBlocks(t, made, n)
+			made += n
+		}
+		w.run(50 * time.Millisecond)
+	}
+	took := w.runUntilConverged(t, made, 20*time.Second)
+	t.Logf("%d blocks/s for %d s, %d hosts, 5%% loss: converged %s after the end; %.1f bytes per block and host", rate, seconds, hosts, took, float64(w.sentBytes)/float64(made)/float64(hosts-1))
+	if took > 3*time.Second {
+		t.Errorf("converged after %s, want at most 3 s", took)
+	}
+}
+
+func TestFigureConvergenceAfterBurst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	for hosts, limit := range map[int]time.Duration{5: 2 * time.Second, 20: 5 * time.Second} {
+		n := byScale(100_000, 10_000)
+		w := newSimCluster(1, hosts)
+		w.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
+		w.startAll()
+		w.run(2 * time.Second)
+		w.sentBytes = 0
+		w.hosts[0].addBlocks(t, 0, n)
+		took := w.runUntilConverged(t, n, 20*time.Second)
+		t.Logf("burst of %d at one of %d hosts: %s; %.1f bytes per block and host", n, hosts, took, float64(w.sentBytes)/float64(n)/float64(hosts-1))
+		if took > limit {
+			t.Errorf("took %s, want at most %s", took, limit)
+		}
+	}
+}
+
+func TestFigureConvergenceAfterPartition(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	n := byScale(100_000, 5000)
+	w := newSimCluster(1, 6)
+	w.net = networkConditions{lossRate: 0.01, delay: 5 * time.Millisecond}
+	w.startAll()
+	w.run(2 * time.Second)
+	for i, h := range w.hosts {
+		h.partition = i % 2
+	}
+	for i := range 10 {
+		w.hosts[0].addBlocks(t, i*n/10, n/10)
+		w.hosts[1].addBlocks(t, n+i*n/10, n/10)
+		w.fastForward(6*time.Minute, 6)
+	}
+	for _, h := range w.hosts {
+		h.partition = 0
+	}
+	took := w.runUntilConverged(t, 2*n, time.Minute)
+	t.Logf("one-hour partition, %d blocks on each side: converged %s after it", n, took)
+	if took > 15*time.Second {
+		t.Errorf("took %s, want at most 15 s", took)
+	}
+}
+
+func TestFigureJoinTimeAndIdleTraffic(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+	n := byScale(1_000_000, 50_000)
+	w := newSimCluster(1, 6)
+	w.net = networkConditions{lossRate: 0.01, delay: 2 * time.Millisecond}
+	fresh := w.hosts[5]
+	w.startAll()
+	w.run(2 * time.Second)
+	fresh.crash(true)
+	for i, h := range w.hosts[:5] {
+		for j := range 10 {
+			h.addBlocks(t, i*n/5+j*n/50, n/50)
+			w.run(100 * time.Millisecond)
+		}
+	}
+	w.hosts[5].up = false
+	w.hosts = w.hosts[:5]
+	w.runUntilConverged(t, n, time.Minute)
+	w.run(10 * time.Second)
+	runtime.GC()
+	w.sentBytes = 0
+	cpu := cpuTime()
+	w.run(20 * time.Second)
+	cpu = cpuTime() - cpu
+	idle := float64(w.sentBytes) / 20 / 5
+	t.Logf("idle at %d entries: %.0f bytes/s and %.2f%% of a core per host", n, idle, 100*cpu.Seconds()/20/5)
+	if idle > 3000 {
+		t.Errorf("%.0f bytes/s, want at most 3000", idle)
+	}
+	w.hosts = append(w.hosts, fresh)
+	w.sentBytes = 0
+	cpu = cpuTime()
+	fresh.start()
+	took := w.runUntilConverged(t, n, time.Minute)
+	t.Logf("join of %d entries: %s, %.1f MB, %.1f bytes per entry, %s of CPU time on both sides", n, took, float64(w.sentBytes)/1e6, float64(w.sentBytes)/float64(n), (cpuTime() - cpu).Round(10*time.Millisecond))
+	if took > 10*time.Second || float64(w.sentBytes)/float64(n) > 25 {
+		t.Errorf("join took %s and %d bytes", took, w.sentBytes)
+	}
+}
+
+// The test compares the memory per entry of a table with sequence numbers to that of a table without them.
+func TestFigureMemoryPerEntry(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: measures memory")
+	}
+	n := byScale(1_000_000, 100_000)
+	heap := func() uint64 {
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return m.HeapAlloc
+	}
+	build := func(numbered bool) (*block.Table, float64) {
+		before := heap()
+		tab := block.New(block.Options{Origin: "me"})
+		for i := range n {
+			e := block.Entry{Origin: fmt.Sprintf("mx%d", i%5), Epoch: 5, Prefix: testPrefix(i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Since: simStart, Until: simStart.Add(72 * time.Hour), Stamp: block.StampAt(simStart.Add(time.Duration(i) * time.Millisecond))}
+			if numbered {
+				e.Seq = uint64(i/5 + 1)
+			}
+			if _, err := tab.Merge(e, simStart.Add(time.Hour)); err != nil {
+				t.Fatal(err)
+			}
+			if i%1000 == 0 {
+				tab.Drain()
+			}
+		}
+		tab.Drain()
+		return tab, float64(heap()-before) / float64(n)
+	}
+	plain, without := build(false)
+	numbered, with := build(true)
+	t.Logf("%d entries of 5 origins: %.0f bytes each, of which the log is %.0f", n, with, with-without)
+	if with-without > 100 {
+		t.Errorf("the log costs %.0f bytes per entry", with-without)
+	}
+	runtime.KeepAlive(plain)
+	runtime.KeepAlive(numbered)
+}
+
+// blockMessages returns the messages in which the named node publishes n new blocks, starting at test prefix first.
+func blockMessages(b *testing.B, name string, first, n int) [][]byte {
+	now := simStart
+	from, c := newStandaloneNode(b, name, &now, Options{})
+	c.peers = []string{"mx2"}
+	for i := range n {
+		now = now.Add(time.Millisecond / 2)
+		if _, err := from.table.Apply(block.Entry{Prefix: testPrefix(first + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(time.Hour)}, now); err != nil {
+			b.Fatal(err)
+		}
+		if i%1000 == 999 {
+			from.Flush(now)
+		}
+	}
+	from.Flush(now)
+	return c.msgs
+}
+
+// newReceiver returns a node named mx2 that holds n entries from other nodes and has the same callbacks set as the
+// agent.
+func newReceiver(b *testing.B, now *time.Time, sink block.Sink, n int) *Node {
+	to, _ := newStandaloneNode(b, "mx2", now, Options{
+		Table:    block.New(block.Options{Origin: "mx2", Sink: sink}),
+		Accepted: func(netip.Prefix) Standing { return NoMail }, News: func([]block.Entry) {},
+	})
+	for i := range n {
+		e := block.Entry{
+			Origin: fmt.Sprintf("old%d", i%5), Epoch: 5, Seq: uint64(i/5 + 1), Prefix: testPrefix(1<<24 + i), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
+			Since: simStart, Until: simStart.Add(72 * time.Hour), Stamp: block.StampAt(simStart.Add(time.Duration(i-n) * time.Millisecond)),
+		}
+		if _, err := to.table.Merge(e, simStart); err != nil {
+			b.Fatal(err)
+		}
+		if i%1000 == 0 {
+			to.table.Drain()
+		}
+	}
+	to.table.Drain()
+	return to
+}
+
+// kernelStub is a Sink that accepts everything.
+type kernelStub struct{}
+
+func (kernelStub) Set(netip.Prefix, uint8, time.Time) error { return nil }
+func (kernelStub) Remove(netip.Prefix) error                { return nil }
+
+// BenchmarkReceive merges 100,000 blocks from datagrams into an empty or a large table, and then receives the same
+// datagrams again.
+func BenchmarkReceive(b *testing.B) {
+	const burst = 100_000
+	msgs := blockMessages(b, "mx1", 0, burst)
+	now := simStart.Add(time.Minute)
+	for _, have := range []int{0, 1_000_000} {
+		b.Run(fmt.Sprintf("have=%d", have), func(b *testing.B) {
+			var first, again time.Duration
+			var bytes uint64
+			for b.Loop() {
+				b.StopTimer()
+				to := newReceiver(b, &now, kernelStub{}, have)
+				receive := func() time.Duration {
+					startedAt := cpuTime()
+					for i, m := range msgs {
+						to.Receive("mx1", m)
+						if i%250 == 0 {
+							to.table.Drain()
+						}
+					}
+					return cpuTime() - startedAt
+				}
+				var before, after runtime.MemStats
+				runtime.GC()
+				runtime.ReadMemStats(&before)
+				b.StartTimer()
+				first += receive()
+				again += receive()
+				b.StopTimer()
+				runtime.ReadMemStats(&after)
+				bytes += after.TotalAlloc - before.TotalAlloc
+				if n := to.table.Count(now).Blocks; n != have+burst {
+					b.Fatalf("%d blocks", n)
+				}
+				b.StartTimer()
+			}
+			each := float64(b.N) * burst
+			b.ReportMetric(float64(first.Nanoseconds())/each, "ns/new")
+			b.ReportMetric(float64(again.Nanoseconds())/each, "ns/known")
+			b.ReportMetric(float64(bytes)/each, "B/new")
+			b.ReportMetric(0, "ns/op")
+		})
+	}
+}

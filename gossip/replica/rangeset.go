@@ -1,0 +1,107 @@
+package replica
+
+import (
+	"slices"
+	"sort"
+)
+
+// seqRange is an inclusive range of sequence numbers.
+type seqRange struct{ from, to uint64 }
+
+// rangeSet is a set of sequence numbers, stored as sorted ranges that neither overlap nor touch.
+type rangeSet []seqRange
+
+// maxRanges bounds the memory used for one origin log. Sequence numbers beyond that many ranges are forgotten, and
+// their entries are pulled again.
+const maxRanges = 64
+
+func (s rangeSet) contains(n uint64) bool {
+	if len(s) == 0 || n > s[len(s)-1].to { // fast path for a new sequence number
+		return false
+	}
+	i := sort.Search(len(s), func(i int) bool { return s[i].to >= n })
+	return i < len(s) && s[i].from <= n
+}
+
+func (s rangeSet) highest() uint64 {
+	if len(s) == 0 {
+		return 0
+	}
+	return s[len(s)-1].to
+}
+
+// add returns s with the inclusive range from..to added. 0 is not a valid sequence number and is omitted.
+func (s rangeSet) add(from, to uint64) rangeSet {
+	from = max(from, 1)
+	if to < from {
+		return s
+	}
+	if n := len(s); n > 0 && s[n-1].from <= from && from-1 <= s[n-1].to { // fast path that extends the last range
+		s[n-1].to = max(s[n-1].to, to)
+		return s
+	}
+	i := sort.Search(len(s), func(i int) bool { return s[i].to >= from-1 })
+	j := i
+	for ; j < len(s) && (s[j].from <= to || s[j].from == to+1); j++ {
+		from, to = min(from, s[j].from), max(to, s[j].to)
+	}
+	return slices.Replace(s, i, j, seqRange{from, to})
+}
+
+// minus returns the sequence numbers that are in s but not in o.
+func (s rangeSet) minus(o rangeSet) (left rangeSet) {
+	j := 0
+	for _, a := range s {
+		for j < len(o) && o[j].to < a.from {
+			j++
+		}
+		for k := j; k < len(o) && o[k].from <= a.to && a.from <= a.to; k++ {
+			if o[k].from > a.from {
+				left = append(left, seqRange{a.from, o[k].from - 1})
+			}
+			if o[k].to == 1<<64-1 {
+				a.from, a.to = 1, 0
+				break
+			}
+			a.from = o[k].to + 1
+		}
+		if a.from <= a.to {
+			left = append(left, a)
+		}
+	}
+	return left
+}
+
+// intersect returns the sequence numbers that are in both s and o.
+func (s rangeSet) intersect(o rangeSet) (both rangeSet) {
+	for i, j := 0, 0; i < len(s) && j < len(o); {
+		if from, to := max(s[i].from, o[j].from), min(s[i].to, o[j].to); from <= to {
+			both = append(both, seqRange{from, to})
+		}
+		if s[i].to < o[j].to {
+			i++
+		} else {
+			j++
+		}
+	}
+	return both
+}
+
+// upTo returns the sequence numbers in s that do not exceed n.
+func (s rangeSet) upTo(n uint64) rangeSet {
+	if n == 0 {
+		return nil
+	}
+	return s.intersect(rangeSet{{1, n}})
+}
+
+// count returns how many sequence numbers s contains.
+func (s rangeSet) count() (n uint64) {
+	for _, a := range s {
+		n += a.to - a.from + 1
+	}
+	return n
+}
+
+// firstRanges returns the first n ranges of s.
+func (s rangeSet) firstRanges(n int) rangeSet { return s[:min(n, len(s))] }

@@ -1,0 +1,223 @@
+package gossip
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+)
+
+// UDPFault describes why messages to a member are sent by TCP.
+type UDPFault string
+
+// These are the possible faults of a UDP path. A probe needs both directions, so it cannot show which one is broken.
+const (
+	UDPBlocked   UDPFault = "blocked"    // no probe is acknowledged
+	UDPLargeLost UDPFault = "large_lost" // only small probes are acknowledged
+)
+
+const (
+	// fullProbeSize is the UDP payload size of a full-size probe, in bytes. Every IPv6 path must support it.
+	fullProbeSize = maxPayloadIPv6
+	// maxUnconfirmedBytes limits the data retained per peer for retransmission. The receiver must request anything
+	// beyond that.
+	maxUnconfirmedBytes = 64 << 10
+	// maxLostProbes is the number of consecutive lost probes after which messages to a peer are sent over TCP.
+	maxLostProbes = 3
+	// firstProbeSeq keeps the sequence numbers of probes apart from memberlist's, which count up from 1.
+	firstProbeSeq = 1 << 31
+)
+
+// udpMonitor detects peers that are unreachable over UDP. memberlist does not, because it considers a member alive as
+// long as a TCP ping succeeds.
+//
+// Datagrams to a peer are retained until a later probe of at least their size is acknowledged. If the probe is lost,
+// they are resent over TCP. After maxLostProbes lost probes, all messages use TCP until a full-size probe is
+// acknowledged. Idle peers are probed at a low rate, so that a fault is detected before it affects traffic.
+//
+// All timings are multiples of baseInterval, which is memberlist's probe interval of one second.
+type udpMonitor struct {
+	baseInterval time.Duration
+	peers        func() []string
+	sendProbe    func(peer string, seq uint32, size int)
+	sendTCP      func(peer string, msg []byte) bool
+
+	mu     sync.Mutex
+	paths  map[string]*udpPath
+	probes map[uint32]pendingProbe // unacknowledged probes by sequence number
+	seq    uint32
+}
+
+type udpPath struct {
+	awaitingAck   [][]byte // datagrams sent before the outstanding probe
+	recent        [][]byte // datagrams sent after the last probe
+	recentBytes   int      // total size of the datagrams in recent
+	largestRecent int      // size of the largest packet in recent
+	pendingSeq    uint32   // sequence number of the outstanding probe, or 0
+	lastProbe     time.Time
+	nextFullProbe time.Time // when the next full-size probe is due
+	lostProbes    int       // probes lost since the last full-size one was acknowledged
+	fallbackSince time.Time // start of the TCP fallback, or zero while UDP is in use
+	lastSmallAck  time.Time // when a smaller probe was last acknowledged
+}
+
+type pendingProbe struct {
+	peer     string
+	fullSize bool
+	sentAt   time.Time
+}
+
+func (u *udpMonitor) run(ctx context.Context) {
+	tick := time.NewTicker(u.baseInterval / 4)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			u.tick(time.Now())
+		}
+	}
+}
+
+func (u *udpMonitor) pathLocked(peer string) *udpPath {
+	p := u.paths[peer]
+	if p == nil {
+		p = &udpPath{}
+		u.paths[peer] = p
+	}
+	return p
+}
+
+// usesTCP reports whether the fallback is in effect for peer.
+func (u *udpMonitor) usesTCP(peer string) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	p := u.paths[peer]
+	return p != nil && !p.fallbackSince.IsZero()
+}
+
+// recordSent records that msg was sent in a packet of size bytes. It retains msg.
+func (u *udpMonitor) recordSent(peer string, msg []byte, size int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if p := u.pathLocked(peer); p.recentBytes+len(msg) <= maxUnconfirmedBytes {
+		p.recent, p.recentBytes, p.largestRecent = append(p.recent, msg), p.recentBytes+len(msg), max(p.largestRecent, size)
+	}
+}
+
+// recordAck records the response to a probe. A late response also counts, since it shows that the path works.
+func (u *udpMonitor) recordAck(seq uint32, now time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	sent, ok := u.probes[seq]
+	p := u.paths[sent.peer]
+	if delete(u.probes, seq); !ok || p == nil {
+		return
+	}
+	if p.pendingSeq == seq {
+		p.pendingSeq, p.awaitingAck = 0, nil
+	}
+	if sent.fullSize {
+		p.lostProbes, p.fallbackSince = 0, time.Time{}
+	} else {
+		p.lastSmallAck = now
+	}
+}
+
+// idleInterval returns the time between full-size probes to one peer. It grows with the cluster size, so that a node
+// sends at most seven such probes per second.
+func (u *udpMonitor) idleInterval() time.Duration {
+	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
+}
+
+// tick sends the probes that are due and resends the datagrams whose probe was lost.
+func (u *udpMonitor) tick(now time.Time) {
+	var sends []func()
+	peers := u.peers()
+	u.mu.Lock()
+	alive := make(map[string]*udpPath, len(peers))
+	for _, peer := range peers {
+		alive[peer] = u.pathLocked(peer)
+	}
+	u.paths = alive
+	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
+	for peer, p := range alive {
+		for _, msg := range p.expireProbe(now, u.baseInterval*3/4) {
+			sends = append(sends, func() { u.sendTCP(peer, msg) })
+		}
+		for _, size := range u.dueProbes(p, now) {
+			u.seq++
+			seq := u.seq | firstProbeSeq
+			u.probes[seq], p.pendingSeq = pendingProbe{peer, size >= fullProbeSize, now}, seq
+			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
+		}
+	}
+	u.mu.Unlock()
+	for _, send := range sends {
+		send()
+	}
+}
+
+// expireProbe abandons the outstanding probe if it is older than timeout, and returns the datagrams that may have been
+// lost.
+func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]byte) {
+	if p.pendingSeq == 0 || now.Sub(p.lastProbe) < timeout {
+		return nil
+	}
+	resend = append(p.awaitingAck, p.recent...)
+	p.pendingSeq, p.awaitingAck, p.recent, p.recentBytes, p.largestRecent = 0, nil, nil, 0, 0
+	if p.lostProbes++; p.lostProbes >= maxLostProbes && p.fallbackSince.IsZero() {
+		p.fallbackSince = now
+	}
+	return resend
+}
+
+// dueProbes returns the sizes of the probes to send now. The last one covers the recent datagrams.
+func (u *udpMonitor) dueProbes(p *udpPath, now time.Time) (sizes []int) {
+	age := now.Sub(p.lastProbe)
+	switch {
+	case p.pendingSeq != 0:
+	case !p.fallbackSince.IsZero():
+		if age >= u.idleInterval()/4 {
+			sizes = []int{0, fullProbeSize}
+		}
+	case p.lostProbes > 0 || !now.Before(p.nextFullProbe):
+		sizes, p.nextFullProbe = []int{max(fullProbeSize, p.largestRecent)}, now.Add(u.idleInterval())
+	case len(p.recent) > 0 && age >= u.baseInterval/2:
+		sizes = []int{p.largestRecent}
+	}
+	if sizes != nil {
+		p.lastProbe, p.awaitingAck, p.recent, p.recentBytes, p.largestRecent = now, p.recent, nil, 0, 0
+	}
+	return sizes
+}
+
+// pathFault returns the fault of the UDP path to peer, or "". A fault is reported only after memberlist has had enough
+// time to declare a dead peer failed.
+func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	switch p := u.paths[peer]; {
+	case p == nil || p.fallbackSince.IsZero() || now.Sub(p.fallbackSince) < 20*u.baseInterval:
+		return ""
+	case now.Sub(p.lastSmallAck) < u.idleInterval():
+		return UDPLargeLost
+	}
+	return UDPBlocked
+}
+
+// batchDelay returns the pause between two connections to peer. During the TCP fallback, the pause lets messages
+// accumulate and limits a node to about ten connections per second to one peer and 200 in total.
+func (u *udpMonitor) batchDelay(peer string) time.Duration {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if p := u.paths[peer]; p == nil || p.fallbackSince.IsZero() {
+		return 0
+	}
+	down := 0
+	for _, p := range u.paths {
+		down += boolToInt(!p.fallbackSince.IsZero())
+	}
+	return max(u.baseInterval/10, time.Duration(down)*u.baseInterval/200)
+}

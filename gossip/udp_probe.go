@@ -1,0 +1,67 @@
+package gossip
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/binary"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/memberlist"
+)
+
+// paddedPing is memberlist's ping (net.go) with an additional field, which its decoder skips. Nodes of every release
+// therefore respond to a probe.
+type paddedPing struct {
+	SeqNo      uint32
+	Node       string
+	SourceAddr []byte
+	SourcePort uint16
+	SourceNode string
+	Padding    []byte
+}
+
+// sendProbe sends a ping padded to size bytes, or unpadded if size is too small. An error counts as a lost probe.
+func (c *Cluster) sendProbe(peer string, seq uint32, size int) {
+	n, ok := c.members.liveNode(peer)
+	if !ok {
+		return
+	}
+	self := c.Addr()
+	ping := paddedPing{SeqNo: seq, Node: peer, SourceAddr: self.Addr().AsSlice(), SourcePort: self.Port(), SourceNode: c.opt.Name}
+	packet := c.codec.encodePing(&ping)
+	if missing := size - len(packet); missing > 0 {
+		// The length prefix of the padding grows by up to two bytes, which the second pass subtracts.
+		ping.Padding = make([]byte, missing)
+		ping.Padding = ping.Padding[min(missing, len(c.codec.encodePing(&ping))-size):]
+		packet = c.codec.encodePing(&ping)
+	}
+	_, _ = c.transport.WriteToAddress(packet, memberlist.Address{Addr: addrOf(&n).String()})
+}
+
+// encodePing returns the labelled and encrypted packet of a ping.
+func (c *frameCodec) encodePing(ping *paddedPing) []byte {
+	plain := bytes.NewBuffer([]byte{typePing})
+	_ = codec.NewEncoder(plain, &codec.MsgpackHandle{}).Encode(ping) // cannot fail for this type and writer
+	packet := append([]byte{typeLabel, byte(len(c.label))}, c.label...)
+	if c.unencrypted {
+		return append(packet, plain.Bytes()...)
+	}
+	nonce := make([]byte, nonceSize)
+	_, _ = rand.Read(nonce) // rand.Read never fails
+	packet = append(append(packet, encryptionVersion), nonce...)
+	return (*c.aeads.Load())[0].Seal(packet, nonce, plain.Bytes(), []byte(c.label))
+}
+
+// parseAckSeq returns the sequence number if msg acknowledges a ping. msg must have passed checkPacket. When memberlist
+// piggybacks broadcasts on a message, that message is the first part of the compound (sendMsg in net.go).
+func parseAckSeq(msg []byte) (seq uint32, ok bool) {
+	if msg[0] == typeCompound && msg[1] > 0 {
+		first := 2 + 2*int(msg[1])
+		msg = msg[first : first+int(binary.BigEndian.Uint16(msg[2:]))]
+	}
+	var ack struct{ SeqNo uint32 }
+	if msg[0] != typeAck || decodeHeader(msg[1:], &ack) != nil {
+		return 0, false
+	}
+	return ack.SeqNo, true
+}
