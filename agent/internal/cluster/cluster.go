@@ -1,12 +1,13 @@
-// Package cluster connects the block table to the other nodes. Entries of this node go from the table to the other nodes, and theirs come into
-// the table and so into the kernel. Package gossip knows the members and transports bytes. Package replica decides which entries go
-// to which node.
+// Package cluster replicates the block table between nodes. Local entries are sent to the peers, and their entries are
+// merged into the table and from there into the BPF maps. Package gossip provides membership and transport. Package
+// replica decides which entries are sent to which peer.
 //
-// The shield does not depend on the cluster. It works with its own state file before the cluster's port is open, and also if the
-// port cannot be opened.
+// Blocking does not depend on the cluster. The agent works from its own state file before the cluster port is open, and
+// also if the port cannot be opened.
 //
-// The replica calls Accepted while it holds its lock, and that takes the lock of the scores. So do not call the replica from a function of Score.
-// Share, Answer and Elsewhere are the exceptions: they take neither lock.
+// Lock order: the replica calls Options.Accepted with its lock held, and Accepted takes the scorer's lock. A function
+// passed to Options.WithScorer must therefore not call the replica. The replica's Share, Answer and Elsewhere methods
+// are exceptions, because they take neither lock.
 package cluster
 
 import (
@@ -37,75 +38,78 @@ import (
 )
 
 const (
-	// ReplicaKey is where the state file has what the replica knows.
+	// ReplicaKey is the state file key under which the replication state is stored.
 	ReplicaKey = "replica"
 
-	clusterBeat  = 250 * time.Millisecond // how often Tick is called
-	clusterPack  = 25 * time.Millisecond  // new entries within this time are sent together
-	clusterRetry = 5 * time.Second        // how long to wait before trying to open the port again
-	clusterBye   = time.Second            // how long to wait for the other nodes when this one leaves
+	tickInterval      = 250 * time.Millisecond // interval between calls of replica.Tick
+	publishDelay      = 25 * time.Millisecond  // new entries within this time are sent together
+	joinRetryInterval = 5 * time.Second        // delay before retrying to open the cluster port
+	leaveTimeout      = time.Second            // maximum wait for the peers when leaving the cluster
 
-	// clusterRoom is how large datagrams are, in bytes. With all headers, and with the longest names, they fit the smallest MTU
-	// of IPv6 and tunnels.
-	clusterRoom = 1080
+	// maxDatagramSize is the maximum datagram payload in bytes. With all headers and the longest node names, such a
+	// datagram fits the minimum MTU of IPv6 and of tunnels.
+	maxDatagramSize = 1080
 
-	// MaxLearned and maxLearnedLines bound the audit records and log lines, per second, about what people did on other nodes.
+	// MaxRemoteAudits and MaxRemoteLogLines limit the audit records and log lines per second that describe manual
+	// changes on other nodes.
 	MaxLearned, MaxLearnedLines = 200, 20
 )
 
-// Cluster connects this node to the others. replica and net are nil if the config has no cluster.
+// Cluster connects this node to its peers. The replica and net fields are nil if no cluster is configured.
 type Cluster struct {
-	o          Options
+	opts       Options
 	cfg        *config.Cluster
 	log        *slog.Logger
-	alarms     *health.Warnings
-	keeper     *store.Writer
-	evidence   *evidence
+	warnings   *health.Warnings
+	state      *store.Writer
+	evidence   *evidenceExchange
 	sockets    *fdstore.Sockets
 	replica    *replica.Node
 	net        *Net
-	alive      atomic.Int32 // how many other nodes were alive at the last beat
-	newEntries wake.Bell    // this node has new entries
-	saved      []byte       // the replica's state when it was last passed to the state file; only Keeper.Early calls state
+	livePeers  atomic.Int32 // number of live peers at the last tick
+	newEntries wake.Bell    // signals that this node has new entries to send
+	// saved is the replication state that was last passed to the state file. It needs no lock, because only the state
+	// writer calls changedState.
+	saved []byte
 }
 
-// Net connects the replica to the other nodes. It has no peers until the port is open.
+// Transport implements replica.Net on top of the gossip layer. It has no peers until the cluster port is open.
 type Net struct {
 	To atomic.Pointer[gossip.Cluster]
 }
 
-func (n *Net) Peers() []string {
-	if c := n.To.Load(); c != nil {
+func (t *Net) Peers() []string {
+	if c := t.To.Load(); c != nil {
 		return c.Peers()
 	}
 	return nil
 }
 
-func (n *Net) Send(peer string, msg []byte) bool {
-	c := n.To.Load()
+func (t *Net) Send(peer string, msg []byte) bool {
+	c := t.To.Load()
 	return c != nil && c.Send(peer, msg)
 }
 
-func (n *Net) Stream(peer string, msg []byte) bool {
-	c := n.To.Load()
+func (t *Net) Stream(peer string, msg []byte) bool {
+	c := t.To.Load()
 	return c != nil && c.Stream(peer, msg)
 }
 
-func (n *Net) Behind() time.Duration {
-	if c := n.To.Load(); c != nil {
+func (t *Net) Behind() time.Duration {
+	if c := t.To.Load(); c != nil {
 		return c.Behind()
 	}
 	return 0
 }
 
-func (n *Net) WireVersion(peer string) uint32 {
-	if c := n.To.Load(); c != nil {
+func (t *Net) WireVersion(peer string) uint32 {
+	if c := t.To.Load(); c != nil {
 		return c.WireVersion(peer)
 	}
 	return 0
 }
 
-// Options of New.
+// Options holds the dependencies and callbacks of a Cluster.
 type Options struct {
 	Config   *config.Config
 	Node     string
@@ -115,53 +119,63 @@ type Options struct {
 	Known    *known.Sources
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	Accepted func(netip.Prefix) replica.Standing // how much mail of a source this host has accepted lately
-	Senders  func() int                          // how many sources have sent accepted mail
-	Score    func(func(s *score.Scorer))         // calls a function with the scores, which nobody changes meanwhile
-	Judge    func(source netip.Prefix)           // judges a source anew: other members have told about it
-	Learned  func([]block.Entry)                 // is told of entries of others that have just come into the table
-	Reset    func()                              // forgets what speaks against all sources
-	Blocked  func()                              // is told that many sources may be blocked now
-	NewRules func()                              // is told that the members have other addresses
-	// Guessed and HeardGuessed exchange which logins are tried from many addresses.
+	// Accepted returns how much mail this host has recently accepted from a source.
+	Accepted func(netip.Prefix) replica.Standing
+	// Senders returns the number of sources whose mail this host has accepted.
+	Senders func() int
+	// WithScorer calls its argument with the scorer locked.
+	Score func(func(s *score.Scorer))
+	// Reevaluate evaluates a source again after peers have sent evidence about it.
+	Judge func(source netip.Prefix)
+	// OnRemoteEntries is called with entries from peers that have just been merged into the table.
+	Learned func([]block.Entry)
+	// ResetScores discards the penalties of all sources.
+	Reset func()
+	// OnBulkBlock is called when many sources may have become blocked at once.
+	Blocked func()
+	// OnPeersChanged is called when the addresses of the peers have changed.
+	NewRules func()
+	// LoginFailures returns the logins that are attacked from many addresses, and MergeLoginFailures merges such a list
+	// from a peer.
 	Guessed      func() []replica.Guessed
 	HeardGuessed func(member string, list []replica.Guessed)
 }
 
-// New makes the replica, which starts to number the entries of this node. It does not open a port yet.
+// New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open
+// the cluster port.
 func New(o Options) (*Cluster, error) {
-	c := &Cluster{o: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, alarms: o.Warnings, keeper: o.State}
-	c.evidence = newEvidence(c)
+	c := &Cluster{opts: o, sockets: o.Sockets, cfg: o.Config.Cluster, log: o.Log, warnings: o.Warnings, state: o.State}
+	c.evidence = newEvidenceExchange(c)
 	if c.cfg == nil {
-		c.keeper.Forget(ReplicaKey) // it will be outdated when there is a cluster again
+		c.state.Forget(ReplicaKey) // the state would be stale if the node rejoined a cluster
 		return c, nil
 	}
-	saved := c.keeper.Saved(ReplicaKey)
+	saved := c.state.Saved(ReplicaKey)
 	var seed [16]byte
-	_, _ = cryptorand.Read(seed[:]) // never fails
+	_, _ = cryptorand.Read(seed[:]) // crypto/rand.Read never fails
 	c.net, c.newEntries = &Net{}, wake.New()
 	r := replica.Options{
-		Node: o.Node, Clock: time.Now, Net: c.net, Table: o.Table, State: saved, Datagram: clusterRoom,
+		Node: o.Node, Clock: time.Now, Net: c.net, Table: o.Table, State: saved, Datagram: maxDatagramSize,
 		Rand:     rand.New(rand.NewPCG(binary.BigEndian.Uint64(seed[:]), binary.BigEndian.Uint64(seed[8:]))),
 		Accepted: o.Accepted, Senders: o.Senders, News: o.Learned, Heard: c.evidence.merge, Evidence: c.evidence.options(),
-		Known: c.knownPart, HeardKnown: c.heardKnown, Guessed: o.Guessed, HeardGuessed: o.HeardGuessed,
+		Known: c.knownSendersPart, HeardKnown: c.mergeKnownSenders, Guessed: o.Guessed, HeardGuessed: o.HeardGuessed,
 	}
 	var err error
 	if c.replica, err = replica.New(r); err != nil && saved != nil {
-		c.alarms.Warn("replica", "the state file's record of the other hosts cannot be read: their entries are fetched again, and suspended hosts are trusted again", err)
+		c.warnings.Warn("replica", "the state file's record of the other hosts cannot be read: their entries are fetched again, and suspended hosts are trusted again", err)
 		r.State = nil
 		c.replica, err = replica.New(r)
 	}
 	if err != nil {
 		return nil, err
 	}
-	c.keeper.RegisterUnlocked(ReplicaKey, c.state)
+	c.state.RegisterUnlocked(ReplicaKey, c.changedState)
 	return c, nil
 }
 
-// state returns the state of the replica for the next commit, and whether it has changed. Call it before the table is drained
-// for that commit.
-func (c *Cluster) state() ([]byte, bool) {
+// changedState returns the replication state for the next commit and reports whether it has changed. It must be called
+// before the table is drained for that commit.
+func (c *Cluster) changedState() ([]byte, bool) {
 	state := c.replica.State()
 	if slices.Equal(state, c.saved) {
 		return nil, false
@@ -170,38 +184,38 @@ func (c *Cluster) state() ([]byte, bool) {
 	return state, true
 }
 
-// PublishSoon sends the new entries to the other nodes within clusterPack.
+// SchedulePublish arranges for new entries to be sent to the peers within publishDelay.
 func (c *Cluster) PublishSoon() { c.newEntries.Ring() }
 
-// Beat sends the entries of this node to the others, and fetches what this node lacks.
+// RunReplication sends local entries to the peers and fetches missing entries from them until ctx is canceled.
 func (c *Cluster) Beat(ctx context.Context) {
 	if c.replica == nil {
 		return
 	}
-	beat := time.NewTicker(clusterBeat)
-	defer beat.Stop()
-	var pack <-chan time.Time
+	ticker := time.NewTicker(tickInterval)
+	defer ticker.Stop()
+	var publish <-chan time.Time
 	var last time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-beat.C:
-			c.alive.Store(int32(len(c.net.Peers())))
+		case <-ticker.C:
+			c.livePeers.Store(int32(len(c.net.Peers())))
 			c.replica.Tick(time.Now())
 		case <-c.newEntries:
-			// The first block of an attack is sent at once, and those after it in groups.
-			if pack == nil {
-				pack = time.After(max(0, clusterPack-time.Since(last)))
+			// The first block of an attack is sent immediately. Later blocks are sent in batches.
+			if publish == nil {
+				publish = time.After(max(0, publishDelay-time.Since(last)))
 			}
-		case <-pack:
-			pack, last = nil, time.Now()
+		case <-publish:
+			publish, last = nil, time.Now()
 			c.replica.Flush(last)
 		}
 	}
 }
 
-// Query sends a request to a peer and waits for its response until ctx ends.
+// Query sends a request to a peer and waits for the response until ctx is canceled.
 func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byte, error) {
 	g := c.net.To.Load()
 	if g == nil {
@@ -210,10 +224,10 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	return g.Query(ctx, peer, request)
 }
 
-// A Responder answers the Query of a peer.
+// A Responder handles a request that a peer sent with Query and returns the response.
 type Responder = func(ctx context.Context, peer string, request []byte) []byte
 
-// KeepMember joins the cluster as soon as the key and the port can be used, and leaves it when ctx ends.
+// RunMembership joins the cluster as soon as the key file and the port are usable, and leaves it when ctx is canceled.
 func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
 	if c.replica == nil {
 		return nil
@@ -223,33 +237,33 @@ func (c *Cluster) KeepMember(ctx context.Context, respond Responder) error {
 		Name: cfg.Name, Bind: cfg.Bind, Advertise: cfg.Advertise, Peers: cfg.Peers, KeyFile: cfg.KeyFile, Label: cfg.Label,
 		Version: control.Version(), Log: c.log, Wire: gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
 		Handler: c.replica.Receive, Digest: c.replica.Digest, Merge: c.replica.Receive,
-		Join: func(string) { c.o.NewRules() }, Leave: func(string, bool) { c.o.NewRules() },
+		Join: func(string) { c.opts.NewRules() }, Leave: func(string, bool) { c.opts.NewRules() },
 		Query: respond, SaveKeys: func(text []byte) error { return privsep.SaveClusterKeys(ctx, text) },
 		ListenTCP: c.sockets.ListenTCP, ListenUDP: c.sockets.ListenUDP,
 	}
 	g, err := gossip.Open(o)
 	for err != nil {
-		c.alarms.Warn("cluster", "this host cannot join the cluster; it works alone and keeps trying", err)
+		c.warnings.Warn("cluster", "this host cannot join the cluster; it works alone and keeps trying", err)
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(clusterRetry):
+		case <-time.After(joinRetryInterval):
 		}
 		g, err = gossip.Open(o)
 	}
-	c.alarms.Clear("cluster")
+	c.warnings.Clear("cluster")
 	c.net.To.Store(g)
 	c.log.Info("in the cluster", "node", cfg.Name, "address", g.Addr(), "peers", len(cfg.Peers))
-	c.o.NewRules()
+	c.opts.NewRules()
 	<-ctx.Done()
 	c.replica.Flush(time.Now())
-	if err := g.Leave(clusterBye); err != nil {
+	if err := g.Leave(leaveTimeout); err != nil {
 		c.log.Debug("say good-bye to the cluster", "error", err)
 	}
 	return g.Close()
 }
 
-// PeerRules returns the never-block rules for the other nodes.
+// PeerRules returns the never-block rules for the addresses of the peers.
 func (c *Cluster) PeerRules() (list []block.Never) {
 	if c.replica == nil {
 		return nil
@@ -263,8 +277,10 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	return allowlist.RulesOfPeers(c.cfg)
 }
 
-// knownPart and heardKnown exchange with the other nodes who is known.
-func (c *Cluster) knownPart(n int) ([]netip.Addr, int) {
-	return c.o.Known.Part(n, c.o.Table.Steady(time.Now()))
+// knownSendersPart and mergeKnownSenders exchange the set of known senders with the peers.
+func (c *Cluster) knownSendersPart(n int) ([]netip.Addr, int) {
+	return c.opts.Known.Part(n, c.opts.Table.Steady(time.Now()))
 }
-func (c *Cluster) heardKnown(list []netip.Addr) { c.o.Known.Heard(list, c.o.Table.Steady(time.Now())) }
+func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
+	c.opts.Known.Heard(list, c.opts.Table.Steady(time.Now()))
+}

@@ -9,15 +9,17 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Confirm waits at most confirmTimeout. It asks again after firstConfirmPause, and doubles that pause up to maxConfirmPause.
+// Confirm waits at most confirmTimeout. It polls the peers after firstConfirmPause and doubles the pause up to
+// maxConfirmPause.
 const (
 	confirmTimeout    = 3 * time.Second
 	firstConfirmPause = 20 * time.Millisecond
 	maxConfirmPause   = 400 * time.Millisecond
 )
 
-// Confirm calls change, and waits until all live peers have confirmed the entries that it made, at most for confirmTimeout. The result is
-// nil if change fails or makes no entry, or if there is no cluster. It implements control.ConfirmAgent.
+// Confirm calls change and waits up to confirmTimeout until all live peers have acknowledged the resulting entries. The
+// result is nil if change fails or creates no entry, or if there is no cluster. Confirm implements
+// control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()
@@ -50,20 +52,21 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 	return result, nil
 }
 
-// leftFor is how long a peer that was shut down is expected to return.
-const leftFor = 7 * 24 * time.Hour
+// departedPeerTTL is how long a peer that was shut down is still expected to return.
+const departedPeerTTL = 7 * 24 * time.Hour
 
-// PeerNames returns the names of all peers, whether they are alive or not. While this node is not connected, these are the peers of the config.
+// PeerNames returns the names of all peers, alive or not. While this node is not connected, it returns the configured
+// peers.
 func (c *Cluster) PeerNames() (names []string) {
 	if c.replica == nil {
 		return nil
 	}
 	g := c.net.To.Load()
 	if g == nil {
-		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.o.Node })
+		return slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(name string) bool { return name == c.opts.Node })
 	}
 	for _, m := range g.Members() {
-		if !m.Self && (m.State != gossip.Left || time.Since(m.Since) < leftFor) {
+		if !m.Self && (m.State != gossip.Left || time.Since(m.Since) < departedPeerTTL) {
 			names = append(names, m.Name)
 		}
 	}

@@ -15,57 +15,59 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file exchanges evidence with the other nodes. A node that sees an offence tells them. A node that has accepted mail from
-// the source, or has seen offences too, answers, and its evidence goes into the score. A verdict waits a moment for these
-// answers, but only once. Without them, a mailing list would be blocked too early if it has outdated recipients here and much
-// accepted mail elsewhere.
+// This file exchanges evidence with the peers. A node that sees an offence announces it. A peer that has accepted mail
+// from the source, or has also seen offences, replies, and its evidence is added to the score. A verdict is delayed
+// briefly, and only once, for these replies. Without them, a mailing list server would be blocked too early if it has
+// outdated recipients here but much accepted mail on other nodes.
 
 const (
-	answerWait = 300 * time.Millisecond
-	answerStep = 25 * time.Millisecond // sources whose wait ends within this time are judged together
-	askedLife  = 10 * time.Minute      // after this time the other nodes are asked again
-	maxAsked   = 100_000
+	replyTimeout       = 300 * time.Millisecond
+	verdictBatchWindow = 25 * time.Millisecond // sources due within this time are evaluated together
+	queryTTL           = 10 * time.Minute      // the peers are queried again after this time
+	maxQueriedSources  = 100_000
 )
 
-// evidence exchanges evidence with the other nodes. It knows which sources they were told about, and which verdicts wait for their answers.
-type evidence struct {
-	cluster *Cluster
-	kick    wake.Bell // signals that a verdict waits
+// evidenceExchange exchanges evidence with the peers. It tracks the sources that the peers were queried about and the
+// verdicts that are waiting for replies.
+type evidenceExchange struct {
+	cluster        *Cluster
+	verdictDelayed wake.Bell // signals that a verdict is waiting for replies
 
-	mu      sync.Mutex                 // guards the fields below; the lock of the scores may be held when it is taken, and not the other way round
-	asked   map[netip.Prefix]time.Time // when the other nodes were asked
-	waiting map[netip.Prefix]struct{}
-	swept   time.Time
+	// mu guards the fields below. It may be acquired with the scorer's lock held, but not the other way round.
+	mu        sync.Mutex
+	queriedAt map[netip.Prefix]time.Time // time of the last query about each source
+	waiting   map[netip.Prefix]struct{}
+	lastSweep time.Time
 }
 
-func newEvidence(c *Cluster) *evidence {
-	return &evidence{cluster: c, asked: map[netip.Prefix]time.Time{}, waiting: map[netip.Prefix]struct{}{}, kick: wake.New()}
+func newEvidenceExchange(c *Cluster) *evidenceExchange {
+	return &evidenceExchange{cluster: c, queriedAt: map[netip.Prefix]time.Time{}, waiting: map[netip.Prefix]struct{}{}, verdictDelayed: wake.New()}
 }
 
-// options returns how much evidence of other nodes counts here.
-func (h *evidence) options() replica.EvidenceOptions {
-	b := h.cluster.o.Config.Block
+// options returns the parameters that determine how much the evidence of peers counts on this node.
+func (ex *evidenceExchange) options() replica.EvidenceOptions {
+	b := ex.cluster.opts.Config.Block
 	return replica.EvidenceOptions{Threshold: b.Threshold, HalfLife: b.HalfLife, Floor: uint32(max(1, b.Threshold/10))}
 }
 
-// sharedPrefix returns the prefix by which other nodes know a source. ok is false if this node scores wider prefixes than they
-// do.
-func (h *evidence) sharedPrefix(a netip.Addr) (p netip.Prefix, ok bool) {
-	if a.Is6() && h.cluster.o.Config.Block.IPv6Prefix < 64 {
+// sharedPrefix returns the prefix that identifies a source to the peers. ok is false if this node scores wider prefixes
+// than that.
+func (ex *evidenceExchange) sharedPrefix(a netip.Addr) (p netip.Prefix, ok bool) {
+	if a.Is6() && ex.cluster.opts.Config.Block.IPv6Prefix < 64 {
 		return p, false
 	}
 	return block.SourceOf(a, block.SourceBits6), true
 }
 
-// Share shares the new score of a source with the other nodes after an event, whose caller guards the scores. It returns the source if it must be judged
-// with what they have told: that may have come before the event.
+// Share sends the updated score of an event's source to the peers. The caller must hold the scorer's lock. If ok is
+// true, the caller must evaluate source again, because evidence from peers may have arrived before the event.
 func (c *Cluster) Share(e *maillog.Event, score *score.Scorer, now time.Time) (source netip.Prefix, ok bool) {
 	if c.replica == nil {
 		return source, false
 	}
 	h := c.evidence
-	if c.o.Config.Weights[e.Kind] == 0 || e.Kind == maillog.AuthFailure {
-		if e.Kind != maillog.Delivered || !h.known(e.Source) {
+	if c.opts.Config.Weights[e.Kind] == 0 || e.Kind == maillog.AuthFailure {
+		if e.Kind != maillog.Delivered || !h.wasQueried(e.Source) {
 			return source, false
 		}
 	}
@@ -74,48 +76,49 @@ func (c *Cluster) Share(e *maillog.Event, score *score.Scorer, now time.Time) (s
 		return source, false
 	}
 	bad, good, ok := score.Own(e.Source, now)
-	if !ok || !c.replica.Share(p, whole(bad), whole(good)) {
+	if !ok || !c.replica.Share(p, roundPoints(bad), roundPoints(good)) {
 		return source, false
 	}
-	h.noteAsked(p, now)
+	h.recordQuery(p, now)
 	c.PublishSoon()
 	return p, true
 }
 
-// known reports whether the other nodes were told about a source lately.
-func (h *evidence) known(a netip.Addr) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	_, ok := h.asked[block.SourceOf(a, block.SourceBits6)]
+// wasQueried reports whether the peers were recently queried about the source of address a.
+func (ex *evidenceExchange) wasQueried(a netip.Addr) bool {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	_, ok := ex.queriedAt[block.SourceOf(a, block.SourceBits6)]
 	return ok
 }
 
-func whole(x float64) uint32 { return uint32(math.Round(min(max(x, 0), 1e6))) }
+func roundPoints(x float64) uint32 { return uint32(math.Round(min(max(x, 0), 1e6))) }
 
-// noteAsked notes that the other nodes are asked about a source now, unless they were asked lately. It returns when they were
-// asked. ok is false if too many sources are remembered.
-func (h *evidence) noteAsked(p netip.Prefix, now time.Time) (at time.Time, ok bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if at, ok = h.asked[p]; ok && now.Sub(at) < askedLife && !now.Before(at) {
+// recordQuery records that the peers are being queried about p, unless they were within queryTTL. It returns the time
+// of the query. ok is false if too many sources are being tracked.
+func (ex *evidenceExchange) recordQuery(p netip.Prefix, now time.Time) (at time.Time, ok bool) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	if at, ok = ex.queriedAt[p]; ok && now.Sub(at) < queryTTL && !now.Before(at) {
 		return at, true
 	}
-	if len(h.asked) >= maxAsked {
-		if now.Sub(h.swept) > time.Second {
-			h.swept = now
-			maps.DeleteFunc(h.asked, func(_ netip.Prefix, t time.Time) bool { return now.Sub(t) >= askedLife })
+	if len(ex.queriedAt) >= maxQueriedSources {
+		if now.Sub(ex.lastSweep) > time.Second {
+			ex.lastSweep = now
+			maps.DeleteFunc(ex.queriedAt, func(_ netip.Prefix, t time.Time) bool { return now.Sub(t) >= queryTTL })
 		}
-		if len(h.asked) >= maxAsked {
+		if len(ex.queriedAt) >= maxQueriedSources {
 			return at, false
 		}
 	}
-	h.asked[p] = now
+	ex.queriedAt[p] = now
 	return now, true
 }
 
-// Wait reports whether a verdict must wait for the answers of the other nodes. The score calls it.
+// ShouldDelayVerdict reports whether the verdict on a source must wait for replies from the peers. It is called by the
+// scorer.
 func (c *Cluster) Wait(source netip.Prefix, now time.Time) bool {
-	if c.replica == nil || c.alive.Load() == 0 {
+	if c.replica == nil || c.livePeers.Load() == 0 {
 		return false
 	}
 	h := c.evidence
@@ -123,26 +126,26 @@ func (c *Cluster) Wait(source netip.Prefix, now time.Time) bool {
 	if !ok {
 		return false
 	}
-	at, ok := h.noteAsked(p, now)
-	if !ok || now.Sub(at) >= answerWait {
+	at, ok := h.recordQuery(p, now)
+	if !ok || now.Sub(at) >= replyTimeout {
 		return false
 	}
 	h.mu.Lock()
 	h.waiting[p] = struct{}{}
 	h.mu.Unlock()
-	h.kick.Ring()
+	h.verdictDelayed.Ring()
 	return true
 }
 
-// JudgeWaiting has the sources judged whose wait is over, until ctx ends.
+// RunDelayedVerdicts evaluates each source whose wait for peer replies has ended, until ctx is canceled.
 func (c *Cluster) JudgeWaiting(ctx context.Context) {
 	if c.replica == nil {
 		return
 	}
 	next := func() (wait time.Duration) {
-		over, wait := c.evidence.over(time.Now())
-		for _, p := range over {
-			c.o.Judge(p)
+		due, wait := c.evidence.popDue(time.Now())
+		for _, p := range due {
+			c.opts.Judge(p)
 		}
 		return wait
 	}
@@ -150,7 +153,7 @@ func (c *Cluster) JudgeWaiting(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.evidence.kick:
+		case <-c.evidence.verdictDelayed:
 		}
 		for wait := next(); wait > 0; wait = next() {
 			select {
@@ -162,47 +165,49 @@ func (c *Cluster) JudgeWaiting(ctx context.Context) {
 	}
 }
 
-// over returns the sources whose wait is over, and how long the next one has to wait, or 0 if none waits.
-func (h *evidence) over(now time.Time) (list []netip.Prefix, wait time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for p := range h.waiting {
-		left := answerWait - now.Sub(h.asked[p])
-		if left > 0 && left <= answerWait {
+// popDue removes and returns the sources whose wait has ended. It also returns the time until the next source is due,
+// or 0 if none is waiting.
+func (ex *evidenceExchange) popDue(now time.Time) (list []netip.Prefix, wait time.Duration) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	for p := range ex.waiting {
+		left := replyTimeout - now.Sub(ex.queriedAt[p])
+		if left > 0 && left <= replyTimeout {
 			if wait == 0 || left < wait {
-				wait = max(left, answerStep)
+				wait = max(left, verdictBatchWindow)
 			}
 			continue
 		}
-		delete(h.waiting, p)
+		delete(ex.waiting, p)
 		list = append(list, p)
 	}
 	return list, wait
 }
 
-// Elsewhere returns the evidence of the other nodes about a source.
+// RemoteEvidence returns the penalty and the credit that the peers have reported for a source.
 func (c *Cluster) Elsewhere(p netip.Prefix) (bad, good float64) {
 	b, g := c.replica.Elsewhere(p)
 	return b, float64(g)
 }
 
-// merge takes in what other nodes have just told about sources.
-func (h *evidence) merge(list []replica.HeardEvidence) {
-	c, now := h.cluster, time.Now()
+// merge processes evidence that has just arrived from peers: it replies where requested and evaluates each source
+// again.
+func (ex *evidenceExchange) merge(list []replica.HeardEvidence) {
+	c, now := ex.cluster, time.Now()
 	for _, x := range list {
 		a := x.Source.Addr()
-		if p, ok := h.sharedPrefix(a); !ok || p != x.Source {
+		if p, ok := ex.sharedPrefix(a); !ok || p != x.Source {
 			continue
 		}
 		var bad, good float64
 		var ok bool
-		c.o.Score(func(s *score.Scorer) { bad, good, ok = s.Own(a, now) })
+		c.opts.Score(func(s *score.Scorer) { bad, good, ok = s.Own(a, now) })
 		if !ok {
 			continue
 		}
-		if x.Asks && good >= 0.5 && c.replica.Answer(x.Source, whole(bad), whole(good)) {
+		if x.Asks && good >= 0.5 && c.replica.Answer(x.Source, roundPoints(bad), roundPoints(good)) {
 			c.PublishSoon()
 		}
-		c.o.Judge(x.Source)
+		c.opts.Judge(x.Source)
 	}
 }

@@ -15,26 +15,25 @@ import (
 
 const otherKey = "IQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
 
-// TestNodeWithWrongKeyIsIsolated: a node with the wrong key neither sends nor receives anything. A node without a key works alone, on
-// loopback.
+// A node with the wrong key neither sends nor receives entries. A node without a key works standalone, on loopback.
 func TestNodeWithWrongKeyIsIsolated(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	c.Key = otherKey
-	stranger := c.Add("")
+	wrongKey := c.Add("")
 	c.Key = ""
-	mute := c.Add("")
+	noKey := c.Add("")
 	a.Block("198.18.0.1")
-	stranger.Block("198.18.0.2")
-	mute.Block("198.18.0.3")
+	wrongKey.Block("198.18.0.2")
+	noKey.Block("198.18.0.3")
 	b.AwaitRule("198.18.0.1", block.RuleManualBlock)
-	// They have tried to connect to each other, and no node knows what the others said.
-	for _, x := range []*agenttest.Node{stranger, mute} {
+	// The nodes have tried to connect to each other, but none has received another node's entries.
+	for _, x := range []*agenttest.Node{wrongKey, noKey} {
 		x.Await("finds nobody", func() bool { k := x.Status().Cluster; return k.Peers > 0 && k.Alive == 0 })
 	}
 	for _, x := range c.Nodes {
-		if l := entries(t, x); len(l) != 1 {
+		if l := listEntries(t, x); len(l) != 1 {
 			t.Errorf("%s has %d entries: %v", x.Name, len(l), l)
 		}
 	}
@@ -52,8 +51,8 @@ func keyByID(t *testing.T, a *agenttest.Node, id string) (k control.Key) {
 	return k
 }
 
-// TestKeyRotation: the key is changed while entries are sent. The agent refuses each step that comes too early.
-func TestKeyRotation(t *testing.T) {
+// The cluster key is rotated while entries are being replicated. The agent rejects each step that comes too early.
+func TestKeyRotationKeepsReplicating(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
@@ -103,14 +102,14 @@ func TestKeyRotation(t *testing.T) {
 		}
 	}
 	b.Stop()
-	b.Start() // with the file as it is now
+	b.Start() // restart with the updated key file
 	b.Block("198.18.0.3")
 	c.AwaitRule("198.18.0.3", block.RuleManualBlock)
 }
 
 func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
 	t.Parallel()
-	for hint, spoil := range map[string]func(path string) error{
+	for hint, corrupt := range map[string]func(path string) error{
 		"chmod 600":                     func(path string) error { return os.Chmod(path, 0o644) },
 		"copy the key file from a host": os.Remove,
 		"no cluster key":                func(path string) error { return os.WriteFile(path, []byte("changeme\n"), 0o600) },
@@ -118,7 +117,7 @@ func TestUnusableKeyDoesNotStopProtection(t *testing.T) {
 		a := agenttest.NewCluster(t, daemon.Serve).Add("")
 		a.Stop()
 		cfg := a.Config()
-		if err := spoil(cfg.Cluster.KeyFile); err != nil {
+		if err := corrupt(cfg.Cluster.KeyFile); err != nil {
 			t.Fatal(err)
 		}
 		a.Serve(cfg)

@@ -20,9 +20,9 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// TestNodeJoinsWhenPortIsFree: an agent whose port is in use shields the host all the same, warns, and joins the cluster as soon as it
-// can.
-func TestNodeJoinsWhenPortIsFree(t *testing.T) {
+// An agent whose cluster port is in use still blocks attackers, raises a warning, and joins as soon as the port is
+// free.
+func TestNodeJoinsClusterOncePortIsFree(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a := c.Add("")
@@ -39,7 +39,7 @@ func TestNodeJoinsWhenPortIsFree(t *testing.T) {
 	x.Await("joins", func() bool { s := x.Status(); return s.Cluster.Addr != "" && len(s.Warnings) == 0 })
 }
 
-// mustReject checks that a request is refused by a rule, and returns the error.
+// mustReject checks that the agent rejects a request with status 404 or 409 and a hint, and returns the error.
 func mustReject(t *testing.T, a *agenttest.Node, path string, req any) *control.Error {
 	t.Helper()
 	err := a.Client().Post(context.Background(), path, req, &control.Done{})
@@ -50,8 +50,7 @@ func mustReject(t *testing.T, a *agenttest.Node, path string, req any) *control.
 	return e
 }
 
-// TestPeersDescribesMembers: `peers` and `status` describe the other nodes.
-func TestPeersDescribesMembers(t *testing.T) {
+func TestPeersCommandReportsMemberState(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
@@ -76,8 +75,8 @@ func TestPeersDescribesMembers(t *testing.T) {
 	}
 }
 
-// TestRequestsWithoutCluster: without a cluster, requests about it are refused with a hint, and `peers` says that there is none.
-func TestRequestsWithoutCluster(t *testing.T) {
+// Without a cluster, cluster requests are rejected with a hint, and `peers` reports that there is no cluster.
+func TestClusterRequestsAreRejectedOnStandaloneNode(t *testing.T) {
 	t.Parallel()
 	a := agenttest.Standalone(t, daemon.Serve, "")
 	if p := a.Peers(); p.Clustered || len(p.Members) != 0 {
@@ -90,9 +89,9 @@ func TestRequestsWithoutCluster(t *testing.T) {
 	}
 }
 
-// TestMixedWireVersions: this node and one of a later version use everything that both know. What only the later one knows is
-// skipped and counted, and there is a warning. A node without a common version is kept out, and there is a warning too.
-func TestMixedWireVersions(t *testing.T) {
+// A node and a newer peer use the features that both support. Unknown messages and records are skipped, counted and
+// reported in a warning. A node without a common wire version is excluded, also with a warning.
+func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
@@ -109,7 +108,7 @@ func TestMixedWireVersions(t *testing.T) {
 		t.Errorf("%q", w)
 	}
 
-	// A kind of message, and a kind of record, of which this version knows nothing.
+	// Send a message type and a record type that this version does not support.
 	later.Gossip.Stream("mx2", []byte{1, 99, 0, 1, 2, 3})
 	epoch, seq := later.Table.Number()
 	m := append([]byte{1, 1, 0}, 3)
@@ -117,9 +116,9 @@ func TestMixedWireVersions(t *testing.T) {
 	m = binary.BigEndian.AppendUint64(m, epoch)
 	m = binary.AppendUvarint(m, uint64(time.Now().UnixMilli()))
 	m = binary.AppendUvarint(m, seq+1)
-	m = binary.AppendUvarint(m, seq) // the run begins behind this number
+	m = binary.AppendUvarint(m, seq) // the run of records starts after this sequence number
 	m = binary.BigEndian.AppendUint64(m, uint64(block.StampAt(time.Now())))
-	m = append(m, 6, 1, 0, 0, 7, 0, 42) // number, time, counter, head with kind 7, and something
+	m = append(m, 6, 1, 0, 0, 7, 0, 42) // sequence, time, counter, header with kind 7, payload
 	later.Gossip.Stream("mx2", m)
 	b.Await("counts both", func() bool { k := b.Peers().Counters; return k["unknown_kind"] == 1 && k["unknown_records"] == 1 })
 	if w := b.Status().Warnings; len(w) != 1 || !strings.Contains(w[0], "2 messages or entries were skipped because this version does not know the kind: upgrade this agent") {
@@ -143,11 +142,11 @@ func TestMixedWireVersions(t *testing.T) {
 	}
 	alien.Node.Tick(time.Now())
 	if n := alien.Table.Count(time.Now()).Entries; n != 1 || len(a.Why("198.18.9.1").Entries) > 0 {
-		t.Errorf("something went across: %d entries there", n)
+		t.Errorf("entries were exchanged with the incompatible node: it has %d", n)
 	}
 }
 
-// TestMalformedOriginNamesAreRejected: a member can send any name of an origin. It is shown without control characters.
+// A peer can send arbitrary origin names. Names with control characters, spaces or invalid UTF-8 must be rejected.
 func TestMalformedOriginNamesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -156,11 +155,12 @@ func TestMalformedOriginNamesAreRejected(t *testing.T) {
 	o.Block("198.18.8.1/32")
 	a.AwaitRule("198.18.8.1", block.RuleManualBlock)
 	for _, name := range []string{"mx\x1b[2J", "mx 9", "mx\n9", "mx\xff"} {
-		m := append([]byte{1, 2, 0, 0}, binary.AppendUvarint(nil, uint64(time.Now().UnixMilli()))...) // a digest
+		// Start with the header of a digest message.
+		m := append([]byte{1, 2, 0, 0}, binary.AppendUvarint(nil, uint64(time.Now().UnixMilli()))...)
 		m = append(append(m, byte(len(name))), name...)
 		m = append(m, 1)
 		m = binary.BigEndian.AppendUint64(m, block.NewEpoch(time.Now(), 1))
-		m = append(m, 1, 0, 4) // it knows 1 to 5
+		m = append(m, 1, 0, 4) // the peer claims to have sequence numbers 1 to 5
 		o.Gossip.Stream("mx1", m)
 	}
 	a.Await("refuses them", func() bool { return a.Peers().Counters["messages_malformed"] == 4 })

@@ -16,17 +16,17 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file answers what mxshieldctl asks about the cluster (control.ClusterAgent).
+// This file implements control.ClusterAgent, which serves the cluster commands of mxshieldctl.
 
-// lagWarn is how long an entry of another node may be missing before there is a warning.
-const lagWarn = time.Minute
+// lagWarnThreshold is how long an entry of a peer may be missing before a warning is raised.
+const lagWarnThreshold = time.Minute
 
-// clockWarn is the difference between the clocks of two nodes from which on there is a warning.
-const clockWarn = 10 * time.Second
+// skewWarnThreshold is the clock difference between two nodes above which a warning is raised.
+const skewWarnThreshold = 10 * time.Second
 
-// Peers answers `peers`.
+// Peers returns the membership and replication state for `mxshieldctl peers`.
 func (c *Cluster) Peers() control.Peers {
-	p := control.Peers{Node: c.o.Node, Clustered: c.replica != nil, Members: []control.Peer{}, Counters: map[string]uint64{}}
+	p := control.Peers{Node: c.opts.Node, Clustered: c.replica != nil, Members: []control.Peer{}, Counters: map[string]uint64{}}
 	if c.replica == nil {
 		return p
 	}
@@ -43,12 +43,12 @@ func (c *Cluster) Peers() control.Peers {
 				ClockOffset: m.ClockOffset, RTT: m.RTT, Queued: m.Queued, Problem: m.Problem, UDP: string(m.UDP),
 			})
 		}
-		gossipCounters(p.Counters, g.Counters())
+		addGossipCounters(p.Counters, g.Counters())
 	}
 	p.ClockOffset = offset.Seconds()
-	replicaCounters(p.Counters, &st)
+	addReplicaCounters(p.Counters, &st)
 	for _, o := range st.Origins {
-		m := peerNamed(&p, o.Origin)
+		m := findOrAddPeer(&p, o.Origin)
 		m.Entries += o.Live
 		m.Lag += o.Lag
 		m.Suspended = o.Suspended
@@ -56,24 +56,24 @@ func (c *Cluster) Peers() control.Peers {
 			m.LagSeconds = max(m.LagSeconds, time.Since(o.LagSince).Seconds())
 		}
 	}
-	for _, name := range c.o.Table.Suspended() {
-		peerNamed(&p, name).Suspended = true
+	for _, name := range c.opts.Table.Suspended() {
+		findOrAddPeer(&p, name).Suspended = true
 	}
 	for i := range p.Members {
 		if m := &p.Members[i]; !m.Self {
-			m.OverBudget = c.o.Table.OverBudget(m.Name)
+			m.OverBudget = c.opts.Table.OverBudget(m.Name)
 		}
 	}
 	warnings := map[string]string{}
-	c.warnings(&p, &st, warnings)
+	c.addWarnings(&p, &st, warnings)
 	for _, k := range slices.Sorted(maps.Keys(warnings)) {
 		p.Warnings = append(p.Warnings, warnings[k])
 	}
 	return p
 }
 
-// peerNamed returns the peer with that name. It adds one if the node has left the cluster.
-func peerNamed(p *control.Peers, name string) *control.Peer {
+// findOrAddPeer returns the member of p with the given name. It adds a member if the node has left the cluster.
+func findOrAddPeer(p *control.Peers, name string) *control.Peer {
 	i := slices.IndexFunc(p.Members, func(m control.Peer) bool { return m.Name == name && m.State != string(gossip.Unreached) })
 	if i < 0 {
 		i = len(p.Members)
@@ -85,7 +85,7 @@ func peerNamed(p *control.Peers, name string) *control.Peer {
 	return &p.Members[i]
 }
 
-func gossipCounters(to map[string]uint64, c gossip.Counters) {
+func addGossipCounters(to map[string]uint64, c gossip.Counters) {
 	for k, n := range map[string]uint64{
 		"packets": c.Packets, "streams": c.Streams, "sent_packets": c.SentPackets, "sent_messages": c.SentMessages, "sent_streams": c.SentBatches,
 		"refused": c.Refused, "malformed": c.Malformed, "busy": c.Busy, "stranger": c.Stranger, "inbox_full": c.InboxFull,
@@ -95,7 +95,7 @@ func gossipCounters(to map[string]uint64, c gossip.Counters) {
 	}
 }
 
-func replicaCounters(to map[string]uint64, s *replica.Stats) {
+func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
 	for k, n := range map[string]uint64{
 		"entries_merged": s.Merged, "entries_early": s.Early, "entries_refused": s.Refused, "bursts_cut": s.Dropped,
 		"unknown_version": s.UnknownVersion, "unknown_kind": s.UnknownKind, "unknown_records": s.UnknownRecords, "messages_malformed": s.Malformed,
@@ -106,8 +106,8 @@ func replicaCounters(to map[string]uint64, s *replica.Stats) {
 	}
 }
 
-// warnings adds warnings about the cluster.
-func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[string]string) {
+// addWarnings adds the warnings about membership and replication to the warnings map.
+func (c *Cluster) addWarnings(p *control.Peers, st *replica.Stats, warnings map[string]string) {
 	for _, a := range st.Alarms {
 		warnings["cluster "+a.Key] = a.Text
 	}
@@ -139,10 +139,10 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 		if m.UDP != "" {
 			by["udp "+m.UDP] = append(by["udp "+m.UDP], fmt.Sprintf("%s (%s)", m.Name, m.Addr))
 		}
-		if m.LagSeconds >= lagWarn.Seconds() {
+		if m.LagSeconds >= lagWarnThreshold.Seconds() {
 			by["lag"] = append(by["lag"], fmt.Sprintf("%s (%s)", m.Name, hint.Count(m.Lag, "entry", "entries")))
 		}
-		if o := m.ClockOffset; o != nil && (*o > clockWarn.Seconds() || *o < -clockWarn.Seconds()) {
+		if o := m.ClockOffset; o != nil && (*o > skewWarnThreshold.Seconds() || *o < -skewWarnThreshold.Seconds()) {
 			by["clocks"] = append(by["clocks"], fmt.Sprintf("%s by %+.0f s", m.Name, *o))
 		}
 		if m.Suspended {
@@ -155,7 +155,7 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 			by["budget"] = append(by["budget"], fmt.Sprintf("%s %d", m.Name, m.OverBudget))
 		}
 	}
-	ports := portsOf(p.Members)
+	ports := describePorts(p.Members)
 	for k, text := range map[string]string{
 		"unreached":                          "configured peers that do not answer: %s",
 		"incompatible":                       "hosts that share no protocol version with this one, so nothing is exchanged with them: %s; upgrade the older side",
@@ -176,8 +176,8 @@ func (c *Cluster) warnings(p *control.Peers, st *replica.Stats, warnings map[str
 	}
 }
 
-// portsOf names the ports on which the members listen: "port 7946".
-func portsOf(members []control.Peer) string {
+// describePorts formats the ports on which the members listen, for example "port 7946".
+func describePorts(members []control.Peer) string {
 	var ports []string
 	for _, m := range members {
 		if a, err := netip.ParseAddrPort(m.Addr); err == nil && (m.Self || m.UDP != "" || m.Lag > 0) {
@@ -188,7 +188,7 @@ func portsOf(members []control.Peer) string {
 	return "port " + control.Few(slices.Compact(ports))
 }
 
-// Status adds the cluster to the status. It must be called without the pipeline's lock.
+// Status adds the cluster section to the status. The caller must not hold the pipeline's lock.
 func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	if c.replica == nil {
 		return
@@ -221,11 +221,12 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 	}
 }
 
-// errAlone answers requests that need a cluster.
-var errAlone = &control.Error{Status: http.StatusConflict, Text: "this host is alone: the config has no cluster", Hint: "`mxshieldctl manual cluster` tells how to make one"}
+// errNoCluster is returned for requests that require a cluster if none is configured.
+var errNoCluster = &control.Error{Status: http.StatusConflict, Text: "this host is alone: the config has no cluster", Hint: "`mxshieldctl manual cluster` tells how to make one"}
 
-// conflict converts an error of the cluster to an answer of the API.
-func conflict(err error) error {
+// toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
+// unchanged.
+func toConflictError(err error) error {
 	var h *gossip.HintError
 	if errors.As(err, &h) {
 		return &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: h.Hint}
@@ -233,10 +234,10 @@ func conflict(err error) error {
 	return err
 }
 
-// Gossip returns the open cluster connection, or an error that says why there is none.
+// Gossip returns the open gossip connection, or an error that explains why there is none.
 func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	if c.replica == nil {
-		return nil, errAlone
+		return nil, errNoCluster
 	}
 	g := c.net.To.Load()
 	if g == nil {
@@ -245,7 +246,7 @@ func (c *Cluster) Gossip() (*gossip.Cluster, error) {
 	return g, nil
 }
 
-// Keys answers `cluster key list`.
+// Keys returns the cluster keys for `mxshieldctl cluster key list`.
 func (c *Cluster) Keys() ([]control.Key, error) {
 	g, err := c.Gossip()
 	if err != nil {
@@ -258,9 +259,9 @@ func (c *Cluster) Keys() ([]control.Key, error) {
 	return list, nil
 }
 
-// ChangeKey answers `cluster key add`, `use` and `remove`. It changes this node only, because keys are never sent to other
-// nodes.
-func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err error) {
+// ChangeKey implements `mxshieldctl cluster key add`, `use` and `remove`. It affects only this node, because keys are
+// never sent to peers.
+func (c *Cluster) ChangeKey(user string, r control.KeyRequest) (msg string, err error) {
 	g, err := c.Gossip()
 	if err != nil {
 		return "", err
@@ -268,7 +269,7 @@ func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err
 	var id gossip.KeyID
 	if r.Do == "add" {
 		if id, err = g.AddKey(r.Key); err != nil {
-			return "", conflict(err)
+			return "", toConflictError(err)
 		}
 	} else {
 		i := slices.IndexFunc(g.Keys(), func(k gossip.Key) bool { return k.Name == strings.ToLower(r.ID) })
@@ -284,9 +285,9 @@ func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err
 		err = g.RemoveKey(id, r.Force)
 	}
 	if err != nil {
-		return "", conflict(err)
+		return "", toConflictError(err)
 	}
-	c.keeper.ByHand(who, "key "+r.Do, netip.Prefix{}, id.String())
+	c.state.ByHand(user, "key "+r.Do, netip.Prefix{}, id.String())
 	var missing, others []string
 	for _, k := range g.Keys() {
 		if k.ID == id {
@@ -300,25 +301,25 @@ func (c *Cluster) ChangeKey(who string, r control.KeyRequest) (words string, err
 	}
 	switch r.Do {
 	case "add":
-		words = fmt.Sprintf("key %s is understood here now; ", id)
+		msg = fmt.Sprintf("key %s is understood here now; ", id)
 		if len(missing) > 0 {
-			return words + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.keeper.Sync()
+			return msg + fmt.Sprintf("not known to be yet by %s: add it there, then `mxshieldctl cluster key use %s` on every host", control.Few(missing), id), c.state.Sync()
 		}
-		return words + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.keeper.Sync()
+		return msg + fmt.Sprintf("all hosts have it: `mxshieldctl cluster key use %s` on every host", id), c.state.Sync()
 	case "use":
-		words = fmt.Sprintf("this host seals with key %s now; ", id)
+		msg = fmt.Sprintf("this host seals with key %s now; ", id)
 		if len(others) > 0 {
-			return words + "not known to do so yet: " + control.Few(others), c.keeper.Sync()
+			return msg + "not known to do so yet: " + control.Few(others), c.state.Sync()
 		}
-		return words + "all hosts do: the old key can be removed in half a minute, on every host", c.keeper.Sync()
+		return msg + "all hosts do: the old key can be removed in half a minute, on every host", c.state.Sync()
 	}
-	return fmt.Sprintf("key %s is gone from this host", id), c.keeper.Sync()
+	return fmt.Sprintf("key %s is gone from this host", id), c.state.Sync()
 }
 
-// ChangeOrigin answers `origin suspend`, `resume` and `clear`.
-func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, error) {
+// ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`.
+func (c *Cluster) ChangeOrigin(user string, r control.OriginRequest) (string, error) {
 	if c.replica == nil {
-		return "", errAlone
+		return "", errNoCluster
 	}
 	p := c.Peers()
 	i := slices.IndexFunc(p.Members, func(m control.Peer) bool {
@@ -328,7 +329,7 @@ func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, err
 		return "", &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("no host %.64q is known", r.Node), Hint: "`mxshieldctl peers` lists the names"}
 	}
 	m := &p.Members[i]
-	self := r.Node == c.o.Node
+	self := r.Node == c.opts.Node
 	switch r.Do {
 	case "suspend":
 		if self {
@@ -337,27 +338,27 @@ func (c *Cluster) ChangeOrigin(who string, r control.OriginRequest) (string, err
 		if !c.replica.Suspend(r.Node) {
 			return fmt.Sprintf("host %s was suspended here already", r.Node), nil
 		}
-		c.keeper.ByHand(who, "origin suspend", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.keeper.SyncAll()
+		c.state.ByHand(user, "origin suspend", netip.Prefix{}, r.Node)
+		return fmt.Sprintf("host %s is suspended on this host: what it says (%s) is not enforced here until `mxshieldctl origin resume %s`", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node), c.state.SyncAll()
 	case "resume":
 		if !c.replica.Resume(r.Node) {
 			return fmt.Sprintf("host %s was not suspended here", r.Node), nil
 		}
-		c.o.Blocked()
-		c.keeper.ByHand(who, "origin resume", netip.Prefix{}, r.Node)
-		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.keeper.SyncAll()
+		c.opts.Blocked()
+		c.state.ByHand(user, "origin resume", netip.Prefix{}, r.Node)
+		return fmt.Sprintf("what host %s says is enforced here again: %s", r.Node, hint.Count(m.Entries, "entry", "entries")), c.state.SyncAll()
 	}
-	e, err := c.o.Table.ClearOrigin(r.Node, time.Now())
+	e, err := c.opts.Table.ClearOrigin(r.Node, time.Now())
 	if err != nil {
 		return "", err
 	}
 	if self {
-		c.o.Reset()
+		c.opts.Reset()
 	}
-	c.keeper.ByHand(who, "origin clear", netip.Prefix{}, r.Node)
-	words := fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; what it says from now on counts", r.Node, hint.Count(m.Entries, "entry", "entries"))
+	c.state.ByHand(user, "origin clear", netip.Prefix{}, r.Node)
+	msg := fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; what it says from now on counts", r.Node, hint.Count(m.Entries, "entry", "entries"))
 	if m.Suspended {
-		words = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
+		msg = fmt.Sprintf("all that host %s said up to now is undone on all hosts: %s; it is still suspended here (`mxshieldctl origin resume %s`)", r.Node, hint.Count(m.Entries, "entry", "entries"), r.Node)
 	}
-	return words, c.keeper.Sync(e)
+	return msg, c.state.Sync(e)
 }

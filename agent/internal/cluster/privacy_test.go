@@ -19,12 +19,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// TestNoPersonalDataOnWire: no name of a mailbox, host or person is sent to other nodes. The test searches all packets of a story for
-// each name in it. They are not encrypted for this test.
+// No mailbox, host or user name may be sent to peers. The test runs a scenario without encryption and searches all
+// captured packets for each name.
 func TestNoPersonalDataOnWire(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	wire := listenToLoopback(t, c.Network)
+	wire := captureLoopback(t, c.Network)
 	c.Key = ""
 	a, b, d := c.Add(""), c.Add("traps: [\"honeypot@trap.example.org\"]"), c.Add("")
 	c.AwaitMembers()
@@ -38,7 +38,8 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 		"",
 	}, "\n"))
 	a.GuessRecipients("198.18.0.1", 20)
-	b.GuessRecipients("198.18.0.2", 8) // neither is enough alone; some of the names may seem to be tried before
+	// Neither node sees enough to block on its own. Some of the recipients may be counted as repeats.
+	b.GuessRecipients("198.18.0.2", 8)
 	d.GuessRecipients("198.18.0.2", 8)
 	b.AppendLog(now + " mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.4]: 550 5.1.1 <honeypot@trap.example.org>: Recipient address rejected: User unknown; from=<trapped@example.net> to=<honeypot@trap.example.org> proto=ESMTP helo=<evil.helo.example.net>\n")
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.4"} {
@@ -52,26 +53,26 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 	awaitSameEntries(t, c)
 	d.Stop()
-	d.Start() // it fetches all entries again
+	d.Start() // the restarted node fetches all entries again
 	d.AwaitRule("198.18.1.77", block.RuleManualBlock)
 
 	seen := wire()
 	if !bytes.Contains(seen, []byte("mx1")) || !bytes.Contains(seen, []byte{198, 18, 0, 1}) {
-		t.Fatalf("%d bytes, and not even what must be there: the ear is deaf", len(seen))
+		t.Fatalf("the capture of %d bytes lacks the expected node name or address", len(seen))
 	}
 	for _, word := range []string{
 		"example", "secret", "honeypot", "trapped", "helo", "sasluser", "thesender", "therecipient", "inner", "postfix", "unknown",
 		"theboss", "theclerk", "thecustomer", "ticket",
 	} {
 		if i := bytes.Index(seen, []byte(word)); i >= 0 {
-			t.Errorf("%q went over the wire: %q", word, seen[max(0, i-40):min(len(seen), i+40)])
+			t.Errorf("%q was sent over the wire: %q", word, seen[max(0, i-40):min(len(seen), i+40)])
 		}
 	}
 }
 
-// listenToLoopback captures every packet between addresses in network, a /24. The returned function ends this, and returns
-// the packets. It needs root.
-func listenToLoopback(t *testing.T, network netip.Prefix) func() []byte {
+// captureLoopback captures all packets between addresses in network, which must be a /24. The returned function stops
+// the capture and returns the packets. Capturing requires root.
+func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
 	t.Helper()
 	lo, err := net.InterfaceByName("lo")
 	if err != nil {
@@ -80,7 +81,7 @@ func listenToLoopback(t *testing.T, network netip.Prefix) func() []byte {
 	const ip4 = 0x0008                                                         // ETH_P_IP, big-endian
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
 	if err != nil {
-		t.Skipf("packets cannot be listened to (root can): %v", err)
+		t.Skipf("cannot capture packets (requires root): %v", err)
 	}
 	const ether = 14
 	filter := []unix.SockFilter{ // accepts packets to network, so that the traffic of other tests cannot fill the buffer
@@ -100,7 +101,7 @@ func listenToLoopback(t *testing.T, network netip.Prefix) func() []byte {
 			t.Fatal(err)
 		}
 	}
-	var heard []byte
+	var captured []byte
 	var stop atomic.Bool
 	done := make(chan struct{})
 	go func() {
@@ -110,21 +111,21 @@ func listenToLoopback(t *testing.T, network netip.Prefix) func() []byte {
 		for {
 			n, _, err := unix.Recvfrom(fd, b, 0)
 			if err != nil {
-				if stop.Load() { // and nothing is left
+				if stop.Load() { // the socket buffer has been drained
 					return
 				}
 				continue
 			}
-			if n < ether+20 || len(heard) > 256<<20 {
+			if n < ether+20 || len(captured) > 256<<20 {
 				continue
 			}
 			src, dst := [4]byte(b[ether+12:]), [4]byte(b[ether+16:])
 			if network.Contains(netip.AddrFrom4(src)) && network.Contains(netip.AddrFrom4(dst)) {
-				heard = append(heard, b[:n]...)
+				captured = append(captured, b[:n]...)
 			}
 		}
 	}()
 	end := sync.OnceFunc(func() { stop.Store(true); <-done })
 	t.Cleanup(end)
-	return func() []byte { end(); return heard }
+	return func() []byte { end(); return captured }
 }

@@ -20,8 +20,7 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// TestBlocksAndUnblocksAreReplicated: a block on one node applies on all nodes, whoever made it. An unblock applies on all nodes too, and all of
-// them still know it after a restart.
+// Automatic and manual blocks on one node apply on all nodes. So do unblocks, and both survive a restart.
 func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -38,10 +37,10 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	}
 	there := a.Why("198.18.0.1")
 	if there.Evidence == nil || strings.Contains(there.Words, "node") || !reflect.DeepEqual(there.Grounds, w.Grounds) || there.Evidence.Reason != w.Grounds.Reason {
-		t.Errorf("%+v, on the other node %+v", there, w)
+		t.Errorf("got %+v, but the originating node has %+v", there, w)
 	}
 
-	// Every node can end it, and the score is reset on the node that made the block.
+	// Any node can lift the block, which also resets the score on the node that created it.
 	d.Unblock("198.18.0.1")
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 	a.Await("forgets the score", func() bool { k := a.Why("198.18.0.1").Known; return k == nil || k.Score < 1 })
@@ -49,12 +48,12 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	if !strings.Contains(w.Words, "unblocked on host mx3") || !slices.ContainsFunc(w.History, func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }) {
 		t.Errorf("%q %+v", w.Words, w.History)
 	}
-	// The hold also applies on nodes other than the one that made the unblock.
+	// The grace period after an unblock also applies on the other nodes.
 	b.GuessRecipients("198.18.0.1", 30)
 	b.Await("reads on", func() bool { return b.Status().Events["unknown_recipient"] >= 30 })
 	c.AwaitRule("198.18.0.1", block.RuleCleared)
 
-	// Manual blocks, allows and disallows.
+	// Manual blocks, allows and disallows are replicated.
 	b.Block("198.18.1.0/24")
 	c.AwaitRule("198.18.1.77", block.RuleManualBlock)
 	var done control.Done
@@ -65,13 +64,13 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	a.Unblock("198.18.1.0/24")
 	c.AwaitRule("198.18.1.77", block.RuleCleared)
 
-	// A score under a wide clear of another node goes too.
+	// Unblocking a network on another node resets the scores of the addresses in it.
 	b.GuessRecipients("198.18.2.5", 6)
 	b.Await("scores", func() bool { return b.Why("198.18.2.5").Known != nil })
 	d.Unblock("198.18.2.0/24")
 	b.Await("forgets the score", func() bool { k := b.Why("198.18.2.5").Known; return k == nil || k.Score < 1 })
 
-	// The allows in a node's config apply on that node only.
+	// The allowlist in a node's config applies only on that node.
 	a.Block("198.18.9.7")
 	a.AwaitRule("198.18.9.7", block.RuleManualBlock)
 	d.AwaitRule("198.18.9.7", block.RuleManualBlock)
@@ -86,13 +85,13 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	}
 	a.Await("keeps mx3 open", func() bool { return never(a.Status()) })
 
-	// A node that was away still has its own entries, and gets the new ones.
+	// A node that was down keeps its stored entries and catches up on the new ones.
 	a.GuessRecipients("198.18.0.2", 20)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
 	if here, there := a.Why("198.18.0.2").Grounds, b.Why("198.18.0.2").Grounds; here == nil || !reflect.DeepEqual(here, there) {
 		t.Errorf("reason %+v, on the other node %+v", here, there)
 	}
-	known := len(entries(t, b))
+	known := len(listEntries(t, b))
 	b.Await("has written all", func() bool { return entriesOnDisk(t, b) >= known })
 	b.Stop()
 	a.Unblock("198.18.0.2")
@@ -104,8 +103,8 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	awaitSameEntries(t, c)
 }
 
-// entries lists all that a node has.
-func entries(t *testing.T, a *agenttest.Node) (list []string) {
+// listEntries returns a sorted description of all entries that a node has.
+func listEntries(t *testing.T, a *agenttest.Node) (list []string) {
 	t.Helper()
 	for _, kind := range []string{"block", "allow", "clear", "disallow"} {
 		var l control.List
@@ -118,7 +117,8 @@ func entries(t *testing.T, a *agenttest.Node) (list []string) {
 	return list
 }
 
-// entriesOnDisk returns how many entries the state file has, as if the agent had crashed. It reads a copy of the file.
+// entriesOnDisk returns the number of entries that would survive a crash of the agent. It reads a copy of the state
+// file.
 func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "copy")
@@ -134,12 +134,12 @@ func entriesOnDisk(t *testing.T, a *agenttest.Node) int {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, aside, err := store.Open(path, time.Now())
+	s, quarantined, err := store.Open(path, time.Now())
 	if err != nil {
 		return 0
 	}
 	defer s.Close()
-	if aside != "" {
+	if quarantined != "" {
 		return 0 // the file was copied during a commit
 	}
 	keys := map[string]bool{}
@@ -159,11 +159,11 @@ func awaitSameEntries(t *testing.T, c *agenttest.Cluster) {
 	t.Helper()
 	last := c.Nodes[len(c.Nodes)-1]
 	for _, a := range c.Nodes {
-		a.Await("the same entries as "+last.Name, func() bool { return slices.Equal(entries(t, a), entries(t, last)) })
+		a.Await("the same entries as "+last.Name, func() bool { return slices.Equal(listEntries(t, a), listEntries(t, last)) })
 	}
 }
 
-// TestSuspendResumeAndClearOrigin: the entries of a node can be ignored, here or on all nodes, and count again later.
+// A node's entries can be suspended on one peer and resumed later, or cleared on all nodes.
 func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -193,14 +193,14 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	b.Stop()
 	b.Start()
 	if !warned() {
-		t.Error("forgotten by a restart")
+		t.Error("the suspension was lost on restart")
 	}
 	b.AwaitRule("198.18.0.2", block.RuleNone)
 	b.Post("/v1/origin", control.OriginRequest{Do: "resume", Node: "mx1"}, &done)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	c.AwaitRule("198.18.0.2", block.RuleBlock)
 
-	// One command undoes it everywhere, its scores on that node included.
+	// Clearing the origin removes its entries on all nodes and resets its own scores.
 	d.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
 	for _, p := range []string{"198.18.0.1", "198.18.0.2", "198.18.5.5"} {
 		c.AwaitRule(p, block.RuleNone)
@@ -214,8 +214,8 @@ func TestSuspendResumeAndClearOrigin(t *testing.T) {
 	mustReject(t, b, "/v1/origin", control.OriginRequest{Do: "clear", Node: "mx9"})
 }
 
-// TestNodeThatBlocksKnownSendersIsSuspended: a node that blocks sources which delivered mail here is suspended, before they are blocked for long. One
-// command undoes its blocks.
+// A peer that blocks sources whose mail this node has accepted is soon suspended. Clearing the origin removes its
+// blocks.
 func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -238,7 +238,8 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	if w := b.Status().Warnings; !slices.ContainsFunc(w, func(w string) bool { return strings.Contains(w, `"mx1" is suspended: it blocked 1`) }) {
 		t.Errorf("%q", w)
 	}
-	a.Await("has read all", func() bool { return a.Status().Events["unknown_recipient"] == 12*30 }) // only later events must count from here on
+	// Wait until all lines are read, so that only later events count below.
+	a.Await("has read all", func() bool { return a.Status().Events["unknown_recipient"] == 12*30 })
 	var done control.Done
 	b.Post("/v1/origin", control.OriginRequest{Do: "clear", Node: "mx1"}, &done)
 	for i := range 12 {
@@ -246,10 +247,10 @@ func TestNodeThatBlocksKnownSendersIsSuspended(t *testing.T) {
 	}
 }
 
-// TestFloodOfFalseBlocksIsSuspended: a node sends many false blocks, also of hosts whose mail was accepted. Nodes that accepted this mail
-// suspend it, so that the mail still arrives. One command removes the blocks on all nodes. With MXSHIELD_TEST_LONG=1 there are
-// 300,000 blocks.
-func TestFloodOfFalseBlocksIsSuspended(t *testing.T) {
+// A peer sends many false blocks, some of them for known senders. The nodes that accepted mail from these senders
+// suspend the peer, so that mail keeps arriving. Clearing the origin removes the blocks on all nodes. With
+// MXSHIELD_TEST_LONG=1, the test uses 300,000 blocks.
+func TestPeerSendingManyFalseBlocksIsSuspended(t *testing.T) {
 	flood := 30_000
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		flood = 300_000
@@ -265,12 +266,12 @@ func TestFloodOfFalseBlocksIsSuspended(t *testing.T) {
 	for _, x := range c.Nodes {
 		x.Await("knows its senders", func() bool { k := x.Why(good(11)).Known; return k != nil && k.Accepted >= 3 })
 	}
-	liar := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
+	faulty := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: 1}, a.Bind)
 	now := time.Now()
 	apply := func(p string) {
 		t.Helper()
 		e := block.Entry{Prefix: netip.MustParsePrefix(p + "/32"), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: now.Add(72 * time.Hour)}
-		if _, err := liar.Table.Apply(e, now); err != nil {
+		if _, err := faulty.Table.Apply(e, now); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -289,7 +290,7 @@ func TestFloodOfFalseBlocksIsSuspended(t *testing.T) {
 			t.Errorf("%s enforces %d blocks", x.Name, s.Blocks.Blocks)
 		}
 	}
-	b.GuessRecipients("198.18.0.1", 20) // the other nodes work as before
+	b.GuessRecipients("198.18.0.1", 20) // the other nodes keep replicating normally
 	a.AwaitRule("198.18.0.1", block.RuleBlock)
 
 	var done control.Done
@@ -303,11 +304,11 @@ func TestFloodOfFalseBlocksIsSuspended(t *testing.T) {
 		x.AwaitRule(bogus(7), block.RuleNone)
 		x.AwaitRule(good(7), block.RuleNone)
 	}
-	apply("103.0.0.1") // new entries of this node count again
+	apply("103.0.0.1") // new entries of the cleared node are enforced again
 	c.AwaitRule("103.0.0.1", block.RuleBlock)
 }
 
-func TestUnblockNamesUnconfirmedPeers(t *testing.T) {
+func TestUnblockReportsUnconfirmedPeers(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b, stopped := c.Add(""), c.Add(""), c.Add("")
@@ -323,23 +324,23 @@ func TestUnblockNamesUnconfirmedPeers(t *testing.T) {
 		return got.Confirmed == 1
 	})
 	if w := b.Why("198.18.0.1"); w.Decision.Drop {
-		t.Errorf("mx2 has confirmed the unblock, and says: %s", w.Words)
+		t.Errorf("mx2 confirmed the unblock but still reports: %s", w.Words)
 	}
 }
 
-func TestWhyUsesLogsOfPeers(t *testing.T) {
+func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	c.AwaitMembers()
-	a.GuessRecipients("198.18.0.1", 20) // from s@example.net
+	a.GuessRecipients("198.18.0.1", 20) // the envelope sender is s@example.net
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	ask := func(at *agenttest.Node) (answer control.Answer) {
 		at.Post("/v1/ask", control.AskRequest{Text: "s@example.net"}, &answer)
 		return answer
 	}
 	if here, there := ask(a), ask(b); here.Result != control.ResultBlocked || there.Words != here.Words || !slices.Equal(there.PeersSearched, []string{"mx1"}) {
-		t.Errorf("mx1 says %q\nmx2 says %q", here.Words, there.Words)
+		t.Errorf("mx1 reports %q\nmx2 reports %q", here.Words, there.Words)
 	}
 	a.Stop()
 	if got := ask(b); !slices.Equal(got.PeersNotSearched, []string{"mx1"}) || !strings.Contains(strings.Join(got.Notes, ""), "mx1 were not searched") {

@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// sums returns the rules behind a score, as `why` prints them.
-func sums(e *control.Evidence) string {
+// scoreBreakdown returns the rules that contributed to a score, as `mxshieldctl why` prints them.
+func scoreBreakdown(e *control.Evidence) string {
 	var all []string
 	for _, s := range e.Sums {
 		all = append(all, s.Words)
@@ -24,9 +24,9 @@ func sums(e *control.Evidence) string {
 	return strings.Join(all, "; ")
 }
 
-// TestDistributedGuessingIsBlocked: an attacker that guesses four recipients on each of ten nodes is blocked on all of them. An attacker that
-// does so on two nodes is not blocked.
-func TestDistributedGuessingIsBlocked(t *testing.T) {
+// An attacker that tries four recipients on each of ten nodes is blocked on all of them. One that does so on only two
+// nodes is not blocked.
+func TestDistributedDictionaryAttackIsBlocked(t *testing.T) {
 	c := agenttest.NewCluster(t, daemon.Serve)
 	for range 10 {
 		c.Add("")
@@ -44,39 +44,43 @@ func TestDistributedGuessingIsBlocked(t *testing.T) {
 		t.Errorf("%+v", w.Decision.By)
 	}
 	for _, a := range c.Nodes {
-		// The first of the four may be enough, where the others have told of theirs before.
-		if e := a.Why("198.18.0.1").Evidence; e != nil && (e.Counts["unknown_recipient"] > 4 || !strings.Contains(sums(e), "elsewhere 1x +")) {
-			t.Errorf("%s: %q", a.Name, sums(e))
+		// The first of the four attempts may trigger the block if the peers' evidence has already arrived.
+		if e := a.Why("198.18.0.1").Evidence; e != nil && (e.Counts["unknown_recipient"] > 4 || !strings.Contains(scoreBreakdown(e), "elsewhere 1x +")) {
+			t.Errorf("%s: %q", a.Name, scoreBreakdown(e))
 		}
 	}
 	for _, a := range c.Nodes[:2] {
 		a.Await("knows what the other has", func() bool {
 			k := a.Why("198.18.0.2").Known
-			return k != nil && k.Score > 55 && strings.Contains(sums(k), "elsewhere 1x +") // one of the four may seem to be tried before
+			// One of the four attempts may count as a repeat.
+			return k != nil && k.Score > 55 && strings.Contains(scoreBreakdown(k), "elsewhere 1x +")
 		})
 	}
 	c.AwaitRule("198.18.0.2", block.RuleNone)
 
-	// An unblock ends the suspicion too.
+	// An unblock also resets the score of a source that is not blocked.
 	c.Nodes[4].Unblock("198.18.0.2")
 	for _, a := range c.Nodes[:2] {
 		a.Await("forgets", func() bool { k := a.Why("198.18.0.2").Known; return k == nil || k.Score < 1 })
 	}
 }
 
-// TestAcceptedMailCountsOnOtherNodes: a host that sends to old addresses on one node and delivers mail to another is not blocked on either of
-// them, whichever happens first.
+// A host that sends to outdated addresses on one node and delivers mail to another is not blocked on either, regardless
+// of the order.
 func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
 	c.AwaitMembers()
 	const list, spam = "198.18.0.1", "198.18.0.2"
-	b.Deliver("198.18.77.1", 100) // so that it is not spared for its share
+	b.Deliver("198.18.77.1", 100) // keeps the list server from being exempt as a major sender
 	b.Deliver(list, 40)
 	b.Await("credits it", func() bool { k := b.Why(list).Known; return k != nil && k.Accepted >= 40 })
 	a.GuessRecipients(list, 1)
-	a.Await("hears of its credit", func() bool { k := a.Why(list).Known; return k != nil && strings.Contains(sums(k), "elsewhere 1x -") })
+	a.Await("hears of its credit", func() bool {
+		k := a.Why(list).Known
+		return k != nil && strings.Contains(scoreBreakdown(k), "elsewhere 1x -")
+	})
 	a.GuessRecipients(list, 25)
 	a.GuessRecipients(spam, 25)
 	a.AwaitRule(spam, block.RuleBlock)
@@ -85,12 +89,12 @@ func TestAcceptedMailCountsOnOtherNodes(t *testing.T) {
 		t.Errorf("%+v", k)
 	}
 	c.AwaitRule(list, block.RuleNone)
-	// But it can still be blocked.
+	// Enough further offences still get the list server blocked.
 	a.GuessRecipients(list, 60)
 	c.AwaitRule(list, block.RuleBlock)
 }
 
-// TestMajorSenderIsExemptFromRemoteBlock: a node does not block a source that brings much of its mail, whatever other nodes say.
+// A node does not block a source that delivers a large share of its mail, even if a peer blocks it.
 func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -107,9 +111,9 @@ func TestMajorSenderIsExemptFromRemoteBlock(t *testing.T) {
 	}
 }
 
-// TestSharedAddressKeepsLoginPorts: an attack on another node comes from an address from which many people log in here. Only the MX port is
-// closed for it.
-func TestSharedAddressKeepsLoginPorts(t *testing.T) {
+// A peer blocks an address for brute force, but many users log in from that address on this node. This node blocks it
+// only on the MX port.
+func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(""), c.Add("")
@@ -136,8 +140,9 @@ func TestSharedAddressKeepsLoginPorts(t *testing.T) {
 	}
 }
 
-// whyKnownOnDisk says why a source is known to an agent that starts from a copy of a state file.
-func whyKnownOnDisk(t *testing.T, state, source string) string {
+// knownReasonOnDisk returns the reason why a source is a known sender to an agent that starts from a copy of the state
+// file.
+func knownReasonOnDisk(t *testing.T, state, source string) string {
 	t.Helper()
 	b, err := os.ReadFile(state)
 	if err != nil {
@@ -146,7 +151,7 @@ func whyKnownOnDisk(t *testing.T, state, source string) string {
 	return agenttest.Open(t, b).Known.Of(netip.MustParseAddr(source), time.Now()).String()
 }
 
-// TestKnownSendersAreReplicated: who is known to a node is known to the others too, and they remember it.
+// A sender that is known to one node becomes known to its peers, which persist it.
 func TestKnownSendersAreReplicated(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -155,6 +160,6 @@ func TestKnownSendersAreReplicated(t *testing.T) {
 	a.Await("knows the sender", func() bool { return a.Status().KnownSenders == 1 })
 	b := c.Add("")
 	b.Await("knows it too", func() bool {
-		return whyKnownOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to other hosts of the cluster"
+		return knownReasonOnDisk(t, b.Path("state.db"), "198.18.0.9") == "known to other hosts of the cluster"
 	})
 }

@@ -21,72 +21,72 @@ import (
 
 const pageConfig = "blocked_page: https://mx.example.org/blocked"
 
-// ownBlock asks as the page for blocked senders does.
-func ownBlock(t *testing.T, a *agenttest.Node, what, word string) (o control.OwnBlock, err error) {
+// selfServiceRequest sends the same request as the self-service delisting page.
+func selfServiceRequest(t *testing.T, a *agenttest.Node, suffix, token string) (o control.OwnBlock, err error) {
 	c := control.NewClient(control.SenderSocket(a.Path("sock")).Path, 30*time.Second)
-	return o, c.Post(t.Context(), "/v1/own-block"+what, control.TokenRequest{Token: word}, &o)
+	return o, c.Post(t.Context(), "/v1/own-block"+suffix, control.TokenRequest{Token: token}, &o)
 }
 
-// TestSelfServiceUnblockAppliesOnAllNodes: a sender whose mail was accepted before is blocked, and reads why on one member. He lets himself in there, and so on all.
-// Half of his points stay, the next offence blocks him again, and he cannot do it twice.
+// A blocked known sender delists itself on one node, which unblocks it on all nodes. It keeps half of its score, is
+// blocked again after further offences, and cannot delist itself a second time.
 func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a, b := c.Add(pageConfig), c.Add(pageConfig)
 	c.AwaitMembers()
-	const source, neighbour, stranger = "198.18.0.1", "198.18.0.2", "198.18.1.1"
+	const source, neighbour, unknown = "198.18.0.1", "198.18.0.2", "198.18.1.1"
 	for _, m := range c.Nodes {
 		m.Deliver(source, 1)
 		m.Deliver(neighbour, 1)
 		m.Await("knows them", func() bool { return m.Status().KnownSenders == 2 })
 	}
-	words := map[string]string{}
-	for _, s := range []string{source, neighbour, stranger} {
+	tokens := map[string]string{}
+	for _, s := range []string{source, neighbour, unknown} {
 		a.GuessRecipients(s, 60)
 		c.AwaitRule(s, block.RuleBlock)
 		page := b.Why(s).Page
 		if page != a.Why(s).Page || !strings.HasPrefix(page, "https://mx.example.org/blocked/") {
-			t.Errorf("%s: one member has the page %s, the other %s", s, a.Why(s).Page, page)
+			t.Errorf("%s: one node links to page %s, the other to %s", s, a.Why(s).Page, page)
 		}
-		words[s] = path.Base(page)
+		tokens[s] = path.Base(page)
 	}
-	stays := func(at *agenttest.Node, s string, want control.Stays) {
+	expectBlocked := func(at *agenttest.Node, s string, want control.Stays) {
 		t.Helper()
-		if o, err := ownBlock(t, at, "", words[s]); err != nil || !o.Blocked || o.Cause != block.Dictionary || o.Source.Addr().String() != s || o.Stays != want {
+		if o, err := selfServiceRequest(t, at, "", tokens[s]); err != nil || !o.Blocked || o.Cause != block.Dictionary || o.Source.Addr().String() != s || o.Stays != want {
 			t.Errorf("%s at %s: %+v, %v, want %q", s, at.Name, o, err, want)
 		}
 	}
-	stays(a, stranger, control.StaysUnknown)
-	if o, err := ownBlock(t, a, "/end", words[stranger]); err != nil || !o.Blocked {
-		t.Errorf("a stranger lets himself in: %+v, %v", o, err)
+	expectBlocked(a, unknown, control.StaysUnknown)
+	if o, err := selfServiceRequest(t, a, "/end", tokens[unknown]); err != nil || !o.Blocked {
+		t.Errorf("an unknown client could delist itself: %+v, %v", o, err)
 	}
-	stays(a, source, "")
-	if o, err := ownBlock(t, a, "/end", words[source]); err != nil || o.Blocked {
-		t.Errorf("he is not let in: %+v, %v", o, err)
+	expectBlocked(a, source, "")
+	if o, err := selfServiceRequest(t, a, "/end", tokens[source]); err != nil || o.Blocked {
+		t.Errorf("the known sender was not delisted: %+v, %v", o, err)
 	}
 	c.AwaitRule(source, block.RuleCleared)
 	w := a.Why(source)
 	if k := w.Known; k == nil || k.Score < 0.45*k.Threshold || k.Score > 0.5*k.Threshold {
-		t.Errorf("the points: %+v", k)
+		t.Errorf("score after delisting: %+v", k)
 	}
 	if h := w.History[0]; h.Who != "the blocked sender" || h.Detail != pipeline.ByOwnWish {
-		t.Errorf("the history: %+v", w.History)
+		t.Errorf("history: %+v", w.History)
 	}
 	b.Await("has it in its history", func() bool {
 		return slices.ContainsFunc(b.Why(source).History, func(h control.Audit) bool {
 			return h.Who == "node mx1" && strings.HasPrefix(h.Detail, pipeline.ByOwnWish)
 		})
 	})
-	stays(a, neighbour, control.StaysMonth)
+	expectBlocked(a, neighbour, control.StaysMonth)
 
-	// The clear is from the second in which it was made, and holds off what happened in it.
+	// The unblock record suppresses events from the second in which it was created, so wait for the next one.
 	a.Await("the next second", func() bool { return time.Now().After(w.Decision.Clear.Until) })
 	a.GuessRecipients(source, 40)
 	c.AwaitRule(source, block.RuleBlock)
-	stays(a, source, control.StaysMonth)
-	stays(b, source, control.StaysMonth)
+	expectBlocked(a, source, control.StaysMonth)
+	expectBlocked(b, source, control.StaysMonth)
 
-	// The page for blocked senders may do nothing else.
+	// The socket of the self-service page must not allow any other request.
 	var no *control.Error
 	sender := control.NewClient(control.SenderSocket(a.Path("sock")).Path, 30*time.Second)
 	for _, path := range []string{"/v1/unblock", "/v1/ask", "/v1/off"} {
@@ -100,7 +100,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 }
 
 // Probation on one node must not use up the self-service unblocks of the others.
-func TestProbationIsNotSelfService(t *testing.T) {
+func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	a := c.Add(pageConfig)
@@ -120,8 +120,8 @@ func TestProbationIsNotSelfService(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.Await("has the clear", func() bool { return len(a.Why(neighbour).History) > 0 })
-		if o, err := ownBlock(t, a, "", link[strings.LastIndexByte(link, '/')+1:]); err != nil || o.Stays != c.want {
-			t.Errorf("after a clear with %d hits: %+v, %v", c.hits, o, err)
+		if o, err := selfServiceRequest(t, a, "", link[strings.LastIndexByte(link, '/')+1:]); err != nil || o.Stays != c.want {
+			t.Errorf("after an unblock record with %d hits: %+v, %v", c.hits, o, err)
 		}
 	}
 }

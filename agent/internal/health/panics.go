@@ -12,71 +12,71 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Panics counts internal errors that the agent survived. An error over one line, request, answer or message must not stop the
-// rest.
+// Panics counts the panics that the agent has recovered from. A panic while handling one log line, request, response or
+// message must not stop the others from being handled.
 type Panics struct {
 	log *slog.Logger
 
-	mu    sync.Mutex        // guards count; no other lock is taken while it is held
-	count map[string]uint64 // by what was being processed
-	told  time.Time
+	mu         sync.Mutex        // guards count; no other lock is taken while it is held
+	counts     map[string]uint64 // number of panics by kind of item being processed
+	lastLogged time.Time
 }
 
-func NewPanics(log *slog.Logger) *Panics { return &Panics{log: log, count: map[string]uint64{}} }
+func NewPanics(log *slog.Logger) *Panics { return &Panics{log: log, counts: map[string]uint64{}} }
 
-// tellMishap is how often the log gets such an error with its stack.
-const tellMishap = time.Minute
+// panicLogInterval is the minimum time between two logged stack traces.
+const panicLogInterval = time.Minute
 
-// Recover recovers from a panic. Defer it around the work on one item from outside. It logs the text of the item at debug level
-// only, because a stranger may have written it.
-func (m *Panics) Recover(what string, text []byte) {
+// Recover recovers from a panic and must be deferred around the processing of one external input. It logs the input
+// text only at debug level, because the text is untrusted.
+func (p *Panics) Recover(what string, text []byte) {
 	if r := recover(); r != nil {
-		m.Record(what, r, debug.Stack())
-		m.log.Debug("what the agent stumbled over", "in", what, "text", fmt.Sprintf("%.1000q", text))
+		p.Record(what, r, debug.Stack())
+		p.log.Debug("what the agent stumbled over", "in", what, "text", fmt.Sprintf("%.1000q", text))
 	}
 }
 
-// Guard calls f and recovers a panic in it. It isolates the caller from a callback of an operator feature.
-func (m *Panics) Guard(what string, f func()) {
+// Guard calls f and recovers any panic in it. It isolates the caller from the callbacks of operator features.
+func (p *Panics) Guard(what string, f func()) {
 	defer func() {
 		if r := recover(); r != nil {
-			m.Record(what, r, debug.Stack())
+			p.Record(what, r, debug.Stack())
 		}
 	}()
 	f()
 }
 
-// Record counts a panic that somebody else has recovered from.
-func (m *Panics) Record(what string, value any, stack []byte) {
-	if m.Add(what, time.Now()) {
-		m.log.Error("a fault of the agent: a "+what+" was skipped", "error", value, "stack", string(stack), "hint", "please report it")
+// Record counts a panic that the caller has already recovered, and logs it unless another was logged recently.
+func (p *Panics) Record(what string, value any, stack []byte) {
+	if p.Add(what, time.Now()) {
+		p.log.Error("a fault of the agent: a "+what+" was skipped", "error", value, "stack", string(stack), "hint", "please report it")
 	}
 }
 
-// Add counts an error and reports whether it should be logged.
-func (m *Panics) Add(what string, now time.Time) (tell bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.count[what]++
-	if tell = now.Sub(m.told) >= tellMishap; tell {
-		m.told = now
+// Add counts a panic and reports whether it should be logged.
+func (p *Panics) Add(what string, now time.Time) (shouldLog bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.counts[what]++
+	if shouldLog = now.Sub(p.lastLogged) >= panicLogInterval; shouldLog {
+		p.lastLogged = now
 	}
-	return tell
+	return shouldLog
 }
 
-// Counts returns the counts, nil if there are none.
-func (m *Panics) Counts() map[string]uint64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.count) == 0 {
+// Counts returns the number of panics by kind of item, or nil if there were none.
+func (p *Panics) Counts() map[string]uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.counts) == 0 {
 		return nil
 	}
-	return maps.Clone(m.count)
+	return maps.Clone(p.counts)
 }
 
-// Status adds the errors to the status.
-func (m *Panics) Status(to *control.Status, warnings map[string]string) {
-	to.Skipped = m.Counts()
+// Status adds the panic counts and a warning about them to the status.
+func (p *Panics) Status(to *control.Status, warnings map[string]string) {
+	to.Skipped = p.Counts()
 	text := ""
 	for _, what := range slices.Sorted(maps.Keys(to.Skipped)) {
 		text += fmt.Sprintf(", %s (%d)", what, to.Skipped[what])

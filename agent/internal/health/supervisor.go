@@ -15,7 +15,7 @@ const (
 	maxBackoff = time.Minute
 )
 
-// A Supervisor keeps a panic in an operator feature from ending the agent.
+// A Supervisor restarts background tasks that panic, so that a bug in an operator feature does not crash the agent.
 type Supervisor struct {
 	warnings *Warnings
 	log      *slog.Logger

@@ -13,26 +13,26 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Warnings keeps the warnings that status shows, and limits how often the log repeats itself. Its methods may be called while any
-// other lock is held.
+// Warnings holds the warnings that the status shows, and rate-limits repeated log messages. Its methods may be called
+// with any other lock held.
 type Warnings struct {
 	log *slog.Logger
 
-	mu       sync.Mutex // guards the fields below; no other lock is taken while it is held
-	warnings map[string]string
-	told     map[string]time.Time // when each repeated log message was last written
-	swept    time.Time            // when old messages were last removed from told
-	second   int64                // the second that blocks counts
-	blocks   int
+	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
+	warnings    map[string]string
+	lastLogged  map[string]time.Time // time at which each rate-limited message was last logged
+	lastSweep   time.Time            // time at which old entries were last removed from lastLogged
+	blockSecond int64                // Unix second to which blockCount applies
+	blockCount  int
 }
 
 func NewWarnings(log *slog.Logger) *Warnings {
-	return &Warnings{log: log, warnings: map[string]string{}, told: map[string]time.Time{}}
+	return &Warnings{log: log, warnings: map[string]string{}, lastLogged: map[string]time.Time{}}
 }
 
-// Warn logs a problem that lasts and shows it in status.
-func (a *Warnings) Warn(key, text string, err error) {
-	if a.Set(key, text, err) {
+// Warn raises a persistent warning in the status, and logs it if its text has changed.
+func (w *Warnings) Warn(key, text string, err error) {
+	if w.Set(key, text, err) {
 		args := []any{}
 		if err != nil {
 			args = append(args, "error", err)
@@ -40,104 +40,105 @@ func (a *Warnings) Warn(key, text string, err error) {
 				args = append(args, "hint", h)
 			}
 		}
-		a.log.Warn(text, args...)
+		w.log.Warn(text, args...)
 	}
 }
 
-// Set shows a warning in status and does not log it. An empty text removes the warning. It reports whether the text is new.
-func (a *Warnings) Set(key, text string, err error) bool {
+// Set shows a warning in the status without logging it. An empty text removes the warning. Set reports whether the text
+// has changed.
+func (w *Warnings) Set(key, text string, err error) bool {
 	if err != nil {
 		text += ": " + hint.Text(err)
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.warnings[key] == text {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.warnings[key] == text {
 		return false
 	}
 	if text == "" {
-		delete(a.warnings, key)
+		delete(w.warnings, key)
 	} else {
-		a.warnings[key] = text
+		w.warnings[key] = text
 	}
 	return true
 }
 
 // Check calls Warn if err is not nil, and otherwise removes the warning.
-func (a *Warnings) Check(key, text string, err error) {
+func (w *Warnings) Check(key, text string, err error) {
 	if err != nil {
-		a.Warn(key, text, err)
+		w.Warn(key, text, err)
 	} else {
-		a.Clear(key)
+		w.Clear(key)
 	}
 }
 
-// Clear removes a warning.
-func (a *Warnings) Clear(key string) { a.Set(key, "", nil) }
+// Clear removes the warning with the given key.
+func (w *Warnings) Clear(key string) { w.Set(key, "", nil) }
 
-// WarnAll replaces all warnings whose key begins with kind.
-func (a *Warnings) WarnAll(kind string, all map[string]string) {
-	var gone []string
-	a.mu.Lock()
-	for key := range a.warnings {
-		if k, ok := strings.CutPrefix(key, kind); ok && all[k] == "" {
-			gone = append(gone, key)
+// WarnAll replaces all warnings whose keys start with prefix. The keys of all do not include the prefix.
+func (w *Warnings) WarnAll(prefix string, all map[string]string) {
+	var stale []string
+	w.mu.Lock()
+	for key := range w.warnings {
+		if k, ok := strings.CutPrefix(key, prefix); ok && all[k] == "" {
+			stale = append(stale, key)
 		}
 	}
-	a.mu.Unlock()
+	w.mu.Unlock()
 	for key, text := range all {
-		a.Warn(kind+key, text, nil)
+		w.Warn(prefix+key, text, nil)
 	}
-	for _, key := range gone {
-		a.Clear(key)
+	for _, key := range stale {
+		w.Clear(key)
 	}
 }
 
-// All returns the warnings by their keys.
-func (a *Warnings) All() map[string]string {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return maps.Clone(a.warnings)
+// All returns a copy of the current warnings by key.
+func (w *Warnings) All() map[string]string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return maps.Clone(w.warnings)
 }
 
-// maxTold bounds how many repeated messages are remembered.
-const maxTold = 10_000
+// maxTrackedMessages limits the number of rate-limited messages that are remembered.
+const maxTrackedMessages = 10_000
 
-// Due reports whether a log message may be written again. what identifies the message. If the message is about one source, what
-// begins with "source ".
-func (a *Warnings) Due(what string, every time.Duration, now time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if now.Sub(a.told[what]) < every {
+// ShouldLog reports whether the message identified by key may be logged, which is the case once per interval. The key
+// of a message about a single source must start with "source ".
+func (w *Warnings) Due(key string, interval time.Duration, now time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if now.Sub(w.lastLogged[key]) < interval {
 		return false
 	}
-	if _, known := a.told[what]; !known && len(a.told) >= maxTold {
-		if now.Sub(a.swept) >= time.Minute {
-			a.swept = now
-			maps.DeleteFunc(a.told, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
+	if _, known := w.lastLogged[key]; !known && len(w.lastLogged) >= maxTrackedMessages {
+		if now.Sub(w.lastSweep) >= time.Minute {
+			w.lastSweep = now
+			maps.DeleteFunc(w.lastLogged, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
 		}
-		if len(a.told) >= maxTold && strings.HasPrefix(what, "source ") {
-			return false // a log line for each of so many sources would help nobody
+		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") {
+			return false // logging each of this many sources would only be noise
 		}
 	}
-	a.told[what] = now
+	w.lastLogged[key] = now
 	return true
 }
 
-// maxBlockLines is how many single blocks are logged per second, so that a flood of attackers does not become a flood of log
-// lines.
+// maxBlockLines is the number of blocks that are logged individually per second, so that a flood of attackers does not
+// flood the log.
 const maxBlockLines = 20
 
-// LogBlock logs a block that was made, unless there are too many.
-func (a *Warnings) LogBlock(e block.Entry, words, rules string, now time.Time) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if s := now.Unix(); s != a.second {
-		if a.blocks > maxBlockLines {
-			a.log.Info("blocked", "more", a.blocks-maxBlockLines)
+// LogBlock logs a new block. Blocks beyond maxBlockLines per second are only counted and summarized.
+func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if s := now.Unix(); s != w.blockSecond {
+		if w.blockCount > maxBlockLines {
+			w.log.Info("blocked", "more", w.blockCount-maxBlockLines)
 		}
-		a.second, a.blocks = s, 0
+		w.blockSecond, w.blockCount = s, 0
 	}
-	if a.blocks++; a.blocks <= maxBlockLines {
-		a.log.Info("blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", words, "rules", rules)
+	if w.blockCount++; w.blockCount <= maxBlockLines {
+		w.log.Info("blocked", "prefix", e.Prefix, "cause", e.Cause, "scope", e.Scope, "until", e.Until, "evidence", evidence, "rules", rules)
 	}
 }

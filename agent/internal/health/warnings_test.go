@@ -28,7 +28,7 @@ func TestWarningIsLoggedOnceUntilCleared(t *testing.T) {
 	}
 }
 
-func TestWarnAllReplacesOnlyItsKind(t *testing.T) {
+func TestWarnAllReplacesOnlyKeysWithItsPrefix(t *testing.T) {
 	w := NewWarnings(discard)
 	w.Warn("clock", "wrong", nil)
 	w.WarnAll("list ", map[string]string{"a": "1", "b": "2"})
@@ -38,16 +38,16 @@ func TestWarnAllReplacesOnlyItsKind(t *testing.T) {
 	}
 }
 
-func TestDueLimitsRepeatsAndMemory(t *testing.T) {
+func TestShouldLogLimitsRepeatsAndMemory(t *testing.T) {
 	w, now := NewWarnings(discard), time.Now()
 	if !w.Due("x", time.Minute, now) || w.Due("x", time.Minute, now.Add(time.Second)) || !w.Due("x", time.Minute, now.Add(time.Minute)) {
 		t.Error("a message must be due once in each interval")
 	}
-	for i := range 2 * maxTold {
+	for i := range 2 * maxTrackedMessages {
 		w.Due(fmt.Sprint("source ", i), time.Hour, now)
 	}
-	if len(w.told) > maxTold || !w.Due("commit", time.Minute, now) {
-		t.Errorf("%d messages are remembered, or those about sources suppress another one", len(w.told))
+	if len(w.lastLogged) > maxTrackedMessages || !w.Due("commit", time.Minute, now) {
+		t.Errorf("%d messages are remembered, or those about sources suppress another one", len(w.lastLogged))
 	}
 }
 

@@ -9,30 +9,31 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// The audit trail has two buckets, so that a flood of automatic blocks does not push out what people did. Both number
-// their records from one sequence, which is the order of History whatever the clock did meanwhile. The key of a
-// record holds its prefix: to find those of one address, a look at the keys is enough (two hundred thousand take some
-// milliseconds), and an index, one more random write for each block, is not needed.
+// The audit trail has two buckets, so that a flood of automatic blocks cannot evict the records of manual changes. Both
+// share one sequence, which gives History its order regardless of clock changes. A record's key contains its prefix, so
+// a search by address only scans the keys (200,000 take a few milliseconds). That avoids an index, which would cost
+// another random write per block. The key layout is:
 //
-//	number, 8 bytes big-endian | length of the prefix in the IPv6 space, 1 | address as IPv6, 16
+//	sequence number (8 bytes, big-endian) | prefix length in IPv6 space (1) | address as IPv6 (16)
 //
-// Records without a prefix, and those of older files, have the number alone.
+// Records without a prefix, and records from older files, have only the sequence number as their key.
 
-// maxAudit is how many records are kept of each: of the agent, and of people.
-const maxAudit = 100_000
+// maxAuditRecords is the number of records retained in each of the two audit buckets.
+const maxAuditRecords = 100_000
 
-// agentName is Audit.Who of what the agent did by itself.
+// agentName is the value of Audit.Who for the agent's automatic actions.
 const agentName = "agent"
 
-// nodePrefix begins Audit.Who of what other nodes said, which must not push out what people did here either.
+// nodePrefix starts Audit.Who for changes replicated from peers. They go into the automatic bucket, so that they cannot
+// evict local manual changes.
 const nodePrefix = "node "
 
 const (
-	byPeople = iota
-	byAgent
+	manualAudit = iota
+	automaticAudit
 )
 
-var bAudits = [...][]byte{byPeople: []byte("audit"), byAgent: []byte("audit_agent")}
+var auditBuckets = [...][]byte{manualAudit: []byte("audit"), automaticAudit: []byte("audit_agent")}
 
 func auditKey(n uint64, p netip.Prefix) []byte {
 	k := seqKey(n)
@@ -46,7 +47,7 @@ func auditKey(n uint64, p netip.Prefix) []byte {
 	return append(append(k, byte(bits)), a[:]...)
 }
 
-// auditPrefix reads the prefix from a key. known is false if only the record itself has it.
+// auditPrefix decodes the prefix in an audit key. known is false if the key does not contain one.
 func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 	if len(k) != 8+1+16 {
 		return p, false
@@ -58,82 +59,81 @@ func auditPrefix(k []byte) (p netip.Prefix, known bool) {
 	return netip.PrefixFrom(a, bits), true
 }
 
-func bucketOf(a *Audit) int {
+func auditBucketIndex(a *Audit) int {
 	if a.Who == agentName || strings.HasPrefix(a.Who, nodePrefix) {
-		return byAgent
+		return automaticAudit
 	}
-	return byPeople
+	return manualAudit
 }
 
-// writeAudit appends the records and removes the oldest ones if there are more than maxAudit. kept is the number of records in
-// each bucket before, and the result the number after.
-func writeAudit(tx *bolt.Tx, list []Audit, kept [2]int) ([2]int, error) {
-	var coming [2]int
+// writeAudit appends the records and removes the oldest ones beyond maxAuditRecords. counts is the number of records in
+// each bucket, and writeAudit returns the updated numbers.
+func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int) ([2]int, error) {
+	var remaining [2]int
 	for i := range list {
-		coming[bucketOf(&list[i])]++
+		remaining[auditBucketIndex(&list[i])]++
 	}
 	for i := range list {
 		a := &list[i]
-		which := bucketOf(a)
-		if coming[which]--; coming[which] >= maxAudit {
-			continue // so many come behind it that it would go at once
+		which := auditBucketIndex(a)
+		if remaining[which]--; remaining[which] >= maxAuditRecords {
+			continue // newer records in this batch would evict it immediately
 		}
 		v, err := json.Marshal(a)
 		if err != nil {
-			return kept, err
+			return counts, err
 		}
-		n, err := tx.Bucket(bAudits[byPeople]).NextSequence()
+		n, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence()
 		if err != nil {
-			return kept, err
+			return counts, err
 		}
-		b := tx.Bucket(bAudits[which])
+		b := tx.Bucket(auditBuckets[which])
 		b.FillPercent = 0.95
 		if err := b.Put(auditKey(n, a.Prefix), v); err != nil {
-			return kept, err
+			return counts, err
 		}
-		kept[which]++
+		counts[which]++
 	}
-	for which, name := range bAudits {
-		if kept[which] <= maxAudit {
+	for which, name := range auditBuckets {
+		if counts[which] <= maxAuditRecords {
 			continue
 		}
 		b := tx.Bucket(name)
 		var old [][]byte
 		c := b.Cursor()
-		for k, _ := c.First(); k != nil && kept[which] > maxAudit; k, _ = c.Next() {
+		for k, _ := c.First(); k != nil && counts[which] > maxAuditRecords; k, _ = c.Next() {
 			old = append(old, append([]byte(nil), k...))
-			kept[which]--
+			counts[which]--
 		}
 		for _, k := range old {
 			if err := b.Delete(k); err != nil {
-				return kept, err
+				return counts, err
 			}
 		}
 	}
-	return kept, nil
+	return counts, nil
 }
 
-// History returns the audit records about prefixes that contain p or lie inside it, newest first, at most limit.
-// An invalid p selects all.
+// History returns up to limit audit records whose prefix overlaps p, newest first. If p is invalid, all records match.
 func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
 	err = s.view(func(tx *bolt.Tx) error {
 		var cursors [2]*bolt.Cursor
 		var keys, vals [2][]byte
-		for i, name := range bAudits {
+		for i, name := range auditBuckets {
 			cursors[i] = tx.Bucket(name).Cursor()
 			keys[i], vals[i] = cursors[i].Last()
 		}
 		for len(list) < limit {
-			i := byPeople
+			i := manualAudit
 			switch {
-			case keys[byPeople] == nil && keys[byAgent] == nil:
+			case keys[manualAudit] == nil && keys[automaticAudit] == nil:
 				return nil
-			case keys[byPeople] == nil, keys[byAgent] != nil && number(keys[byAgent]) > number(keys[byPeople]):
-				i = byAgent
+			case keys[manualAudit] == nil, keys[automaticAudit] != nil && keySeq(keys[automaticAudit]) > keySeq(keys[manualAudit]):
+				i = automaticAudit
 			}
 			if of, known := auditPrefix(keys[i]); !p.IsValid() || !known || of.Overlaps(p) {
 				var a Audit
-				// An edited record is left out; the others still count.
+				// A record that cannot be decoded is skipped.
 				if json.Unmarshal(vals[i], &a) == nil && (!p.IsValid() || a.Prefix.IsValid() && a.Prefix.Overlaps(p)) {
 					list = append(list, a)
 				}
@@ -145,8 +145,8 @@ func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
 	return list, err
 }
 
-// number reads the sequence number that a key begins with; 0 for an edited one.
-func number(k []byte) uint64 {
+// keySeq returns the sequence number at the start of a key, or 0 if the key is too short.
+func keySeq(k []byte) uint64 {
 	if len(k) < 8 {
 		return 0
 	}

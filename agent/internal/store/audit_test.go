@@ -11,7 +11,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-func audits(t *testing.T, s *Store, who string, n int) {
+func addAuditRecords(t *testing.T, s *Store, who string, n int) {
 	t.Helper()
 	for n > 0 {
 		var b Batch
@@ -26,51 +26,51 @@ func audits(t *testing.T, s *Store, who string, n int) {
 	}
 }
 
-// TestAuditOfPeopleStays: a flood of automatic blocks must not push out what a person did, nor the other way round,
-// and looking for it must not read them all.
-func TestAuditOfPeopleStays(t *testing.T) {
+// A flood of automatic blocks must not evict the audit record of a manual change, and searching for that record must
+// not decode all the others.
+func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("203.0.113.7/32")
-	hand := Audit{Time: t0, Who: "postmaster (uid 1000)", Action: "unblock", Prefix: p, Detail: "customer called"}
-	if err := s.Commit(&Batch{Audit: []Audit{hand}}); err != nil {
+	manual := Audit{Time: t0, Who: "postmaster (uid 1000)", Action: "unblock", Prefix: p, Detail: "customer called"}
+	if err := s.Commit(&Batch{Audit: []Audit{manual}}); err != nil {
 		t.Fatal(err)
 	}
-	audits(t, s, "agent", maxAudit/2)
+	addAuditRecords(t, s, "agent", maxAuditRecords/2)
 	s.Close()
-	s = open1(t, path) // what is kept is counted anew
-	audits(t, s, "agent", maxAudit/2+20_000)
+	s = mustOpen(t, path) // reopening recounts the stored records
+	addAuditRecords(t, s, "agent", maxAuditRecords/2+20_000)
 	one := testing.AllocsPerRun(1, func() {
 		h, err := s.History(p, 20)
-		if err != nil || len(h) != 1 || h[0] != hand {
+		if err != nil || len(h) != 1 || h[0] != manual {
 			t.Errorf("%+v, %v", h, err)
 		}
 	})
 	all := testing.AllocsPerRun(1, func() {
-		if h, err := s.History(netip.Prefix{}, 3*maxAudit); err != nil || len(h) != maxAudit+1 {
-			t.Errorf("%d records, %v; want %d", len(h), err, maxAudit+1)
+		if h, err := s.History(netip.Prefix{}, 3*maxAuditRecords); err != nil || len(h) != maxAuditRecords+1 {
+			t.Errorf("%d records, %v; want %d", len(h), err, maxAuditRecords+1)
 		}
 	})
-	// Looking for one address must not decode them all.
+	// A search for one address must not decode all records.
 	if one > all/100 {
-		t.Errorf("looking for one address among %d records allocates %.0f times, reading them all %.0f times", maxAudit, one, all)
+		t.Errorf("searching for one address among %d records allocates %.0f times, reading them all %.0f times", maxAuditRecords, one, all)
 	} else {
 		t.Logf("search allocates %.4f of what reading all does", one/all)
 	}
 	s.Close()
-	s = open1(t, path)
-	if s.audits != [2]int{1, maxAudit} {
-		t.Errorf("counted %v", s.audits)
+	s = mustOpen(t, path)
+	if s.auditCounts != [2]int{1, maxAuditRecords} {
+		t.Errorf("audit record counts: %v", s.auditCounts)
 	}
 }
 
-// TestHistoryMerges: one order for what the agent and what people did, whatever the clock says, and for records of
-// files that had one bucket and no prefix in the key.
-func TestHistoryMerges(t *testing.T) {
-	s := open1(t, filepath.Join(t.TempDir(), "state.db"))
+// History returns manual and automatic records in write order regardless of their timestamps. That includes records
+// from older files, which had one bucket and no prefix in the key.
+func TestHistoryMergesAuditBucketsInWriteOrder(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	old := Audit{Time: t0, Who: "agent", Action: "block", Prefix: netip.MustParsePrefix("2001:db8::/64"), Detail: "0"}
 	if err := s.update(func(tx *bolt.Tx) error {
-		b := tx.Bucket(bAudits[byPeople])
+		b := tx.Bucket(auditBuckets[manualAudit])
 		n, err := b.NextSequence()
 		if err != nil {
 			return err

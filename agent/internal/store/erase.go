@@ -9,25 +9,26 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase changes the details of the audit trail, and copies everything to a new file. bbolt leaves deleted records in the old one until it
-// needs their place. Other writers wait meanwhile.
+// Erase passes the detail of each audit record through edit and then copies the database to a new file, because bbolt
+// leaves deleted data in free pages until it reuses them. Other writers are blocked meanwhile.
 func (s *Store) Erase(edit func(detail string) string) error {
-	return s.renew(func(b *bolt.Bucket) (int, error) { return 0, editAudit(b, edit) })
+	return s.editAuditAndCopy(func(b *bolt.Bucket) (int, error) { return 0, editAudit(b, edit) })
 }
 
-// Renew deletes the records of the audit trail from before a time, and copies everything to a new file, as Erase does.
-func (s *Store) Renew(before time.Time) error {
-	return s.renew(func(b *bolt.Bucket) (int, error) { return endAudit(b, before) })
+// Purge deletes the audit records older than before and then copies the database to a new file, as Erase does.
+func (s *Store) Purge(before time.Time) error {
+	return s.editAuditAndCopy(func(b *bolt.Bucket) (int, error) { return deleteAuditBefore(b, before) })
 }
 
-// renew calls change for both audit trails, which returns how many records it has deleted, and copies everything to a new file.
-func (s *Store) renew(change func(*bolt.Bucket) (int, error)) error {
-	s.committing.Lock()
-	defer s.committing.Unlock()
-	var gone [2]int
+// editAuditAndCopy calls change for both audit buckets and then copies the database to a new file. change returns the
+// number of records that it deleted.
+func (s *Store) editAuditAndCopy(change func(*bolt.Bucket) (int, error)) error {
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
+	var deleted [2]int
 	if err := s.update(func(tx *bolt.Tx) (err error) {
-		for i, name := range bAudits {
-			if gone[i], err = change(tx.Bucket(name)); err != nil {
+		for i, name := range auditBuckets {
+			if deleted[i], err = change(tx.Bucket(name)); err != nil {
 				return err
 			}
 		}
@@ -35,14 +36,14 @@ func (s *Store) renew(change func(*bolt.Bucket) (int, error)) error {
 	}); err != nil {
 		return err
 	}
-	for i, n := range gone {
-		s.audits[i] -= n
+	for i, n := range deleted {
+		s.auditCounts[i] -= n
 	}
-	s.use.Lock()
-	defer s.use.Unlock()
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
 	n, err := s.shrink()
 	if err != nil {
-		s.broken.Store(true) // the next Commit opens it again
+		s.broken.Store(true) // the next commit reopens the file
 		return err
 	}
 	if n == s {
@@ -52,7 +53,7 @@ func (s *Store) renew(change func(*bolt.Bucket) (int, error)) error {
 	return nil
 }
 
-func endAudit(b *bolt.Bucket, before time.Time) (gone int, err error) {
+func deleteAuditBefore(b *bolt.Bucket, before time.Time) (deleted int, err error) {
 	var old [][]byte
 	if err := b.ForEach(func(k, v []byte) error {
 		var a Audit

@@ -9,10 +9,10 @@ import (
 
 // setVersion writes another version into the file, as a newer agent would.
 func (s *Store) setVersion(v string) error {
-	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bMeta).Put(kVersion, []byte(v)) })
+	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketMeta).Put(keyVersion, []byte(v)) })
 }
 
-// failOpen makes the n-th opening of a file (counted from 0) fail, and those after it.
+// failOpen lets the first n calls of openFile succeed and makes all later ones fail with err.
 func failOpen(t *testing.T, n int, err error) {
 	t.Cleanup(func() { openFile = os.OpenFile })
 	openFile = func(name string, flag int, perm os.FileMode) (*os.File, error) {

@@ -16,7 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Feeds have files of their own, in a folder beside the state file. The name of a feed is that of its file without the suffix.
+// Each feed is stored in its own file in the directory FeedDir next to the state file. The file name is the feed's name
+// followed by FeedSuffix.
 const (
 	FeedFolder = "feeds"
 	FeedSuffix = ".list"
@@ -24,21 +25,21 @@ const (
 
 const feedHeader = "#mxshield-feed 1 "
 
-// feedHead is the first line of the file.
-type feedHead struct {
+// feedMetadata is the JSON object on the first line of a feed file.
+type feedMetadata struct {
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until,omitzero"`
 	Reason string    `json:"reason,omitempty"`
 	Source string    `json:"source,omitempty"`
 }
 
-// ReadFeed reads the file of a feed:
+// ReadFeed reads a feed file, which has this format:
 //
 //	#mxshield-feed 1 {"since":"2026-12-23T12:00:00Z","until":"2026-12-30T12:00:00Z","reason":"Spamhaus DROP"}
 //	198.51.100.0/24
 //	!198.51.100.7/32
 //
-// Behind "!" is a sender whose mail was accepted before, which the feed does not block.
+// A leading "!" marks a known sender, which the feed does not block.
 func ReadFeed(path string) (list block.FeedList, err error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -47,7 +48,7 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 	defer file.Close()
 	in := bufio.NewReaderSize(file, 1<<16)
 	first, err := in.ReadString('\n')
-	var head feedHead
+	var head feedMetadata
 	text, ok := strings.CutPrefix(first, feedHeader)
 	if err != nil || !ok || json.Unmarshal([]byte(text), &head) != nil {
 		return list, fmt.Errorf("read %s: it is no feed of this release", path)
@@ -71,33 +72,35 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 	return list, lines.Err()
 }
 
-// tempPatterns match the temporary files of Replace: ".NAME.SUFFIX" and a random number, or ".new-*" up to 0.3.0.
+// tempPatterns match the temporary files of WriteAtomically: ".NAME.SUFFIX" followed by a random number, or ".new-*" in
+// versions up to 0.3.0.
 var tempPatterns = []string{".*.*[0-9]", ".new-*"}
 
-// TidyFeeds removes what an agent left that was killed while it wrote a feed.
+// RemoveTempFiles removes the temporary files that remain in dir if an agent was killed while writing a feed.
 func TidyFeeds(dir string) {
 	for _, pattern := range tempPatterns {
 		left, _ := filepath.Glob(filepath.Join(dir, pattern))
 		for _, path := range left {
-			_ = os.Remove(path) // it takes room, no more
+			_ = os.Remove(path) // a leftover file only wastes space
 		}
 	}
 }
 
-// WriteFeed puts a feed on disk, in place of the one that was there.
+// WriteFeed atomically writes a feed to path, replacing any previous version.
 func WriteFeed(path string, list *block.FeedList) error {
-	head, err := json.Marshal(feedHead{list.Since, list.Until, list.Reason, list.Source})
+	head, err := json.Marshal(feedMetadata{list.Since, list.Until, list.Reason, list.Source})
 	if err != nil {
 		return err
 	}
 	return Replace(path, func(out io.Writer) {
 		fmt.Fprintf(out, "%s%s\n", feedHeader, head)
-		writeLines(out, "", &list.List)
-		writeLines(out, "!", &list.Known)
+		writePrefixLines(out, "", &list.List)
+		writePrefixLines(out, "!", &list.Known)
 	})
 }
 
-// Replace writes a file beside the feeds. It is there as a whole, or as it was before. write need not look at errors.
+// WriteAtomically replaces the file at path with the output of write, either completely or not at all. The write
+// function does not need to check for errors.
 func Replace(path string, write func(io.Writer)) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return err
@@ -115,11 +118,11 @@ func Replace(path string, write func(io.Writer)) error {
 	return file.CloseAtomicallyReplace()
 }
 
-func writeLines(to io.Writer, mark string, list *block.Prefixes) {
+func writePrefixLines(to io.Writer, linePrefix string, list *block.Prefixes) {
 	var b []byte
 	list.Each(func(p netip.Prefix) bool {
-		b = append(p.AppendTo(append(b[:0], mark...)), '\n')
+		b = append(p.AppendTo(append(b[:0], linePrefix...)), '\n')
 		_, err := to.Write(b)
-		return err == nil // Flush in Replace tells it again
+		return err == nil // Flush in WriteAtomically reports the error
 	})
 }

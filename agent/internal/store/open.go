@@ -13,46 +13,49 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Open opens or creates the file (mode 0600, parent folder made). Of a damaged file all that can be read is copied into a
-// new one; the old one is moved aside to path.corrupt-TIME, which aside names, and Lost says what may be missing. Every other
-// error (no descriptors, no memory, a disk that does not answer, a full disk) leaves the file where it is and is returned
-// with a hint: such a file is good again a minute later.
-func Open(path string, now time.Time) (s *Store, aside string, err error) {
+// Open opens the state file, creating it with mode 0600 and its parent directory if necessary.
+//
+// If the file is corrupt, Open copies all readable records to a new file and renames the old one to path.corrupt-TIME,
+// which it returns as quarantined. LossSummary then describes what may be missing. Any other error, such as a lack of
+// file descriptors, memory or disk space, or an unresponsive disk, may be temporary. Open then leaves the file in place
+// and returns the error with a hint.
+func Open(path string, now time.Time) (s *Store, quarantined string, err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
-		return nil, "", hinted(fmt.Errorf("make the folder of the state file: %w", err))
+		return nil, "", withHint(fmt.Errorf("make the folder of the state file: %w", err))
 	}
 	s, err = open(path)
-	if err == nil && s.wasteful() {
+	if err == nil && s.shouldShrink() {
 		s, err = s.shrink()
 	}
 	if err == nil {
 		return s, "", nil
 	}
-	if !isDamage(err, path) {
-		return nil, "", hinted(err)
+	if !isCorruption(err, path) {
+		return nil, "", withHint(err)
 	}
-	lost, aside, err := mend(path, now)
+	lost, quarantined, err := repairFile(path, now)
 	if err == nil {
 		s, err = open(path)
 	}
 	if err != nil {
-		return nil, aside, hinted(err)
+		return nil, quarantined, withHint(err)
 	}
-	s.lost = lost
-	return s, aside, nil
+	s.lossSummary = lost
+	return s, quarantined, nil
 }
 
-// ReadOnly reports whether err of Open says that the file, or a new one in its folder, cannot be written.
-func ReadOnly(err error) bool {
+// IsReadOnly reports whether an error from Open means that the file or its directory is not writable.
+func IsReadOnly(err error) bool {
 	return errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EPERM)
 }
 
-// OpenCopy opens a copy of a file that cannot be written, or an empty file if there is none. The copy has no name, and is gone after Close.
-// Each Commit fails with ErrDamaged, as if the file had been replaced, until Mend can open the file itself.
+// OpenCopy opens a temporary copy of a read-only state file, or an empty database if there is no file. The copy is
+// unlinked and disappears on Close. Every Commit fails with ErrDamaged, as if the file had been replaced, until Repair
+// can open the original.
 func OpenCopy(path string) (*Store, error) {
 	to, err := os.CreateTemp("", "mxshield-state")
 	if err != nil {
-		return nil, hinted(fmt.Errorf("copy the state file: %w", err))
+		return nil, withHint(fmt.Errorf("copy the state file: %w", err))
 	}
 	defer os.Remove(to.Name())
 	defer to.Close()
@@ -62,19 +65,19 @@ func OpenCopy(path string) (*Store, error) {
 		from.Close()
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, hinted(fmt.Errorf("copy the state file: %w", err))
+		return nil, withHint(fmt.Errorf("copy the state file: %w", err))
 	}
 	s, err := open(to.Name())
 	if err != nil {
-		return nil, hinted(err)
+		return nil, withHint(err)
 	}
 	s.path = path
 	return s, nil
 }
 
-// mend replaces a damaged file with a new one that has all readable data.
-func mend(path string, now time.Time) (lost, aside string, err error) {
-	f, err := lockFile(path) // until the new one is there: nobody else may take the file meanwhile
+// repairFile replaces a damaged file with a new one that contains all readable data.
+func repairFile(path string, now time.Time) (lost, quarantined string, err error) {
+	f, err := lockFile(path) // keeps other processes out until the new file is in place
 	if err != nil {
 		return "", "", err
 	}
@@ -83,39 +86,40 @@ func mend(path string, now time.Time) (lost, aside string, err error) {
 	lost, serr := salvage(f, fresh)
 	if serr != nil {
 		os.Remove(fresh)
-		// The disk gives back nothing at all, or takes nothing. In the first case the file may be good again in a minute.
+		// The disk can be neither read nor written. After an I/O error the file may become readable again, so leave it
+		// in place.
 		if errors.Is(serr, syscall.EIO) {
 			return "", "", fmt.Errorf("read state file %s: %w", path, serr)
 		}
 	}
-	if aside, err = setAside(path, now); err != nil {
+	if quarantined, err = quarantine(path, now); err != nil {
 		os.Remove(fresh)
 		return "", "", fmt.Errorf("move the damaged state file %s aside: %w", path, err)
 	}
 	if serr != nil {
-		return fmt.Sprintf("nothing of it could be copied (%v): the agent started without blocks, scores and positions", serr), aside, nil
+		return fmt.Sprintf("nothing of it could be copied (%v): the agent started without blocks, scores and positions", serr), quarantined, nil
 	}
 	if err := os.Rename(fresh, path); err != nil {
-		return "", aside, fmt.Errorf("put the mended state file in its place: %w", err)
+		return "", quarantined, fmt.Errorf("put the mended state file in its place: %w", err)
 	}
-	syncFolder(path)
-	return lost, aside, nil
+	syncParentDir(path)
+	return lost, quarantined, nil
 }
 
-// openFile is os.OpenFile; tests make it fail.
+// openFile is os.OpenFile. Tests replace it to inject errors.
 var openFile = os.OpenFile
 
-// lockTime is how long the start waits for another agent to end.
-const lockTime = 2 * time.Second
+// lockTimeout is how long Open waits for another agent to release the file.
+const lockTimeout = 2 * time.Second
 
-// lockFile opens the file and takes the lock that bbolt uses (flock(2)), so that the file can be checked before bbolt opens
-// it.
+// lockFile opens the file and takes the flock(2) lock that bbolt uses, so that the file can be verified before bbolt
+// opens it.
 func lockFile(path string) (*os.File, error) {
 	f, err := openFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open state file %s: %w", path, err)
 	}
-	for end := time.Now().Add(lockTime); ; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(lockTimeout); ; time.Sleep(50 * time.Millisecond) {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
 			break
@@ -128,11 +132,11 @@ func lockFile(path string) (*os.File, error) {
 			return nil, fmt.Errorf("lock state file %s: %w", path, err)
 		}
 	}
-	// While this waited for the lock, its holder may have put another file in this one's place.
-	here, err := os.Stat(path)
+	// The previous holder of the lock may have replaced the file while this process was waiting.
+	onDisk, err := os.Stat(path)
 	if err == nil {
-		var mine os.FileInfo
-		if mine, err = f.Stat(); err == nil && !os.SameFile(here, mine) {
+		var opened os.FileInfo
+		if opened, err = f.Stat(); err == nil && !os.SameFile(onDisk, opened) {
 			err = ErrLocked
 		}
 	}
@@ -148,17 +152,17 @@ func open(path string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	records, err := examine(f)
+	records, err := verifyFile(f)
 	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("state file %s: %w", path, err)
 	}
-	s := &Store{path: path, file: f, maxKeys: maxKeys, now: time.Now, audits: [2]int{records[string(bAudits[byPeople])], records[string(bAudits[byAgent])]}}
-	err = guard(func() (err error) {
-		// The free list is kept in the file: without it bbolt walks all pages at start.
+	s := &Store{path: path, file: f, maxKeys: maxKeysPerPass, now: time.Now, auditCounts: [2]int{records[string(auditBuckets[manualAudit])], records[string(auditBuckets[automaticAudit])]}}
+	err = catchFaults(func() (err error) {
+		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
 		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
-			Timeout: lockTime, FreelistType: bolt.FreelistMapType,
-			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // with its lock
+			Timeout: lockTimeout, FreelistType: bolt.FreelistMapType,
+			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // reuse the locked file
 		})
 		return err
 	})
@@ -166,29 +170,29 @@ func open(path string) (*Store, error) {
 		f.Close()
 		return nil, fmt.Errorf("open state file %s: %w", path, err)
 	}
-	if err := s.prepare(); err != nil {
+	if err := s.initBuckets(); err != nil {
 		s.db.Close()
 		return nil, err
 	}
 	return s, nil
 }
 
-// prepare creates missing buckets, and corrects numbers that new records depend on if a changed bit has damaged them. It does
-// not write to a complete file, because the agent must be able to start when the disk is full.
-func (s *Store) prepare() error {
+// initBuckets creates missing buckets and repairs bucket sequence numbers that a bit flip has lowered. It does not
+// write to an intact file, because the agent must be able to start when the disk is full.
+func (s *Store) initBuckets() error {
 	complete := true
 	err := s.view(func(tx *bolt.Tx) error {
 		for _, b := range buckets {
 			complete = complete && tx.Bucket(b) != nil
 		}
 		if complete {
-			entries, audit := lastNumbers(tx)
-			complete = tx.Bucket(bEntries).Sequence() >= entries && tx.Bucket(bAudits[byPeople]).Sequence() >= audit
+			entries, audit := highestSeqs(tx)
+			complete = tx.Bucket(bucketEntries).Sequence() >= entries && tx.Bucket(auditBuckets[manualAudit]).Sequence() >= audit
 		}
-		if meta := tx.Bucket(bMeta); meta != nil {
-			v := meta.Get(kVersion)
+		if meta := tx.Bucket(bucketMeta); meta != nil {
+			v := meta.Get(keyVersion)
 			complete = complete && string(v) == version
-			if v != nil && string(v) != version && !oneBitOff(v, version) {
+			if v != nil && string(v) != version && !isOneBitOff(v, version) {
 				return fmt.Errorf("open %s: %w: it has %.20q, this agent reads %q", s.path, ErrVersion, v, version)
 			}
 		}
@@ -203,15 +207,15 @@ func (s *Store) prepare() error {
 				return err
 			}
 		}
-		entries, audit := lastNumbers(tx)
-		for b, n := range map[*bolt.Bucket]uint64{tx.Bucket(bEntries): entries, tx.Bucket(bAudits[byPeople]): audit} {
-			if b.Sequence() < n { // or the next records would be written over these
+		entries, audit := highestSeqs(tx)
+		for b, n := range map[*bolt.Bucket]uint64{tx.Bucket(bucketEntries): entries, tx.Bucket(auditBuckets[manualAudit]): audit} {
+			if b.Sequence() < n { // otherwise new records would overwrite existing ones
 				if err := b.SetSequence(n); err != nil {
 					return err
 				}
 			}
 		}
-		return tx.Bucket(bMeta).Put(kVersion, []byte(version))
+		return tx.Bucket(bucketMeta).Put(keyVersion, []byte(version))
 	})
 	if err != nil {
 		return fmt.Errorf("write state file %s: %w", s.path, err)
@@ -219,17 +223,18 @@ func (s *Store) prepare() error {
 	return nil
 }
 
-// lastNumbers returns the highest numbers of records of entries, and of both audit trails.
-func lastNumbers(tx *bolt.Tx) (entries, audit uint64) {
+// highestSeqs returns the highest sequence numbers in the entries bucket and in the two audit buckets.
+func highestSeqs(tx *bolt.Tx) (entries, audit uint64) {
 	last := func(name []byte) uint64 {
 		k, _ := tx.Bucket(name).Cursor().Last()
-		return number(k)
+		return keySeq(k)
 	}
-	return last(bEntries), max(last(bAudits[byPeople]), last(bAudits[byAgent]))
+	return last(bucketEntries), max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit]))
 }
 
-// oneBitOff reports whether the version may be damaged: versions differ in more than one bit.
-func oneBitOff(v []byte, version string) bool {
+// isOneBitOff reports whether v differs from version in exactly one bit. That indicates corruption, because real
+// versions differ in more bits.
+func isOneBitOff(v []byte, version string) bool {
 	off := 0
 	for i := range min(len(v), len(version)) {
 		off += bits.OnesCount8(v[i] ^ version[i])
@@ -237,26 +242,26 @@ func oneBitOff(v []byte, version string) bool {
 	return len(v) == len(version) && off == 1
 }
 
-// examine reads the whole file before bbolt does. So damage is found at the start, when the good data can still be saved. It
-// returns the number of records in each bucket.
-func examine(f *os.File) (records map[string]int, err error) {
+// verifyFile checks the whole file before bbolt opens it, so that corruption is found at startup, while the intact data
+// can still be salvaged. It returns the number of records in each bucket.
+func verifyFile(f *os.File) (records map[string]int, err error) {
 	fi, err := f.Stat()
-	if err != nil || fi.Size() == 0 { // a new one
+	if err != nil || fi.Size() == 0 { // an empty file is a new database
 		return nil, err
 	}
-	list, err := trees(f)
+	list, err := readSnapshots(f)
 	if err != nil {
 		return nil, err
 	}
-	if len(list) == 0 || !list[0].sound {
+	if len(list) == 0 || !list[0].checksumOK {
 		return nil, fmt.Errorf("%w: it does not begin like one", ErrDamaged)
 	}
 	w, err := newWalker(f, list[0])
 	if err != nil {
 		return nil, err
 	}
-	if w.walk(); w.odd != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.odd)
+	if w.walk(); w.firstErr != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, w.firstErr)
 	}
-	return w.count, nil
+	return w.recordCounts, nil
 }

@@ -11,46 +11,51 @@ import (
 	"slices"
 )
 
-// This file reads the pages of a bbolt file and believes none of them. bbolt itself trusts its file: the length of a value
-// that one changed bit made a gigabyte longer is a memory fault wherever the value is read, and a page that leads to itself is
-// an endless walk. So every file is read this way before bbolt sees it.
+// This file parses the pages of a bbolt file and validates each of them. bbolt itself trusts its file: a bit flip that
+// adds a gigabyte to a value's length causes a memory fault when the value is read, and a page that points to itself
+// causes an endless loop. Every file is therefore checked here before bbolt opens it.
 //
-// The format is that of bbolt v1.5.0, internal/common (page.go, meta.go, inode.go, bucket.go): numbers in the byte order of
-// the machine; a page is a header and elements of 16 bytes each, and behind the elements, without a gap, their keys and
-// values.
+// The format is that of bbolt v1.5.0, internal/common (page.go, meta.go, inode.go, bucket.go). Numbers are in native
+// byte order. A page consists of a header, elements of 16 bytes each, and then the elements' keys and values without
+// padding.
 
 const (
-	pageHeader = 8 + 2 + 2 + 4 // number, flags, count, how many pages follow that belong to it
-	pageElem   = 16            // branch: where, key size (4 each), page (8); leaf: flags, where, key size, value size (4 each)
-	metaSize   = 64            // magic, version, page size, flags (4 each), root, sequence, free list, end, transaction, checksum (8 each)
+	pageHeaderSize = 8 + 2 + 2 + 4 // page ID, flags, element count, number of overflow pages
+	// A branch element has an offset and a key size (4 bytes each) and a page ID (8). A leaf element has flags, an
+	// offset, a key size and a value size (4 each).
+	elementSize = 16
+	// A meta page has a magic number, version, page size and flags (4 bytes each), followed by the root page, sequence,
+	// freelist page, high-water mark, transaction ID and checksum (8 each).
+	metaSize = 64
 
-	branchPage, leafPage, metaPage, freePage = 1, 2, 4, 0x10
+	branchPage, leafPage, metaPage, freelistPage = 1, 2, 4, 0x10
 
-	isBucket  = 1 // flag of a leaf's element
-	maxKey    = 32768
-	maxDepth  = 32 // of a tree: with two keys a page, more than any file has pages
-	boltMagic = 0xED0CDAED
+	bucketLeafFlag = 1 // marks a leaf element as a bucket
+	maxKeySize     = 32768
+	maxTreeDepth   = 32 // even a binary tree this deep has more pages than any file
+	boltMagic      = 0xED0CDAED
 )
 
-var native = binary.NativeEndian
+var nativeEndian = binary.NativeEndian
 
-var errPage = errors.New("damaged page")
+var errDamagedPage = errors.New("damaged page")
 
-// tree is what a meta page leads to: the state of one transaction. The one before the newest is whole too, as far as its pages
-// are: bbolt writes over a page only in a later transaction than the one that freed it.
-type tree struct {
-	pageSize         int64
-	root, free, high uint64 // pages; from high on there is nothing
-	txid             uint64
-	sound            bool // its checksum is right
+// snapshot describes the database after one transaction, as recorded in a meta page. The second newest snapshot is
+// complete too, because bbolt reuses a page only in a later transaction than the one that freed it.
+type snapshot struct {
+	pageSize                  int64
+	root, freelist, highWater uint64 // page IDs of the root, the freelist and the high-water mark
+	txid                      uint64
+	checksumOK                bool // the meta page's checksum is correct
 }
 
-// trees returns the states that the file has, the best one first. A meta page with a wrong checksum comes last, because it may
-// still be usable.
-func trees(f io.ReaderAt) (list []tree, err error) {
-	var b [pageHeader + metaSize]byte
+// readSnapshots returns the snapshots in the file, newest first. A meta page with a wrong checksum is listed last,
+// because it may still be usable.
+func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
+	var b [pageHeaderSize + metaSize]byte
 	at := []int64{0}
-	for size := int64(1024); size <= 1<<16; size *= 2 { // the second page stands where the first one ends
+	// The second meta page starts at the page size, which is not yet known, so try each possible size.
+	for size := int64(1024); size <= 1<<16; size *= 2 {
 		at = append(at, size)
 	}
 	for _, off := range at {
@@ -60,252 +65,257 @@ func trees(f io.ReaderAt) (list []tree, err error) {
 			}
 			return nil, err
 		}
-		m := b[pageHeader:]
-		t := tree{
-			pageSize: int64(native.Uint32(m[8:])), root: native.Uint64(m[16:]), free: native.Uint64(m[32:]), high: native.Uint64(m[40:]), txid: native.Uint64(m[48:]),
+		m := b[pageHeaderSize:]
+		t := snapshot{
+			pageSize: int64(nativeEndian.Uint32(m[8:])), root: nativeEndian.Uint64(m[16:]), freelist: nativeEndian.Uint64(m[32:]), highWater: nativeEndian.Uint64(m[40:]), txid: nativeEndian.Uint64(m[48:]),
 		}
 		h := fnv.New64a()
 		h.Write(m[:56])
-		t.sound = h.Sum64() == native.Uint64(m[56:])
-		plausible := native.Uint32(m) == boltMagic && t.pageSize >= 1024 && t.pageSize <= 1<<16 && bits.OnesCount64(uint64(t.pageSize)) == 1 && (off == 0 || off == t.pageSize)
-		if plausible && t.root < t.high && t.high < 1<<40 {
+		t.checksumOK = h.Sum64() == nativeEndian.Uint64(m[56:])
+		plausible := nativeEndian.Uint32(m) == boltMagic && t.pageSize >= 1024 && t.pageSize <= 1<<16 && bits.OnesCount64(uint64(t.pageSize)) == 1 && (off == 0 || off == t.pageSize)
+		if plausible && t.root < t.highWater && t.highWater < 1<<40 {
 			list = append(list, t)
 		}
 	}
-	slices.SortStableFunc(list, func(a, b tree) int {
-		if a.sound != b.sound {
-			return b2i(b.sound) - b2i(a.sound)
+	slices.SortStableFunc(list, func(a, b snapshot) int {
+		if a.checksumOK != b.checksumOK {
+			return boolToInt(b.checksumOK) - boolToInt(a.checksumOK)
 		}
-		return b2i(a.txid < b.txid) - b2i(a.txid > b.txid)
+		return boolToInt(a.txid < b.txid) - boolToInt(a.txid > b.txid)
 	})
 	return list, nil
 }
 
-func b2i(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// A gap is a part of a bucket that cannot be read: the keys from lo on, and below hi if that is not nil.
-type gap struct {
-	bucket string // empty: all of the file
+// A keyRange is a range of keys in a bucket, from lo up to but not including hi. A nil hi means no upper bound. The
+// walker uses it to describe unreadable parts.
+type keyRange struct {
+	bucket string // an empty name means the whole file
 	lo, hi []byte
 }
 
-func (g *gap) holds(k []byte) bool {
+func (g *keyRange) contains(k []byte) bool {
 	return string(k) >= string(g.lo) && (g.hi == nil || string(k) < string(g.hi))
 }
 
-// walker visits all records of a tree.
+// walker visits all records of a snapshot and collects the key ranges that cannot be read.
 type walker struct {
-	tree
-	f      io.ReaderAt
-	size   int64    // of the file
-	seen   []uint64 // a bit for each page
-	space  [maxDepth][]byte
-	record func(bucket string, k, v []byte) // good only during the call; nil: just look
-	opened func(bucket string, sequence uint64)
-	only   string // a bucket; empty: all
-	gaps   []gap
-	odd    error // the first thing that is wrong
-	count  map[string]int
+	snapshot
+	f            io.ReaderAt
+	fileSize     int64    // file size in bytes
+	visited      []uint64 // bitmap of visited pages
+	buffers      [maxTreeDepth][]byte
+	onRecord     func(visitBucket string, k, v []byte) // optional; k and v are valid only during the call
+	onBucket     func(visitBucket string, sequence uint64)
+	onlyBucket   string // name of the only bucket to visit; empty means all
+	gaps         []keyRange
+	firstErr     error // first inconsistency found
+	recordCounts map[string]int
 }
 
-func newWalker(f *os.File, t tree) (*walker, error) {
+func newWalker(f *os.File, t snapshot) (*walker, error) {
 	fi, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	t.high = min(t.high, uint64(fi.Size()/t.pageSize)+1) // a file that was cut has no more
-	return &walker{tree: t, f: f, size: fi.Size(), seen: make([]uint64, t.high/64+1), count: map[string]int{}}, nil
+	t.highWater = min(t.highWater, uint64(fi.Size()/t.pageSize)+1) // a truncated file has fewer pages than its meta page claims
+	return &walker{snapshot: t, f: f, fileSize: fi.Size(), visited: make([]uint64, t.highWater/64+1), recordCounts: map[string]int{}}, nil
 }
 
-// walk visits the whole tree.
+// walk visits all records and then checks the freelist.
 func (w *walker) walk() {
-	w.node(nil, w.root, gap{}, 0)
-	w.freeList()
+	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	w.checkFreelist()
 }
 
-// strange records something that bbolt would not have written.
-func (w *walker) strange(err error) {
-	if w.odd == nil {
-		w.odd = err
+// recordError records an inconsistency that bbolt would not have written. Only the first one is kept.
+func (w *walker) recordError(err error) {
+	if w.firstErr == nil {
+		w.firstErr = err
 	}
 }
 
-// wrong records a part that cannot be read.
-func (w *walker) wrong(g gap, err error) {
-	w.strange(err)
-	w.gaps = append(w.gaps, gap{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
+// recordGap records a key range that cannot be read.
+func (w *walker) recordGap(g keyRange, err error) {
+	w.recordError(err)
+	w.gaps = append(w.gaps, keyRange{g.bucket, slices.Clone(g.lo), slices.Clone(g.hi)})
 }
 
-// visited marks a page as read, and reports whether it was marked before.
-func (w *walker) visited(id uint64) bool {
-	was := w.seen[id/64]>>(id%64)&1 == 1
-	w.seen[id/64] |= 1 << (id % 64)
+// markVisited marks a page as visited and reports whether it already was.
+func (w *walker) markVisited(id uint64) bool {
+	was := w.visited[id/64]>>(id%64)&1 == 1
+	w.visited[id/64] |= 1 << (id % 64)
 	return was
 }
 
-// page reads a page with what belongs to it, into the space of that depth.
-func (w *walker) page(id uint64, depth int) ([]byte, error) {
-	if id < 2 || id >= w.high {
-		return nil, fmt.Errorf("%w: there is no page %d", errPage, id)
+// readPage reads a page and its overflow pages into the buffer for the given tree depth.
+func (w *walker) readPage(id uint64, depth int) ([]byte, error) {
+	if id < 2 || id >= w.highWater {
+		return nil, fmt.Errorf("%w: there is no page %d", errDamagedPage, id)
 	}
-	if depth >= maxDepth {
-		return nil, fmt.Errorf("%w: page %d lies too deep", errPage, id)
+	if depth >= maxTreeDepth {
+		return nil, fmt.Errorf("%w: page %d lies too deep", errDamagedPage, id)
 	}
-	if w.visited(id) {
-		return nil, fmt.Errorf("%w: two ways lead to page %d", errPage, id)
+	if w.markVisited(id) {
+		return nil, fmt.Errorf("%w: two ways lead to page %d", errDamagedPage, id)
 	}
-	b := slices.Grow(w.space[depth][:0], int(w.pageSize))[:w.pageSize]
-	w.space[depth] = b
+	b := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
+	w.buffers[depth] = b
 	if _, err := w.f.ReadAt(b, int64(id)*w.pageSize); err != nil {
-		return nil, fmt.Errorf("%w %d: %w", errPage, id, err)
+		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
-	more := uint64(native.Uint32(b[12:]))
-	if native.Uint64(b) != id || more >= w.high-id { // a bit of the header: what is behind it may be good
-		w.strange(fmt.Errorf("%w %d: it says that it is page %d, with %d more", errPage, id, native.Uint64(b), more))
+	more := uint64(nativeEndian.Uint32(b[12:]))
+	if nativeEndian.Uint64(b) != id || more >= w.highWater-id { // only the header may be corrupt, so use the rest of the page
+		w.recordError(fmt.Errorf("%w %d: it says that it is page %d, with %d more", errDamagedPage, id, nativeEndian.Uint64(b), more))
 		return b, nil
 	}
 	if more == 0 {
 		return b, nil
 	}
 	for i := range more {
-		if w.visited(id + 1 + i) {
-			return nil, fmt.Errorf("%w: two ways lead to page %d", errPage, id+1+i)
+		if w.markVisited(id + 1 + i) {
+			return nil, fmt.Errorf("%w: two ways lead to page %d", errDamagedPage, id+1+i)
 		}
 	}
 	b = slices.Grow(b, int(more)*int(w.pageSize))[:int(more+1)*int(w.pageSize)]
-	w.space[depth] = b
+	w.buffers[depth] = b
 	if _, err := w.f.ReadAt(b[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
-		return nil, fmt.Errorf("%w %d: %w", errPage, id, err)
+		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
 	}
 	return b, nil
 }
 
-// node visits what lies below a page. in is the part of the bucket that it should hold; in the tree of the buckets
-// themselves, b is nil.
-func (w *walker) node(b *string, id uint64, in gap, depth int) {
-	p, err := w.page(id, depth)
+// visitSubtree visits the subtree rooted at page id, whose keys should lie in the range in. b is the bucket's name, or
+// nil in the root tree that lists the buckets.
+func (w *walker) visitSubtree(b *string, id uint64, in keyRange, depth int) {
+	p, err := w.readPage(id, depth)
 	if err != nil {
-		w.wrong(in, err)
+		w.recordGap(in, err)
 		return
 	}
-	w.elements(b, p, in, depth)
+	w.visitElements(b, p, in, depth)
 }
 
-func (w *walker) elements(b *string, p []byte, in gap, depth int) {
-	n, leaf := w.header(p, in)
-	// end is where the data of the element before ends, and last its key.
-	end, last := pageHeader+n*pageElem, in.lo
+func (w *walker) visitElements(b *string, p []byte, in keyRange, depth int) {
+	n, leaf := w.parseHeader(p, in)
+	// end is the offset at which the previous element's data ends, and last is that element's key.
+	end, last := pageHeaderSize+n*elementSize, in.lo
 	for i := range n {
 		e, ok := elementAt(p, i, leaf)
 		next, more := elementAt(p, i+1, leaf)
 		more = more && i+1 < n
-		part := gap{in.bucket, last, in.hi}
+		part := keyRange{in.bucket, last, in.hi}
 		if more {
 			part.hi = next.key
 		}
 		switch {
-		case !ok || e.start != end || more && next.start != e.end: // one changed bit in a size or place: the neighbours do not fit any more
-			w.wrong(part, fmt.Errorf("%w %d: element %d", errPage, native.Uint64(p), i))
+		// A corrupt size or offset makes the element's data overlap its neighbours or leave a gap.
+		case !ok || e.start != end || more && next.start != e.end:
+			w.recordGap(part, fmt.Errorf("%w %d: element %d", errDamagedPage, nativeEndian.Uint64(p), i))
 			if end = e.end; more {
 				end = next.start
 			}
 			if leaf || !ok {
 				continue
 			}
-		case !in.follows(e.key, last, i == 0): // a changed bit in a key: what it leads to is as good as ever
-			w.wrong(gap{in.bucket, last, last}, fmt.Errorf("%w %d: the order of keys", errPage, native.Uint64(p)))
+		case !in.isInOrder(e.key, last, i == 0): // the key is corrupt, but its value or subtree is still usable
+			w.recordGap(keyRange{in.bucket, last, last}, fmt.Errorf("%w %d: the order of keys", errDamagedPage, nativeEndian.Uint64(p)))
 			end = e.end
 		default:
 			end, last = e.end, e.key
 		}
 		if leaf {
-			w.leaf(b, &e, part, native.Uint64(p), depth)
+			w.visitLeafElement(b, &e, part, nativeEndian.Uint64(p), depth)
 			continue
 		}
 		part.lo = e.key
-		w.node(b, e.page, part, depth+1)
+		w.visitSubtree(b, e.page, part, depth+1)
 	}
 }
 
-// header returns how many elements a page has, and whether it is a leaf. If its header is damaged, it guesses.
-func (w *walker) header(p []byte, in gap) (n int, leaf bool) {
-	flags, n := native.Uint16(p[8:]), int(native.Uint16(p[10:]))
+// parseHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it infers
+// both from the elements.
+func (w *walker) parseHeader(p []byte, in keyRange) (n int, leaf bool) {
+	flags, n := nativeEndian.Uint16(p[8:]), int(nativeEndian.Uint16(p[10:]))
 	leaf = flags == leafPage
-	empty := leaf && n == 0 && (len(p) == pageHeader || native.Uint64(p[pageHeader:]) == 0)
-	if empty || begins(p, n, leaf) {
+	empty := leaf && n == 0 && (len(p) == pageHeaderSize || nativeEndian.Uint64(p[pageHeaderSize:]) == 0)
+	if empty || hasElementCount(p, n, leaf) {
 		return n, leaf
 	}
-	err := fmt.Errorf("%w %d: %d elements, flags %x", errPage, native.Uint64(p), n, flags)
+	err := fmt.Errorf("%w %d: %d elements, flags %x", errDamagedPage, nativeEndian.Uint64(p), n, flags)
 	if n, leaf = guessElements(p); n == 0 {
-		w.wrong(in, err)
+		w.recordGap(in, err)
 	} else {
-		w.strange(err)
+		w.recordError(err)
 	}
 	return n, leaf
 }
 
-// follows reports whether a key of the part g may stand behind last, which is where the part begins if the key is the first one.
-func (g *gap) follows(k, last []byte, first bool) bool {
+// isInOrder reports whether key k lies in the range and sorts after last. For the first key, last is the start of the
+// range, and k may equal it.
+func (g *keyRange) isInOrder(k, last []byte, first bool) bool {
 	return (string(k) > string(last) || first && string(k) == string(last)) && (g.hi == nil || string(k) < string(g.hi))
 }
 
-// leaf visits an element of a leaf: a bucket, or a record of bucket b.
-func (w *walker) leaf(b *string, e *element, part gap, page uint64, depth int) {
+// visitLeafElement visits one element of a leaf page: a bucket if b is nil, and otherwise a record of bucket b.
+func (w *walker) visitLeafElement(b *string, e *element, part keyRange, page uint64, depth int) {
 	switch {
 	case b == nil:
-		w.bucket(string(e.key), e, depth)
+		w.visitBucket(string(e.key), e, depth)
 	case e.flags != 0:
-		w.wrong(part, fmt.Errorf("%w %d: a bucket in bucket %.20q", errPage, page, *b))
+		w.recordGap(part, fmt.Errorf("%w %d: a bucket in bucket %.20q", errDamagedPage, page, *b))
 	default:
-		w.count[*b]++
-		if w.record != nil {
-			w.record(*b, e.key, e.value)
+		w.recordCounts[*b]++
+		if w.onRecord != nil {
+			w.onRecord(*b, e.key, e.value)
 		}
 	}
 }
 
-// bucket visits the records of a bucket, which is an element of the root's tree.
-func (w *walker) bucket(name string, e *element, depth int) {
-	if w.only != "" && name != w.only {
+// visitBucket visits the records of the bucket that element e of the root tree describes.
+func (w *walker) visitBucket(name string, e *element, depth int) {
+	if w.onlyBucket != "" && name != w.onlyBucket {
 		return
 	}
-	in := gap{bucket: name}
-	if e.flags != isBucket || len(e.value) < 16 {
-		w.wrong(in, fmt.Errorf("%w: %.20q is no bucket", errPage, name))
+	in := keyRange{bucket: name}
+	if e.flags != bucketLeafFlag || len(e.value) < 16 {
+		w.recordGap(in, fmt.Errorf("%w: %.20q is no bucket", errDamagedPage, name))
 		return
 	}
-	root, sequence := native.Uint64(e.value), native.Uint64(e.value[8:])
-	if w.opened != nil {
-		w.opened(name, sequence)
+	root, sequence := nativeEndian.Uint64(e.value), nativeEndian.Uint64(e.value[8:])
+	if w.onBucket != nil {
+		w.onBucket(name, sequence)
 	}
 	if root != 0 {
-		w.node(&name, root, in, depth+1)
-	} else if p := e.value[16:]; len(p) < pageHeader || native.Uint16(p[8:]) != leafPage {
-		w.wrong(in, fmt.Errorf("%w: bucket %.20q", errPage, name))
+		w.visitSubtree(&name, root, in, depth+1)
+	} else if p := e.value[16:]; len(p) < pageHeaderSize || nativeEndian.Uint16(p[8:]) != leafPage {
+		w.recordGap(in, fmt.Errorf("%w: bucket %.20q", errDamagedPage, name))
 	} else {
-		w.elements(&name, p, in, depth+1) // a small bucket has its only page in here
+		w.visitElements(&name, p, in, depth+1) // a small bucket stores its only page inline
 	}
 }
 
-// begins reports whether a page looks as if it had n elements: the data of the first element must follow the last element.
-func begins(p []byte, n int, leaf bool) bool {
-	flags := native.Uint16(p[8:])
+// hasElementCount reports whether a page is consistent with having n elements, that is, whether the first element's
+// data directly follows element n.
+func hasElementCount(p []byte, n int, leaf bool) bool {
+	flags := nativeEndian.Uint16(p[8:])
 	e, ok := elementAt(p, 0, leaf)
-	return (flags == leafPage || flags == branchPage) && n > 0 && ok && e.start == pageHeader+n*pageElem
+	return (flags == leafPage || flags == branchPage) && n > 0 && ok && e.start == pageHeaderSize+n*elementSize
 }
 
-// guessElements guesses how many elements a page with a damaged header has, and whether it is a leaf.
+// guessElements infers the number of elements in a page with a corrupt header, and whether the page is a leaf.
 func guessElements(p []byte) (n int, leaf bool) {
 	for _, leaf := range []bool{true, false} {
 		e, ok := elementAt(p, 0, leaf)
 		next, more := elementAt(p, 1, leaf)
-		n := (e.start - pageHeader) / pageElem
-		if ok && e.start%pageElem == 0 && n > 0 && (n == 1 || more && next.start == e.end) {
+		n := (e.start - pageHeaderSize) / elementSize
+		if ok && e.start%elementSize == 0 && n > 0 && (n == 1 || more && next.start == e.end) {
 			return n, leaf
 		}
 	}
@@ -316,26 +326,26 @@ type element struct {
 	flags      uint32
 	key, value []byte
 	page       uint64
-	start, end int // of its data in the page
+	start, end int // offsets of the element's key and value data in the page
 }
 
 func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
-	at := pageHeader + i*pageElem
-	if at+pageElem > len(p) {
+	at := pageHeaderSize + i*elementSize
+	if at+elementSize > len(p) {
 		return e, false
 	}
-	h := p[at : at+pageElem]
+	h := p[at : at+elementSize]
 	var keySize, valueSize uint32
 	if leaf {
-		e.flags, keySize, valueSize = native.Uint32(h), native.Uint32(h[8:]), native.Uint32(h[12:])
+		e.flags, keySize, valueSize = nativeEndian.Uint32(h), nativeEndian.Uint32(h[8:]), nativeEndian.Uint32(h[12:])
 		h = h[4:]
 	} else {
-		keySize, e.page = native.Uint32(h[4:]), native.Uint64(h[8:])
+		keySize, e.page = nativeEndian.Uint32(h[4:]), nativeEndian.Uint64(h[8:])
 	}
-	start := int64(at) + int64(native.Uint32(h))
+	start := int64(at) + int64(nativeEndian.Uint32(h))
 	middle := start + int64(keySize)
 	end := middle + int64(valueSize)
-	if keySize == 0 || keySize > maxKey || end > int64(len(p)) {
+	if keySize == 0 || keySize > maxKeySize || end > int64(len(p)) {
 		return e, false
 	}
 	e.start, e.end = int(start), int(end)
@@ -343,35 +353,35 @@ func elementAt(p []byte, i int, leaf bool) (e element, ok bool) {
 	return e, true
 }
 
-// freeList checks that no page in use is on the list of free pages, which bbolt overwrites.
-func (w *walker) freeList() {
-	ids, err := w.readFree()
+// checkFreelist verifies that no page in use is on the freelist, where bbolt would overwrite it.
+func (w *walker) checkFreelist() {
+	ids, err := w.readFreelist()
 	for _, id := range ids {
-		if err == nil && (id < 2 || id >= w.high || w.visited(id)) {
-			err = fmt.Errorf("%w: page %d is said to be free", errPage, id)
+		if err == nil && (id < 2 || id >= w.highWater || w.markVisited(id)) {
+			err = fmt.Errorf("%w: page %d is said to be free", errDamagedPage, id)
 		}
 	}
 	if err != nil {
-		w.strange(err)
+		w.recordError(err)
 	}
 }
 
-// readFree returns the free pages.
-func (w *walker) readFree() ([]uint64, error) {
-	p, err := w.page(w.free, 0)
+// readFreelist returns the IDs of the free pages.
+func (w *walker) readFreelist() ([]uint64, error) {
+	p, err := w.readPage(w.freelist, 0)
 	if err != nil {
 		return nil, err
 	}
-	n, at := uint64(native.Uint16(p[10:])), pageHeader
+	n, at := uint64(nativeEndian.Uint16(p[10:])), pageHeaderSize
 	if n == 0xFFFF {
-		n, at = native.Uint64(p[at:]), at+8
+		n, at = nativeEndian.Uint64(p[at:]), at+8
 	}
-	if native.Uint16(p[8:]) != freePage || n > uint64(len(p)-at)/8 {
-		return nil, fmt.Errorf("%w %d: the list of free pages", errPage, w.free)
+	if nativeEndian.Uint16(p[8:]) != freelistPage || n > uint64(len(p)-at)/8 {
+		return nil, fmt.Errorf("%w %d: the list of free pages", errDamagedPage, w.freelist)
 	}
 	ids := make([]uint64, n)
 	for i := range ids {
-		ids[i] = native.Uint64(p[at+8*i:])
+		ids[i] = nativeEndian.Uint64(p[at+8*i:])
 	}
 	return ids, nil
 }

@@ -14,14 +14,14 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Reader reads a state file without a lock and without a change. So it works while an agent that hangs has the file open, and it
-// keeps no agent from starting. It reads the pages as they were written, and not through bbolt, which wants the lock.
+// Reader reads a state file without locking or modifying it. It therefore works while a hung agent has the file open,
+// and it does not prevent an agent from starting. It parses the pages directly, because bbolt requires the lock.
 type Reader struct {
 	file *os.File
 	path string
 }
 
-// OpenReader opens the file. Its errors are those of [os.Open].
+// OpenReader opens a state file for reading. It returns the errors of [os.Open].
 func OpenReader(path string) (*Reader, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -30,10 +30,10 @@ func OpenReader(path string) (*Reader, error) {
 	return &Reader{f, path}, nil
 }
 
-// Close closes the file.
+// Close closes the state file.
 func (r *Reader) Close() error { return r.file.Close() }
 
-// Saved returns when the file was last written.
+// ModTime returns the time at which the file was last written, or the zero time on error.
 func (r *Reader) Saved() time.Time {
 	fi, err := r.file.Stat()
 	if err != nil {
@@ -42,12 +42,13 @@ func (r *Reader) Saved() time.Time {
 	return fi.ModTime()
 }
 
-// each calls f for the records of a bucket, with memory that is good only during the call. An error says that some may be missing
-// or wrong: the file is damaged (ErrDamaged), or it was written to meanwhile (ErrWritten), and another try may go well.
-func (r *Reader) each(bucket []byte, f func(k, v []byte)) error {
-	newest := func() (t tree, err error) {
-		list, err := trees(r.file)
-		if err == nil && (len(list) == 0 || !list[0].sound) {
+// forEachRecord calls f for each record of a bucket. k and v are valid only during the call. An error means that
+// records may be missing or wrong: the file is corrupt (ErrDamaged), or it was modified meanwhile (ErrConcurrentWrite),
+// in which case a retry may succeed.
+func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
+	newest := func() (t snapshot, err error) {
+		list, err := readSnapshots(r.file)
+		if err == nil && (len(list) == 0 || !list[0].checksumOK) {
 			err = ErrDamaged
 		}
 		if err != nil {
@@ -63,24 +64,24 @@ func (r *Reader) each(bucket []byte, f func(k, v []byte)) error {
 	if err != nil {
 		return fmt.Errorf("read state file %s: %w", r.path, err)
 	}
-	w.only, w.record = string(bucket), func(_ string, k, v []byte) { f(k, v) }
-	w.node(nil, w.root, gap{}, 0)
-	// The next transaction leaves the pages of this one alone; the one after it may write over them.
+	w.onlyBucket, w.onRecord = string(bucket), func(_ string, k, v []byte) { f(k, v) }
+	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	// The next transaction does not touch the pages of this snapshot, but the one after that may overwrite them.
 	if now, err := newest(); err != nil || now.txid > t.txid+1 {
 		return cmp.Or(err, fmt.Errorf("read state file %s: %w", r.path, ErrWritten))
 	}
-	if w.odd != nil {
-		return fmt.Errorf("read state file %s: %w: %w", r.path, ErrDamaged, w.odd)
+	if w.firstErr != nil {
+		return fmt.Errorf("read state file %s: %w: %w", r.path, ErrDamaged, w.firstErr)
 	}
 	return nil
 }
 
-// ErrWritten says that the file was written to while it was read.
+// ErrConcurrentWrite indicates that the file was modified while it was being read.
 var ErrWritten = errors.New("it changed meanwhile")
 
-// Entries calls f for every entry of the block table, also those of which a newer one follows.
+// Entries calls f for every stored entry of the block table, including superseded ones.
 func (r *Reader) Entries(f func(block.Entry)) error {
-	return r.each(bEntries, func(_, v []byte) {
+	return r.forEachRecord(bucketEntries, func(_, v []byte) {
 		var e block.Entry
 		if e.UnmarshalBinary(v) == nil {
 			f(e)
@@ -88,10 +89,10 @@ func (r *Reader) Entries(f func(block.Entry)) error {
 	})
 }
 
-// Node returns the name of the node whose file it is, "" if the file does not tell.
+// Node returns the name of the node that owns the file, or "" if the file does not record it.
 func (r *Reader) Node() (name string, err error) {
-	err = r.each(bMeta, func(k, v []byte) {
-		if string(k) == string(kNode) {
+	err = r.forEachRecord(bucketMeta, func(k, v []byte) {
+		if string(k) == string(keyNode) {
 			names := bytes.Split(v, []byte{0})
 			name = string(names[len(names)-1])
 		}
@@ -99,16 +100,16 @@ func (r *Reader) Node() (name string, err error) {
 	return name, err
 }
 
-// Evidence calls f with what was kept for each prefix. v is good only during the call.
+// Evidence calls f with the stored evidence of each prefix. v is valid only during the call.
 func (r *Reader) Evidence(f func(p netip.Prefix, v []byte)) error {
-	return r.each(bEvidence, func(k, v []byte) {
+	return r.forEachRecord(bucketEvidence, func(k, v []byte) {
 		if p, err := netip.ParsePrefix(string(k)); err == nil {
 			f(p, v)
 		}
 	})
 }
 
-// History is what [Store.History] returns for a valid prefix.
+// History is like [Store.History], but p must be a valid prefix.
 func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	type numbered struct {
 		n uint64
@@ -116,12 +117,12 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	}
 	var found []numbered
 	var errs error
-	for _, bucket := range bAudits {
-		err := r.each(bucket, func(k, v []byte) {
+	for _, bucket := range auditBuckets {
+		err := r.forEachRecord(bucket, func(k, v []byte) {
 			if of, known := auditPrefix(k); known && !of.Overlaps(p) {
 				return
 			}
-			a := numbered{n: number(k)}
+			a := numbered{n: keySeq(k)}
 			if json.Unmarshal(v, &a.Audit) == nil && a.Prefix.IsValid() && a.Prefix.Overlaps(p) {
 				found = append(found, a)
 			}
@@ -136,9 +137,9 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, errs
 }
 
-// Extra returns what a part of the agent keeps under a name; nil if there is nothing.
+// Extra returns the value that a component of the agent has stored under name, or nil if there is none.
 func (r *Reader) Extra(name string) (value []byte, err error) {
-	err = r.each(bExtra, func(k, v []byte) {
+	err = r.forEachRecord(bucketExtra, func(k, v []byte) {
 		if string(k) == name {
 			value = bytes.Clone(v)
 		}

@@ -11,18 +11,18 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// TestReaderBesideAnAgent reads a file that an agent holds, and finds what the agent finds.
-func TestReaderBesideAnAgent(t *testing.T) {
+// A Reader returns the same data as the Store that has the file locked.
+func TestReaderReadsFileLockedByAgent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	if _, err := s.SetNode("mx1"); err != nil {
 		t.Fatal(err)
 	}
 	p := netip.MustParsePrefix("198.18.0.7/32")
 	b := &Batch{Evidence: map[netip.Prefix][]byte{p: []byte("because")}}
 	for i := range 3000 {
-		b.Entries = append(b.Entries, entry(i))
-		b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: entry(i).Prefix})
+		b.Entries = append(b.Entries, testEntry(i))
+		b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: testEntry(i).Prefix})
 	}
 	b.Audit = append(b.Audit, Audit{Time: t0, Who: "root (uid 0)", Action: "unblock", Prefix: p})
 	if err := s.Commit(b); err != nil {
@@ -38,7 +38,7 @@ func TestReaderBesideAnAgent(t *testing.T) {
 	if err := r.Entries(func(e block.Entry) { got = append(got, e) }); err != nil {
 		t.Fatal(err)
 	}
-	if want := load(t, s).entries; !reflect.DeepEqual(got, want) {
+	if want := loadAll(t, s).entries; !reflect.DeepEqual(got, want) {
 		t.Errorf("%d entries, want %d", len(got), len(want))
 	}
 	if node, err := r.Node(); node != "mx1" || err != nil {
@@ -54,13 +54,12 @@ func TestReaderBesideAnAgent(t *testing.T) {
 	}
 }
 
-// TestReaderTellsWhatIsWrong does not take half a file for a whole one, nor one that is written to for one that stands still.
-func TestReaderTellsWhatIsWrong(t *testing.T) {
+func TestReaderDetectsTruncationAndConcurrentWrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	b := new(Batch)
 	for i := range 3000 {
-		b.Entries = append(b.Entries, entry(i))
+		b.Entries = append(b.Entries, testEntry(i))
 	}
 	if err := s.Commit(b); err != nil {
 		t.Fatal(err)
@@ -73,19 +72,19 @@ func TestReaderTellsWhatIsWrong(t *testing.T) {
 	n := 0
 	err = r.Entries(func(block.Entry) {
 		if n++; n <= 2 {
-			if err := s.Commit(&Batch{Entries: []block.Entry{entry(5000 + n)}}); err != nil {
+			if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(5000 + n)}}); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 	if !errors.Is(err, ErrWritten) {
-		t.Errorf("after two transactions meanwhile: %v, want %v", err, ErrWritten)
+		t.Errorf("after two concurrent transactions: %v, want %v", err, ErrWritten)
 	}
 	s.Close()
 	if err := os.Truncate(path, s.Size()/2); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Entries(func(block.Entry) {}); !errors.Is(err, ErrDamaged) {
-		t.Errorf("of half a file: %v, want %v", err, ErrDamaged)
+		t.Errorf("truncated file: %v, want %v", err, ErrDamaged)
 	}
 }

@@ -14,18 +14,18 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// salvageChunk is how many records of a damaged file one transaction of the new one takes.
-const salvageChunk = 20_000
+// salvageBatchSize is the number of salvaged records that are written per transaction.
+const salvageBatchSize = 20_000
 
-// salvage copies all that can be read of a damaged file into a new one at path. What a gap held is looked for in the pages
-// that nothing leads to any more, and in the state before the newest, which bbolt has not written over yet. It returns what
-// may be missing, in words.
+// salvage copies all readable records of a damaged file to a new file at path. It searches for the records of
+// unreadable key ranges in orphaned pages and in the previous snapshot, which bbolt has not overwritten yet. It returns
+// a description of what may be missing.
 func salvage(f *os.File, path string) (lost string, err error) {
-	states, err := trees(f)
+	states, err := readSnapshots(f)
 	if err != nil {
 		return "", err
 	}
-	if err := os.Remove(path); err != nil && !os.IsNotExist(err) { // what a killed one left
+	if err := os.Remove(path); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
 		return "", err
 	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{Timeout: time.Second, FreelistType: bolt.FreelistMapType, NoSync: true, OpenFile: openFile})
@@ -34,27 +34,27 @@ func salvage(f *os.File, path string) (lost string, err error) {
 	}
 	defer db.Close()
 	c := copier{db: db, sequences: map[string]uint64{}}
-	var gaps []gap
+	var gaps []keyRange
 	if len(states) == 0 {
-		gaps = []gap{{}}
+		gaps = []keyRange{{}}
 	}
 	for i, t := range states[:min(2, len(states))] {
 		w, err := newWalker(f, t)
 		if err != nil {
 			return "", err
 		}
-		w.opened = c.open
-		if w.record = c.add; i > 0 {
-			c.only = gaps
+		w.onBucket = c.addBucket
+		if w.onRecord = c.addRecord; i > 0 {
+			c.ranges = gaps
 		}
-		whole := w.avoidFree()
-		w.node(nil, w.root, gap{}, 0)
+		whole := w.excludeFreePages()
+		w.visitSubtree(nil, w.root, keyRange{}, 0)
 		if i == 0 {
 			if gaps = w.gaps; len(gaps) == 0 {
-				break // only the list of free pages was wrong
+				break // only the freelist was corrupt
 			}
-			if c.only = gaps; whole {
-				w.orphans()
+			if c.ranges = gaps; whole {
+				w.visitOrphans()
 			}
 		}
 	}
@@ -64,77 +64,77 @@ func salvage(f *os.File, path string) (lost string, err error) {
 	if err := db.Sync(); err != nil {
 		return "", err
 	}
-	return lostWords(gaps, c.n), nil
+	return describeLoss(gaps, c.copiedCount), nil
 }
 
-// avoidFree keeps the walk away from free pages: a damaged way must not lead to what was there once. It returns false if the list
-// of free pages is damaged itself.
-func (w *walker) avoidFree() bool {
-	ids, err := w.readFree()
-	if err != nil || !slices.IsSorted(ids) || len(ids) > 0 && (ids[0] < 2 || ids[len(ids)-1] >= w.high) {
+// excludeFreePages marks the free pages as visited, so that a corrupt page pointer cannot lead to stale data. It
+// returns false if the freelist itself is corrupt.
+func (w *walker) excludeFreePages() bool {
+	ids, err := w.readFreelist()
+	if err != nil || !slices.IsSorted(ids) || len(ids) > 0 && (ids[0] < 2 || ids[len(ids)-1] >= w.highWater) {
 		return false
 	}
 	for _, id := range ids {
-		w.visited(id)
+		w.markVisited(id)
 	}
 	return true
 }
 
-// orphans visits the records of pages that are in use although no way leads to them: those below a damaged one. A page
-// belongs to the first gap that has room for its keys.
-func (w *walker) orphans() {
+// visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
+// assigned to the first unreadable range that contains its keys.
+func (w *walker) visitOrphans() {
 	gaps := w.gaps
-	for id := uint64(2); id < w.high; id++ {
-		if w.seen[id/64]>>(id%64)&1 == 1 {
+	for id := uint64(2); id < w.highWater; id++ {
+		if w.visited[id/64]>>(id%64)&1 == 1 {
 			continue
 		}
-		p, err := w.page(id, 0)
-		if err != nil || native.Uint16(p[8:]) != leafPage {
+		p, err := w.readPage(id, 0)
+		if err != nil || nativeEndian.Uint16(p[8:]) != leafPage {
 			continue
 		}
-		n := int(native.Uint16(p[10:]))
+		n := int(nativeEndian.Uint16(p[10:]))
 		first, ok := elementAt(p, 0, true)
 		last, ok2 := elementAt(p, n-1, true)
 		if n == 0 || !ok || !ok2 {
 			continue
 		}
-		i := slices.IndexFunc(gaps, func(g gap) bool { return g.bucket != "" && g.holds(first.key) && g.holds(last.key) })
+		i := slices.IndexFunc(gaps, func(g keyRange) bool { return g.bucket != "" && g.contains(first.key) && g.contains(last.key) })
 		if i < 0 {
 			continue
 		}
-		w.elements(&gaps[i].bucket, p, gap{bucket: gaps[i].bucket}, 0)
+		w.visitElements(&gaps[i].bucket, p, keyRange{bucket: gaps[i].bucket}, 0)
 	}
 }
 
-// copier writes records into the new file.
+// copier writes salvaged records to the new file in batches.
 type copier struct {
-	db        *bolt.DB
-	only      []gap // what is looked for; nil: everything
-	sequences map[string]uint64
-	wait      []copied
-	n         int
-	err       error
+	db          *bolt.DB
+	ranges      []keyRange // key ranges to copy; nil means all
+	sequences   map[string]uint64
+	pending     []salvagedRecord
+	copiedCount int
+	err         error
 }
 
-type copied struct {
+type salvagedRecord struct {
 	bucket string
 	k, v   []byte
 }
 
-func (c *copier) open(bucket string, sequence uint64) {
+func (c *copier) addBucket(bucket string, sequence uint64) {
 	c.sequences[bucket] = max(c.sequences[bucket], sequence)
 }
 
-func (c *copier) add(bucket string, k, v []byte) {
-	if c.only != nil && !slices.ContainsFunc(c.only, func(g gap) bool { return g.bucket == "" || g.bucket == bucket && g.holds(k) }) {
+func (c *copier) addRecord(bucket string, k, v []byte) {
+	if c.ranges != nil && !slices.ContainsFunc(c.ranges, func(g keyRange) bool { return g.bucket == "" || g.bucket == bucket && g.contains(k) }) {
 		return
 	}
-	if c.wait = append(c.wait, copied{bucket, slices.Clone(k), slices.Clone(v)}); len(c.wait) >= salvageChunk {
+	if c.pending = append(c.pending, salvagedRecord{bucket, slices.Clone(k), slices.Clone(v)}); len(c.pending) >= salvageBatchSize {
 		c.err = errors.Join(c.err, c.flush())
 	}
 }
 
-// flush writes the collected records. Of two records with the same key the first one counts, because it is newer.
+// flush writes the pending records. If two records have the same key, the first one wins, because it is newer.
 func (c *copier) flush() error {
 	err := c.db.Update(func(tx *bolt.Tx) error {
 		for name, n := range c.sequences {
@@ -146,7 +146,7 @@ func (c *copier) flush() error {
 				return err
 			}
 		}
-		for _, r := range c.wait {
+		for _, r := range c.pending {
 			b, err := tx.CreateBucketIfNotExists([]byte(r.bucket))
 			if err != nil {
 				return err
@@ -158,27 +158,27 @@ func (c *copier) flush() error {
 			if err := b.Put(r.k, r.v); err != nil {
 				return err
 			}
-			c.n++
+			c.copiedCount++
 		}
 		return nil
 	})
-	c.wait = c.wait[:0]
+	c.pending = c.pending[:0]
 	return errors.Join(c.err, err)
 }
 
-// holdsWhat says what people call the content of a bucket.
-var holdsWhat = map[string]string{
+// bucketDescriptions maps bucket names to descriptions of their content for messages.
+var bucketDescriptions = map[string]string{
 	"entries": "blocks and allows", "scores": "scores", "marks": "positions in the logs", "evidence": "evidence", "extra": "notes of the agent",
 	"audit": "history", "audit_agent": "history",
 }
 
-func lostWords(gaps []gap, kept int) string {
+func describeLoss(gaps []keyRange, recovered int) string {
 	if len(gaps) == 0 {
-		return fmt.Sprintf("all of its %d records could be read", kept)
+		return fmt.Sprintf("all of its %d records could be read", recovered)
 	}
 	var what []string
 	for _, g := range gaps {
-		word := holdsWhat[g.bucket]
+		word := bucketDescriptions[g.bucket]
 		if g.bucket == "" {
 			word = "everything"
 		}
@@ -186,34 +186,34 @@ func lostWords(gaps []gap, kept int) string {
 			what = append(what, word)
 		}
 	}
-	if kept == 0 {
+	if recovered == 0 {
 		return "nothing of it could be read: the agent started without blocks, scores and positions"
 	}
 	if len(what) == 0 {
 		what = []string{"notes of the agent"}
 	}
-	return fmt.Sprintf("%s of it could be read; some of these may be missing: %s", hint.Count(kept, "record", "records"), strings.Join(what, ", "))
+	return fmt.Sprintf("%s of it could be read; some of these may be missing: %s", hint.Count(recovered, "record", "records"), strings.Join(what, ", "))
 }
 
-// keepAside is how many damaged files are kept: each may be as large as the state file.
-const keepAside = 3
+// maxQuarantinedFiles is the number of damaged files that are retained. Each may be as large as the state file.
+const maxQuarantinedFiles = 3
 
-// setAside renames a damaged file, and removes the oldest ones of its kind.
-func setAside(path string, now time.Time) (aside string, err error) {
-	aside = path + ".corrupt-" + now.UTC().Format("20060102T150405.000Z")
-	if err := os.Rename(path, aside); err != nil {
+// quarantine renames a damaged file and removes the oldest quarantined files beyond maxQuarantinedFiles.
+func quarantine(path string, now time.Time) (quarantined string, err error) {
+	quarantined = path + ".corrupt-" + now.UTC().Format("20060102T150405.000Z")
+	if err := os.Rename(path, quarantined); err != nil {
 		return "", err
 	}
-	if old, err := filepath.Glob(globLiteral(path) + ".corrupt-*"); err == nil {
+	if old, err := filepath.Glob(escapeGlob(path) + ".corrupt-*"); err == nil {
 		slices.Sort(old)
-		for _, name := range old[:max(0, len(old)-keepAside)] {
+		for _, name := range old[:max(0, len(old)-maxQuarantinedFiles)] {
 			os.Remove(name)
 		}
 	}
-	return aside, nil
+	return quarantined, nil
 }
 
-// globLiteral returns a pattern that matches only s.
-func globLiteral(s string) string {
+// escapeGlob returns a glob pattern that matches only s.
+func escapeGlob(s string) string {
 	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(s)
 }

@@ -9,38 +9,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// shrinkFrom is the size, in bytes, below which free space in the file does not matter.
-var shrinkFrom = int64(4 << 20)
+// minShrinkSize is the file size in bytes below which the file is never shrunk.
+var minShrinkSize = int64(4 << 20)
 
-// wasteful reports whether more than half of the file is free. bbolt uses free pages again, but never makes the file smaller.
-func (s *Store) wasteful() bool {
+// shouldShrink reports whether more than half of a large file is free. bbolt reuses free pages but never shrinks the
+// file.
+func (s *Store) shouldShrink() bool {
 	size := s.Size()
-	return size >= shrinkFrom && int64(s.db.Stats().FreePageN)*int64(s.db.Info().PageSize) > size/2
+	return size >= minShrinkSize && int64(s.db.Stats().FreePageN)*int64(s.db.Info().PageSize) > size/2
 }
 
-// shrink copies the content to a new file and puts it in the place of the old one. The copy is on disk, whole, before
-// the one rename that makes it the state file; killed at any instant, one of the two is there. If it cannot be made
-// (no room), the old file is as good as it was.
+// shrink copies the database to a new file and replaces the old file with it. The copy is synced before it is renamed,
+// so one complete file exists whenever the process is killed. If the copy fails, for example on a full disk, shrink
+// returns s with the old file unchanged.
 func (s *Store) shrink() (*Store, error) {
 	tmp := s.path + ".new"
 	if err := s.copyTo(tmp); err != nil {
 		os.Remove(tmp)
 		return s, nil
 	}
-	// Renamed while the old file is still locked: who waits for that lock finds another file at the path.
+	// Rename while the old file is still locked, so that a process waiting for that lock finds a different file at the
+	// path.
 	if err := os.Rename(tmp, s.path); err != nil {
 		os.Remove(tmp)
 		return s, nil
 	}
-	syncFolder(s.path) // without it the old file may be what is found after a power cut: as good
+	syncParentDir(s.path) // if this fails, a power loss may restore the old file, which is equally valid
 	if err := s.db.Close(); err != nil {
 		return nil, err
 	}
 	return open(s.path)
 }
 
-// syncFolder makes sure that a new file name is on disk.
-func syncFolder(path string) {
+// syncParentDir syncs the directory that contains path, so that a rename is durable.
+func syncParentDir(path string) {
 	if d, err := os.Open(filepath.Dir(path)); err == nil {
 		_ = d.Sync()
 		d.Close()
@@ -48,14 +50,14 @@ func syncFolder(path string) {
 }
 
 func (s *Store) copyTo(tmp string) error {
-	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) { // what a killed one left
+	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
 		return err
 	}
 	dst, err := bolt.Open(tmp, 0o600, &bolt.Options{Timeout: time.Second, FreelistType: bolt.FreelistMapType, NoSync: true, OpenFile: openFile})
 	if err != nil {
 		return err
 	}
-	if err := guard(func() error { return bolt.Compact(dst, s.db, 1<<20) }); err != nil {
+	if err := catchFaults(func() error { return bolt.Compact(dst, s.db, 1<<20) }); err != nil {
 		dst.Close()
 		return err
 	}
@@ -66,14 +68,15 @@ func (s *Store) copyTo(tmp string) error {
 	return dst.Close()
 }
 
-// releaseEvery is how often, while it is written, the file's pages are given back.
-const releaseEvery = 10 * time.Second
+// releaseInterval is how often commits release the mapped pages of the file.
+const releaseInterval = 10 * time.Second
 
-// release removes the pages of the mapped file from the memory of the process. bbolt reads them again when it needs them,
-// mostly from the cache of the kernel. Otherwise a wave of attackers would leave a file of a gigabyte in memory.
-func (s *Store) release() {
-	_ = s.view(func(tx *bolt.Tx) error { // the mapping stays where it is as long as a transaction reads
-		_, _, errno := unix.Syscall(unix.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED) // madvise(2)
+// releasePages removes the pages of the memory-mapped file from the resident memory of the process. bbolt faults them
+// in again when needed, mostly from the page cache. Otherwise a large attack could leave a gigabyte of the file
+// resident.
+func (s *Store) releasePages() {
+	_ = s.view(func(tx *bolt.Tx) error { // a read transaction keeps the mapping from moving
+		_, _, errno := unix.Syscall(unix.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), unix.MADV_DONTNEED)
 		if errno != 0 {
 			return errno
 		}

@@ -1,23 +1,23 @@
-// Package store is the agent's state file. It is one bbolt file with the entries of the block table, the scores of the sources,
-// the positions in the logs, the evidence for blocks, and the audit trail.
+// Package store implements the agent's state file, a bbolt database that holds the entries of the block table, the
+// scores of the sources, the log checkpoints, the evidence for blocks, and the audit trail.
 //
-// One Commit is one transaction. A position in a log is written together with everything that the lines before it led to. So no line
-// is lost or counted twice after a crash. The package stores bytes by key and does not interpret them.
+// Each Commit is one transaction. A log checkpoint is written together with all effects of the lines before it, so no
+// line is lost or counted twice after a crash. The package stores most values as opaque bytes.
 //
-// Buckets:
+// The buckets are:
 //
-//	meta      version -> "1"; node -> the name of the node that wrote the file
-//	entries   sequence number, 8 bytes big-endian -> block.Entry in binary. New records are appended, because random keys
-//	          would rewrite a page for each block. When a prefix gets a newer record, Compact removes the older one.
-//	balances  source key -> what the score knows of a source (package score)
-//	scores    the same as 0.1.0 wrote it
-//	marks     input ID -> position in the log (package tail)
-//	evidence  prefix -> JSON
-//	audit     what people did: sequence number and prefix -> JSON of Audit
-//	audit_agent  the same for what the agent did by itself
-//	extra     name -> bytes of other parts of the agent
+//	meta         version -> "1"; node -> name of the node that wrote the file
+//	entries      sequence number (8 bytes, big-endian) -> binary block.Entry
+//	balances     source key -> score state of the source (package score)
+//	scores       score state in the format of version 0.1.0
+//	marks        input ID -> log checkpoint (package tail)
+//	evidence     prefix -> JSON
+//	audit        sequence number and prefix -> Audit as JSON, for manual changes
+//	audit_agent  like audit, for the agent's automatic actions
+//	extra        name -> data of other components of the agent
 //
-// Free pages are used again. Open copies a file into a smaller one if more than half of it is free.
+// Entries are appended, because random keys would rewrite a page for each block. Compact removes a record once its
+// prefix has a newer one. Free pages are reused, and Open shrinks a file if more than half of it is free.
 package store
 
 import (
@@ -42,55 +42,55 @@ import (
 )
 
 var (
-	bMeta, bEntries, bScores, bMarks = []byte("meta"), []byte("entries"), []byte("scores"), []byte("marks")
-	bEvidence, bExtra, bBalances     = []byte("evidence"), []byte("extra"), []byte("balances")
+	bucketMeta, bucketEntries, bucketScores, bucketCheckpoints = []byte("meta"), []byte("entries"), []byte("scores"), []byte("marks")
+	bucketEvidence, bucketExtra, bucketBalances                = []byte("evidence"), []byte("extra"), []byte("balances")
 
-	buckets  = [][]byte{bMeta, bEntries, bScores, bMarks, bEvidence, bExtra, bAudits[byPeople], bAudits[byAgent]}
-	kVersion = []byte("version")
+	buckets    = [][]byte{bucketMeta, bucketEntries, bucketScores, bucketCheckpoints, bucketEvidence, bucketExtra, auditBuckets[manualAudit], auditBuckets[automaticAudit]}
+	keyVersion = []byte("version")
 )
 
 const version = "1"
 
-// ErrLocked means that another process has the file open.
+// ErrLocked indicates that another process has the state file open.
 var ErrLocked = errors.New("the state file is in use by another process")
 
-// ErrVersion means that a newer version wrote the file. The file is good, so it stays where it is.
+// ErrVersion indicates that a newer version of the agent wrote the state file. The file is intact and is left in place.
 var ErrVersion = errors.New("the state file is of another version")
 
-// Store is safe for concurrent use.
+// Store is an open state file. It is safe for concurrent use.
 type Store struct {
-	use      sync.RWMutex // held for reading by whoever uses db, file and broken
-	db       *bolt.DB
-	file     *os.File // of db, with its lock
-	broken   atomic.Bool
-	released time.Time // guarded by committing: when release was last called
-	path     string
-	lost     string
-	garbage  atomic.Int64 // superseded records in the entries bucket since the last Compact, at most
+	dbMu          sync.RWMutex // read-locked while db, file or broken is in use
+	db            *bolt.DB
+	file          *os.File // the locked file that underlies db
+	broken        atomic.Bool
+	lastRelease   time.Time // time of the last releasePages call; guarded by commitMu
+	path          string
+	lossSummary   string
+	obsoleteCount atomic.Int64 // upper bound of the superseded entry records since the last Compact
 
-	committing sync.Mutex
-	audits     [2]int // audit records, by bucket
-	compacting sync.Mutex
-	maxKeys    uint64           // maxKeys; tests make it small
-	now        func() time.Time // time.Now; tests set it
+	commitMu    sync.Mutex
+	auditCounts [2]int // number of records in each audit bucket
+	compactMu   sync.Mutex
+	maxKeys     uint64           // maxKeysPerPass, except in tests
+	now         func() time.Time // time.Now, except in tests
 }
 
-// Audit is one line of the audit trail.
+// Audit is one record of the audit trail.
 type Audit struct {
 	Time   time.Time    `json:"time"`
-	Who    string       `json:"who"`    // "agent", "node mx2", or user and uid of the peer of the control socket
+	Who    string       `json:"who"`    // "agent", "node mx2", or the name and UID of the control socket's client
 	Action string       `json:"action"` // block, unblock, allow, disallow, off, on
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 	Detail string       `json:"detail,omitempty"`
 }
 
-// Lost says what may be missing after Open has mended a damaged file.
-func (s *Store) Lost() string { return s.lost }
+// LossSummary describes what may be missing after Open has repaired a damaged file.
+func (s *Store) LossSummary() string { return s.lossSummary }
 
-// Path returns where the file is.
+// Path returns the path of the state file.
 func (s *Store) Path() string { return s.path }
 
-// Size returns the length of the file in bytes.
+// Size returns the size of the state file in bytes, or 0 on error.
 func (s *Store) Size() int64 {
 	fi, err := os.Stat(s.path)
 	if err != nil {
@@ -99,18 +99,18 @@ func (s *Store) Size() int64 {
 	return fi.Size()
 }
 
-// Batch collects what belongs into one transaction. The zero Batch is empty and ready.
+// Batch collects the changes for one transaction. The zero value is an empty batch.
 type Batch struct {
 	Entries  []block.Entry
-	Balances map[string][]byte       // nil value: delete
-	Scores   map[string][]byte       // the same in the form of 0.1.0
-	Marks    map[string][]byte       // nil value: delete
-	Evidence map[netip.Prefix][]byte // nil value: delete
-	Extra    map[string][]byte       // nil value: delete
+	Balances map[string][]byte       // a nil value deletes the record
+	Scores   map[string][]byte       // like Balances, in the format of version 0.1.0
+	Marks    map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
+	Evidence map[netip.Prefix][]byte // a nil value deletes the record
+	Extra    map[string][]byte       // a nil value deletes the record
 	Audit    []Audit
 }
 
-// Put adds a record to Extra.
+// Put adds a named record to b.Extra.
 func (b *Batch) Put(name string, v []byte) {
 	if b.Extra == nil {
 		b.Extra = map[string][]byte{}
@@ -118,38 +118,38 @@ func (b *Batch) Put(name string, v []byte) {
 	b.Extra[name] = v
 }
 
-// Empty reports whether there is nothing to write.
+// Empty reports whether the batch contains no changes.
 func (b *Batch) Empty() bool {
 	return len(b.Entries) == 0 && len(b.Balances) == 0 && len(b.Scores) == 0 && len(b.Marks) == 0 && len(b.Evidence) == 0 && len(b.Extra) == 0 && len(b.Audit) == 0
 }
 
-// Commit writes the batch in one transaction that is on disk when Commit returns. An empty batch writes nothing. If somebody has removed
-// or replaced the file, the error is ErrDamaged.
+// Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
+// Commit returns ErrDamaged if the file was removed or replaced.
 func (s *Store) Commit(b *Batch) error {
-	s.committing.Lock()
-	defer s.committing.Unlock()
-	if s.replaced() {
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
+	if s.wasReplaced() {
 		s.broken.Store(true)
 	}
 	if b.Empty() {
-		return s.using(func() error { return nil })
+		return s.withDB(func() error { return nil })
 	}
-	var kept [2]int
+	var auditCounts [2]int
 	err := s.update(func(tx *bolt.Tx) error {
-		entries := tx.Bucket(bEntries)
-		var room []byte // of many records: they must stay as they are until the end
+		entries := tx.Bucket(bucketEntries)
+		var buf []byte // shared by many records, which must stay valid until the transaction ends
 		for i := range b.Entries {
-			if cap(room)-len(room) < usualEntry {
-				room = make([]byte, 0, min(len(b.Entries)-i, 1024)*usualEntry)
+			if cap(buf)-len(buf) < typicalEntrySize {
+				buf = make([]byte, 0, min(len(b.Entries)-i, 1024)*typicalEntrySize)
 			}
-			v, err := b.Entries[i].AppendBinary(room[len(room):])
+			v, err := b.Entries[i].AppendBinary(buf[len(buf):])
 			if err != nil {
 				return err
 			}
-			if len(v) <= cap(room)-len(room) {
-				room = room[:len(room)+len(v)]
+			if len(v) <= cap(buf)-len(buf) {
+				buf = buf[:len(buf)+len(v)]
 			}
-			if err := appendTo(entries, v[:len(v):len(v)]); err != nil {
+			if err := appendRecord(entries, v[:len(v):len(v)]); err != nil {
 				return err
 			}
 		}
@@ -160,11 +160,11 @@ func (s *Store) Commit(b *Batch) error {
 		for _, part := range []struct {
 			bucket  []byte
 			records map[string][]byte
-		}{{bBalances, b.Balances}, {bScores, b.Scores}, {bMarks, b.Marks}, {bExtra, b.Extra}, {bEvidence, evidence}} {
+		}{{bucketBalances, b.Balances}, {bucketScores, b.Scores}, {bucketCheckpoints, b.Marks}, {bucketExtra, b.Extra}, {bucketEvidence, evidence}} {
 			if len(part.records) == 0 {
 				continue
 			}
-			b, err := tx.CreateBucketIfNotExists(part.bucket) // a file of 0.1.0 has no balances
+			b, err := tx.CreateBucketIfNotExists(part.bucket) // files of version 0.1.0 have no balances bucket
 			if err == nil {
 				err = putAll(b, part.records)
 			}
@@ -173,26 +173,26 @@ func (s *Store) Commit(b *Batch) error {
 			}
 		}
 		var err error
-		kept, err = writeAudit(tx, b.Audit, s.audits)
+		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("write state file %s: %w", s.path, err)
 	}
-	s.audits = kept
-	s.garbage.Add(int64(len(b.Entries)))
-	if now := s.now(); now.Sub(s.released).Abs() > releaseEvery {
-		s.released = now
-		s.release()
+	s.auditCounts = auditCounts
+	s.obsoleteCount.Add(int64(len(b.Entries)))
+	if now := s.now(); now.Sub(s.lastRelease).Abs() > releaseInterval {
+		s.lastRelease = now
+		s.releasePages()
 	}
 	return nil
 }
 
-// usualEntry is what most records of entries fit into, in bytes.
-const usualEntry = 96
+// typicalEntrySize is the size in bytes that most encoded entries do not exceed.
+const typicalEntrySize = 96
 
-// putAll writes the records; a nil value deletes. It does so in the order of the keys: bbolt splits a page only at the end of the
-// transaction, and until then each record that goes in before others moves them.
+// putAll writes the records in key order. A nil value deletes its key. The order matters because bbolt splits pages
+// only at the end of a transaction, and until then each insertion moves all records after it.
 func putAll(b *bolt.Bucket, records map[string][]byte) error {
 	for _, k := range slices.Sorted(maps.Keys(records)) {
 		v := records[k]
@@ -209,34 +209,34 @@ func putAll(b *bolt.Bucket, records map[string][]byte) error {
 
 func seqKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
-func appendTo(b *bolt.Bucket, v []byte) error {
-	b.FillPercent = 0.95 // keys only grow: leave no room for inserts
+func appendRecord(b *bolt.Bucket, v []byte) error {
+	b.FillPercent = 0.95 // keys only increase, so pages need no space for insertions
 	n, err := b.NextSequence()
 	if err != nil {
 		return err
 	}
-	var key [8]byte // Put copies it
+	var key [8]byte // Bucket.Put copies the key
 	binary.BigEndian.PutUint64(key[:], n)
 	return b.Put(key[:], v)
 }
 
-// State is what Load gives back. The functions are called with memory that is good only during the call.
+// LoadFuncs holds the callbacks to which Load passes the stored records. Byte slices are valid only during the call.
 type State struct {
 	Entry    func(block.Entry)
-	BadEntry func(error)           // an entry that does not decode: damaged or edited
-	Score    func(key, val []byte) // in the form of 0.1.0: these come first; nil: not wanted
-	Balance  func(key, val []byte) // likewise
+	BadEntry func(error)           // called for an entry that cannot be decoded
+	Score    func(key, val []byte) // optional; receives scores in the format of 0.1.0, before any Balance call
+	Balance  func(key, val []byte) // optional; receives scores in the current format
 	Mark     func(id string, mark []byte)
 	Extra    func(name string, val []byte)
 }
 
-// Load reads the whole file and passes its content to the functions in to. The newest entries come first: they stay if there are more
-// than fit.
+// Load reads the whole file and passes its records to the callbacks in to. It passes the newest entries first, so that
+// they are retained if the table cannot hold all entries.
 func (s *Store) Load(to State) error {
 	return s.view(func(tx *bolt.Tx) error {
-		entries := tx.Bucket(bEntries).Cursor()
+		entries := tx.Bucket(bucketEntries).Cursor()
 		for k, v := entries.Last(); k != nil; k, v = entries.Prev() {
-			s.garbage.Add(1)
+			s.obsoleteCount.Add(1)
 			var e block.Entry
 			if err := e.UnmarshalBinary(v); err != nil {
 				to.BadEntry(err)
@@ -247,17 +247,17 @@ func (s *Store) Load(to State) error {
 		for _, b := range []struct {
 			name []byte
 			to   func(k, v []byte)
-		}{{bScores, to.Score}, {bBalances, to.Balance}} {
+		}{{bucketScores, to.Score}, {bucketBalances, to.Balance}} {
 			if all := tx.Bucket(b.name); all != nil && b.to != nil {
 				if err := all.ForEach(func(k, v []byte) error { b.to(k, v); return nil }); err != nil {
 					return err
 				}
 			}
 		}
-		if err := tx.Bucket(bExtra).ForEach(func(k, v []byte) error { to.Extra(string(k), v); return nil }); err != nil {
+		if err := tx.Bucket(bucketExtra).ForEach(func(k, v []byte) error { to.Extra(string(k), v); return nil }); err != nil {
 			return err
 		}
-		return tx.Bucket(bMarks).ForEach(func(k, v []byte) error { to.Mark(string(k), v); return nil })
+		return tx.Bucket(bucketCheckpoints).ForEach(func(k, v []byte) error { to.Mark(string(k), v); return nil })
 	})
 }
 
@@ -265,34 +265,34 @@ func (s *Store) Load(to State) error {
 func (s *Store) Evidence(p netip.Prefix) ([]byte, error) {
 	var v []byte
 	err := s.view(func(tx *bolt.Tx) error {
-		v = bytes.Clone(tx.Bucket(bEvidence).Get([]byte(p.String())))
+		v = bytes.Clone(tx.Bucket(bucketEvidence).Get([]byte(p.String())))
 		return nil
 	})
 	return v, err
 }
 
-// compactChunk bounds how long one compaction transaction keeps writers waiting, in records.
-const compactChunk = 5000
+// compactBatchSize is the number of records per compaction transaction, which bounds how long other writers wait.
+const compactBatchSize = 5000
 
-// maxKeys bounds how many keys one pass of Compact keeps in memory (about 100 bytes each).
-const maxKeys = 1 << 18
+// maxKeysPerPass limits the keys that one pass of Compact holds in memory, at about 100 bytes each.
+const maxKeysPerPass = 1 << 18
 
-// Compact removes what the file does not need any more, in chunks so that commits get in between:
+// Compact removes obsolete records in small transactions, so that commits can run in between. In order, it removes:
 //
-//   - records of which a newer one with the same key (origin, prefix, kind) has been committed. What is only in
-//     memory, however new, makes nothing on disk superfluous: it may never get there.
-//   - after these, records that have ended and whose key the table does not know any more (knows).
-//   - evidence of prefixes that wanted refuses.
+//   - Entries superseded by a committed entry with the same key (origin, prefix, kind). A newer entry that exists only
+//     in memory does not count, because it may never reach the disk.
+//   - Expired entries for which inTable returns false.
+//   - The evidence of prefixes for which keepEvidence returns false.
 //
-// It does nothing until there may be as much garbage as content.
-func (s *Store) Compact(content int, knows func(*block.Entry) bool, wanted func(netip.Prefix) bool) (removed int, err error) {
-	s.compacting.Lock()
-	defer s.compacting.Unlock()
-	before := s.garbage.Load()
-	if before < int64(2*content+10_000) {
+// Compact does nothing until there may be as many obsolete records as live ones.
+func (s *Store) Compact(liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool) (removed int, err error) {
+	s.compactMu.Lock()
+	defer s.compactMu.Unlock()
+	before := s.obsoleteCount.Load()
+	if before < int64(2*liveEntries+10_000) {
 		return 0, nil
 	}
-	sweep := func(bucket []byte, gone func(k, v []byte) bool) error {
+	sweep := func(bucket []byte, obsolete func(k, v []byte) bool) error {
 		var at []byte
 		for done := false; !done; {
 			err := s.update(func(tx *bolt.Tx) error {
@@ -300,8 +300,8 @@ func (s *Store) Compact(content int, knows func(*block.Entry) bool, wanted func(
 				c := b.Cursor()
 				k, v := c.Seek(at)
 				var del [][]byte
-				for n := 0; k != nil && n < compactChunk; n++ {
-					if gone(k, v) {
+				for n := 0; k != nil && n < compactBatchSize; n++ {
+					if obsolete(k, v) {
 						del = append(del, bytes.Clone(k))
 					}
 					k, v = c.Next()
@@ -321,7 +321,7 @@ func (s *Store) Compact(content int, knows func(*block.Entry) bool, wanted func(
 		}
 		return nil
 	}
-	// The keys are taken in parts, so that the memory this needs does not grow with the file.
+	// Process the keys in hash partitions, so that memory use does not grow with the file.
 	seed := maphash.MakeSeed()
 	parts := uint64(before)/s.maxKeys + 1
 	partOf := func(k entryKey) uint64 { return maphash.Comparable(seed, k.prefix) % parts }
@@ -329,15 +329,15 @@ func (s *Store) Compact(content int, knows func(*block.Entry) bool, wanted func(
 		return entryKey{unique.Make(e.Origin), e.Prefix, e.Kind, e.Automatic(), e.List, unique.Make(e.Target)}
 	}
 	for part := range parts {
-		newest := map[entryKey]edition{}
+		newest := map[entryKey]recordVersion{}
 		if err := s.view(func(tx *bolt.Tx) error {
-			return tx.Bucket(bEntries).ForEach(func(at, v []byte) error {
+			return tx.Bucket(bucketEntries).ForEach(func(at, v []byte) error {
 				var e block.Entry
 				if e.UnmarshalBinary(v) != nil {
 					return nil
 				}
 				if k := keyOf(&e); partOf(k) == part {
-					if n := (edition{e.Stamp, e.Epoch, e.Seq, number(at)}); newest[k].before(n) {
+					if n := (recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}); newest[k].before(n) {
 						newest[k] = n
 					}
 				}
@@ -346,33 +346,34 @@ func (s *Store) Compact(content int, knows func(*block.Entry) bool, wanted func(
 		}); err != nil {
 			return removed, fmt.Errorf("compact state file %s: %w", s.path, err)
 		}
-		// Records that are committed from here on are newer than what newest knows, and are not before it.
-		if err := sweep(bEntries, func(at, v []byte) bool {
+		// Records committed from now on do not sort before the versions in newest, so the sweep keeps them.
+		if err := sweep(bucketEntries, func(at, v []byte) bool {
 			var e block.Entry
 			if e.UnmarshalBinary(v) != nil {
 				return true
 			}
-			return edition{e.Stamp, e.Epoch, e.Seq, number(at)}.before(newest[keyOf(&e)]) // the zero edition, of other parts, is before none
+			// Keys of other partitions map to the zero version, so their records are kept.
+			return recordVersion{e.Stamp, e.Epoch, e.Seq, keySeq(at)}.before(newest[keyOf(&e)])
 		}); err != nil {
 			return removed, err
 		}
 	}
-	// Only now, when of every key the newest record alone is left: with an older one beside it, the removal of an
-	// ended record and a crash in this instant would bring the older one back to life.
+	// Remove expired records only now that each key has just its newest record. Otherwise a crash right after removing
+	// an expired record could resurrect an older one.
 	now := s.now()
-	if err := sweep(bEntries, func(_, v []byte) bool {
+	if err := sweep(bucketEntries, func(_, v []byte) bool {
 		var e block.Entry
-		return e.UnmarshalBinary(v) != nil || !e.Until.IsZero() && !e.Until.After(now) && !knows(&e)
+		return e.UnmarshalBinary(v) != nil || !e.Until.IsZero() && !e.Until.After(now) && !inTable(&e)
 	}); err != nil {
 		return removed, err
 	}
-	if err := sweep(bEvidence, func(k, _ []byte) bool {
+	if err := sweep(bucketEvidence, func(k, _ []byte) bool {
 		p, perr := netip.ParsePrefix(string(k))
-		return perr != nil || !wanted(p)
+		return perr != nil || !keepEvidence(p)
 	}); err != nil {
 		return removed, err
 	}
-	s.garbage.Add(int64(content) - before)
+	s.obsoleteCount.Add(int64(liveEntries) - before)
 	return removed, nil
 }
 
@@ -382,17 +383,17 @@ type entryKey struct {
 	kind   block.Kind
 	auto   bool
 	list   uint16                // see block.Entry.List
-	target unique.Handle[string] // of an origin clear
+	target unique.Handle[string] // target node of an origin clear
 }
 
-// edition orders the records of one key.
-type edition struct {
-	stamp block.Stamp
-	epoch uint64
-	seq   uint64
-	at    uint64 // where it stands: what a person changed is written twice
+// recordVersion orders the stored records that have the same entryKey.
+type recordVersion struct {
+	timestamp block.Stamp
+	epoch     uint64
+	seq       uint64
+	position  uint64 // sequence number in the bucket; needed because manual changes are written twice
 }
 
-func (a edition) before(b edition) bool {
-	return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.seq, b.seq), cmp.Compare(a.at, b.at)) < 0
+func (a recordVersion) before(b recordVersion) bool {
+	return cmp.Or(cmp.Compare(a.timestamp, b.timestamp), cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.seq, b.seq), cmp.Compare(a.position, b.position)) < 0
 }

@@ -18,7 +18,7 @@ import (
 
 var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
-func entry(i int) block.Entry {
+func testEntry(i int) block.Entry {
 	a := netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 	return block.Entry{
 		Origin: "mx1", Prefix: netip.PrefixFrom(a, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
@@ -26,37 +26,37 @@ func entry(i int) block.Entry {
 	}
 }
 
-type contents struct {
-	entries []block.Entry
-	bad     int
-	scores  map[string]string
-	marks   map[string]string
-	extra   map[string]string
+type fileContents struct {
+	entries     []block.Entry
+	badEntries  int
+	scores      map[string]string
+	checkpoints map[string]string
+	extra       map[string]string
 }
 
-func load(t *testing.T, s *Store) contents {
+func loadAll(t *testing.T, s *Store) fileContents {
 	t.Helper()
-	c := contents{scores: map[string]string{}, marks: map[string]string{}, extra: map[string]string{}}
+	c := fileContents{scores: map[string]string{}, checkpoints: map[string]string{}, extra: map[string]string{}}
 	err := s.Load(State{
 		Entry:    func(e block.Entry) { c.entries = append(c.entries, e) },
-		BadEntry: func(error) { c.bad++ },
+		BadEntry: func(error) { c.badEntries++ },
 		Score:    func(k, v []byte) { c.scores[string(k)] = string(v) },
-		Mark:     func(id string, m []byte) { c.marks[id] = string(m) },
+		Mark:     func(id string, m []byte) { c.checkpoints[id] = string(m) },
 		Extra:    func(n string, v []byte) { c.extra[n] = string(v) },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	slices.Reverse(c.entries) // in the order in which they were written
+	slices.Reverse(c.entries) // restore the order in which they were written
 	return c
 }
 
-// TestNewestStay: if the file has more blocks than the table takes, the newest are in force.
-func TestNewestStay(t *testing.T) {
-	s := open1(t, filepath.Join(t.TempDir(), "state.db"))
+// If the file has more blocks than the table can hold, the newest ones are loaded.
+func TestLoadKeepsNewestEntriesWhenTableIsFull(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	var b Batch
 	for i := range 300 {
-		b.Entries = append(b.Entries, entry(i))
+		b.Entries = append(b.Entries, testEntry(i))
 	}
 	if err := s.Commit(&b); err != nil {
 		t.Fatal(err)
@@ -75,22 +75,22 @@ func TestNewestStay(t *testing.T) {
 	}
 }
 
-func open1(t *testing.T, path string) *Store {
+func mustOpen(t *testing.T, path string) *Store {
 	t.Helper()
-	s, aside, err := Open(path, t0)
-	if err != nil || aside != "" {
-		t.Fatalf("open: %v, set aside %q", err, aside)
+	s, quarantined, err := Open(path, t0)
+	if err != nil || quarantined != "" {
+		t.Fatalf("open: %v, quarantined %q", err, quarantined)
 	}
 	t.Cleanup(func() { s.Close() })
 	return s
 }
 
-func TestCommitAndLoad(t *testing.T) {
+func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "deep", "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	err := s.Commit(&Batch{
-		Entries: []block.Entry{entry(1), entry(2)}, Scores: map[string][]byte{"k": []byte("v")},
+		Entries: []block.Entry{testEntry(1), testEntry(2)}, Scores: map[string][]byte{"k": []byte("v")},
 		Marks: map[string][]byte{"file:/x": []byte("m1")}, Extra: map[string][]byte{"seed": []byte("s")},
 		Evidence: map[netip.Prefix][]byte{p: []byte("{}")}, Audit: []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
@@ -105,9 +105,9 @@ func TestCommitAndLoad(t *testing.T) {
 	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o600 {
 		t.Errorf("the file's mode is %v, %v", fi.Mode(), err)
 	}
-	s = open1(t, path)
-	c := load(t, s)
-	if len(c.entries) != 2 || c.entries[0] != entry(1) || c.scores["k"] != "v" || c.marks["file:/x"] != "m1" || c.extra["seed"] != "s" {
+	s = mustOpen(t, path)
+	c := loadAll(t, s)
+	if len(c.entries) != 2 || c.entries[0] != testEntry(1) || c.scores["k"] != "v" || c.checkpoints["file:/x"] != "m1" || c.extra["seed"] != "s" {
 		t.Errorf("read back %+v", c)
 	}
 	if e, err := s.Evidence(p); err != nil || string(e) != "{}" {
@@ -123,27 +123,27 @@ func TestCommitAndLoad(t *testing.T) {
 	if err := s.Commit(&Batch{Marks: map[string][]byte{"file:/x": nil}, Extra: map[string][]byte{"seed": nil}}); err != nil {
 		t.Fatal(err)
 	}
-	if c := load(t, s); len(c.marks) != 0 || len(c.extra) != 0 {
-		t.Errorf("not taken out: %+v", c)
+	if c := loadAll(t, s); len(c.checkpoints) != 0 || len(c.extra) != 0 {
+		t.Errorf("not deleted: %+v", c)
 	}
 }
 
-func TestLocked(t *testing.T) {
+func TestSecondOpenReturnsErrLocked(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
-	if err := s.Commit(&Batch{Entries: []block.Entry{entry(1)}}); err != nil {
+	s := mustOpen(t, path)
+	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, aside, err := Open(path, t0); !errors.Is(err, ErrLocked) || aside != "" {
-		t.Errorf("second open: %v, set aside %q", err, aside)
+	if _, quarantined, err := Open(path, t0); !errors.Is(err, ErrLocked) || quarantined != "" {
+		t.Errorf("second open: %v, quarantined %q", err, quarantined)
 	}
 }
 
-func TestDamagedFileIsSetAside(t *testing.T) {
+func TestDamagedFileIsQuarantined(t *testing.T) {
 	whole := filepath.Join(t.TempDir(), "whole.db")
-	s := open1(t, whole)
+	s := mustOpen(t, whole)
 	for i := range 200 {
-		if err := s.Commit(&Batch{Entries: []block.Entry{entry(i)}}); err != nil {
+		if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(i)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -176,39 +176,39 @@ func TestDamagedFileIsSetAside(t *testing.T) {
 			if err := os.WriteFile(path, b, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			s, aside, err := Open(path, t0)
+			s, quarantined, err := Open(path, t0)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
-			if f == nil { // what a first start leaves if it is killed at once
-				if aside != "" {
-					t.Errorf("an empty file was set aside as %s", aside)
+			if f == nil { // an agent that is killed during its first start leaves an empty file
+				if quarantined != "" {
+					t.Errorf("an empty file was quarantined as %s", quarantined)
 				}
 				return
 			}
-			if name == "cut page" && aside == "" {
-				return // the last pages may be free ones
+			if name == "cut page" && quarantined == "" {
+				return // the truncated pages may have been free
 			}
-			if kept, err := os.ReadFile(aside); err != nil || string(kept) != string(b) {
+			if kept, err := os.ReadFile(quarantined); err != nil || string(kept) != string(b) {
 				t.Errorf("the damaged file was not kept: %v", err)
 			}
-			if err := s.Commit(&Batch{Entries: []block.Entry{entry(1)}}); err != nil {
+			if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 }
 
-func TestOtherVersionIsLeftAlone(t *testing.T) {
+func TestFileOfOtherVersionIsNotQuarantined(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	if err := s.setVersion("2"); err != nil {
 		t.Fatal(err)
 	}
 	s.Close()
-	if _, aside, err := Open(path, t0); !errors.Is(err, ErrVersion) || aside != "" {
-		t.Errorf("%v, set aside %q", err, aside)
+	if _, quarantined, err := Open(path, t0); !errors.Is(err, ErrVersion) || quarantined != "" {
+		t.Errorf("%v, quarantined %q", err, quarantined)
 	}
 }
 
@@ -218,7 +218,7 @@ func addGarbage(t *testing.T, s *Store, n, rounds int) {
 	for round := range rounds {
 		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
 		for i := range n {
-			e := entry(i)
+			e := testEntry(i)
 			e.Seq += uint64(round * n)
 			b.Entries = append(b.Entries, e)
 			b.Scores[strconv.Itoa(i)] = []byte{1}
@@ -230,63 +230,63 @@ func addGarbage(t *testing.T, s *Store, n, rounds int) {
 	}
 }
 
-func TestCompact(t *testing.T) {
-	s := open1(t, filepath.Join(t.TempDir(), "state.db"))
-	s.maxKeys = 700 // several parts
+func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
+	s.maxKeys = 700 // forces several passes
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
 	addGarbage(t, s, 1000, 13)
-	n, err := s.Compact(1000, func(e *block.Entry) bool { return e.Prefix != entry(3).Prefix },
-		func(p netip.Prefix) bool { return p != entry(7).Prefix })
+	n, err := s.Compact(1000, func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix },
+		func(p netip.Prefix) bool { return p != testEntry(7).Prefix })
 	if want := 12*1000 + 2; err != nil || n != want {
 		t.Errorf("removed %d, %v; want %d", n, err, want)
 	}
 	if err := s.Commit(&Batch{Scores: map[string][]byte{"7": nil}}); err != nil {
 		t.Fatal(err)
 	}
-	c := load(t, s)
+	c := loadAll(t, s)
 	if len(c.entries) != 999 || len(c.scores) != 999 {
 		t.Errorf("left %d entries and %d scores", len(c.entries), len(c.scores))
 	}
 	for _, e := range c.entries {
-		if e.Seq <= 12*1000 || e.Prefix == entry(3).Prefix {
+		if e.Seq <= 12*1000 || e.Prefix == testEntry(3).Prefix {
 			t.Fatalf("left %+v", e)
 		}
 	}
-	if e, _ := s.Evidence(entry(7).Prefix); e != nil {
-		t.Error("evidence that nobody wants is still there")
+	if e, _ := s.Evidence(testEntry(7).Prefix); e != nil {
+		t.Error("unwanted evidence was not removed")
 	}
 	if n, err := s.Compact(1000, func(*block.Entry) bool { t.Error("compacted again"); return true }, nil); n != 0 || err != nil {
 		t.Errorf("second time: %d, %v", n, err)
 	}
 }
 
-// TestCompactBelievesTheDisk: a newer version that is only in memory, or no version in memory at all, does not remove
-// the committed record of a block that stands.
-func TestCompactBelievesTheDisk(t *testing.T) {
+// Compact must not remove the committed record of an active block, even if the table has a newer uncommitted version or
+// no version at all.
+func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	s := open1(t, path)
+	s := mustOpen(t, path)
 	s.now = func() time.Time { return t0.Add(time.Hour) }
 	tab := block.New(block.Options{Origin: "mx1"})
-	hand := block.Entry{Prefix: netip.MustParsePrefix("203.0.113.7/32"), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
-	if _, err := tab.Apply(hand, t0); err != nil {
+	manual := block.Entry{Prefix: netip.MustParsePrefix("203.0.113.7/32"), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	if _, err := tab.Apply(manual, t0); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Commit(&Batch{Entries: tab.Drain()}); err != nil { // this is what was acknowledged
+	if err := s.Commit(&Batch{Entries: tab.Drain()}); err != nil { // this version is acknowledged as durable
 		t.Fatal(err)
 	}
 	addGarbage(t, s, 1000, 13)
-	hand.Until = t0.Add(time.Minute)
-	if _, err := tab.Apply(hand, t0.Add(time.Second)); err != nil { // this never gets to the disk
+	manual.Until = t0.Add(time.Minute)
+	if _, err := tab.Apply(manual, t0.Add(time.Second)); err != nil { // this version is never committed
 		t.Fatal(err)
 	}
 	for _, knows := range []func(*block.Entry) bool{tab.Holds, func(*block.Entry) bool { return false }} {
-		s.garbage.Store(13_000)
+		s.obsoleteCount.Store(13_000)
 		if _, err := s.Compact(100, knows, func(netip.Prefix) bool { return true }); err != nil {
 			t.Fatal(err)
 		}
 		found := 0
-		for _, e := range load(t, s).entries {
-			if e.Prefix == hand.Prefix {
+		for _, e := range loadAll(t, s).entries {
+			if e.Prefix == manual.Prefix {
 				found++
 			}
 		}
@@ -296,29 +296,30 @@ func TestCompactBelievesTheDisk(t *testing.T) {
 	}
 }
 
-// TestCompactNeverRevives: whatever the compaction has done when it is killed, no older version comes back.
-func TestCompactNeverRevives(t *testing.T) {
-	s := open1(t, filepath.Join(t.TempDir(), "state.db"))
+// Compact removes superseded records before expired ones, so that a crash in between cannot resurrect an older version.
+func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	s.now = func() time.Time { return t0.Add(73 * time.Hour) }
-	newer, older := entry(1), entry(1)
+	newer, older := testEntry(1), testEntry(1)
 	newer.Seq += 5
 	older.Until = t0.Add(160 * time.Hour)
-	// A commit that failed is repeated after others: the numbers of the records are not the order of their stamps.
+	// A failed commit is retried after later ones, so the order of the records can differ from that of their HLC
+	// timestamps.
 	if err := s.Commit(&Batch{Entries: []block.Entry{newer, older}}); err != nil {
 		t.Fatal(err)
 	}
 	addGarbage(t, s, 1, 0)
-	s.garbage.Store(1 << 20)
+	s.obsoleteCount.Store(1 << 20)
 	ended := 0
 	_, err := s.Compact(1, func(e *block.Entry) bool {
 		ended++
 		if *e != newer {
-			t.Errorf("%+v stood when the ended ones were removed", e)
+			t.Errorf("superseded entry %+v still existed when expired ones were removed", e)
 		}
 		return false
 	}, nil)
-	if err != nil || ended != 1 || len(load(t, s).entries) != 0 {
-		t.Errorf("%v; %d ended, left %+v", err, ended, load(t, s).entries)
+	if err != nil || ended != 1 || len(loadAll(t, s).entries) != 0 {
+		t.Errorf("%v; %d expired, left %+v", err, ended, loadAll(t, s).entries)
 	}
 }
 
@@ -326,25 +327,25 @@ func TestAuditIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
-	s := open1(t, filepath.Join(t.TempDir(), "state.db"))
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	for range 11 {
 		b := Batch{}
-		for range maxAudit / 10 {
+		for range maxAuditRecords / 10 {
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: p})
 		}
 		if err := s.Commit(&b); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if h, err := s.History(p, 2*maxAudit); err != nil || len(h) != maxAudit {
-		t.Errorf("%d records, %v; want %d", len(h), err, maxAudit)
+	if h, err := s.History(p, 2*maxAuditRecords); err != nil || len(h) != maxAuditRecords {
+		t.Errorf("%d records, %v; want %d", len(h), err, maxAuditRecords)
 	}
 }
 
-// TestKill writes batches in a child that is killed at a random instant; what the child said was committed is there,
-// and every batch is there whole or not at all.
-func TestKill(t *testing.T) {
+// A child process commits batches and is killed at a random moment. Every acknowledged batch must be in the file, and
+// no batch may be partial.
+func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 	if path := os.Getenv("MXSHIELD_STORE_CHILD"); path != "" {
 		s, _, err := Open(path, t0)
 		if err != nil {
@@ -354,7 +355,7 @@ func TestKill(t *testing.T) {
 		for i := 0; ; i++ {
 			b := Batch{Marks: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}
 			for j := range 5 {
-				b.Entries = append(b.Entries, entry(i*5+j))
+				b.Entries = append(b.Entries, testEntry(i*5+j))
 			}
 			if err := s.Commit(&b); err != nil {
 				fmt.Println("error", err)
@@ -366,7 +367,7 @@ func TestKill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	for round := range 5 {
 		os.Remove(path)
-		cmd := exec.Command(os.Args[0], "-test.run=^TestKill$")
+		cmd := exec.Command(os.Args[0], "-test.run=^TestCommitsAreAtomicAndDurableAcrossKill$")
 		cmd.Env = append(os.Environ(), "MXSHIELD_STORE_CHILD="+path)
 		out, err := cmd.StdoutPipe()
 		if err != nil {
@@ -393,12 +394,12 @@ func TestKill(t *testing.T) {
 		if err := cmd.Process.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		_ = cmd.Wait() // it says "killed"
-		s := open1(t, path)
-		c := load(t, s)
-		mark, err := strconv.Atoi(c.marks["file:/x"])
-		if err != nil || mark < acked || len(c.entries) != (mark+1)*5 || c.bad != 0 {
-			t.Errorf("round %d: acknowledged %d, mark %q, %d entries, %d bad", round, acked, c.marks["file:/x"], len(c.entries), c.bad)
+		_ = cmd.Wait() // the error only reports the kill
+		s := mustOpen(t, path)
+		c := loadAll(t, s)
+		checkpoint, err := strconv.Atoi(c.checkpoints["file:/x"])
+		if err != nil || checkpoint < acked || len(c.entries) != (checkpoint+1)*5 || c.badEntries != 0 {
+			t.Errorf("round %d: acknowledged %d, checkpoint %q, %d entries, %d bad", round, acked, c.checkpoints["file:/x"], len(c.entries), c.badEntries)
 		}
 		s.Close()
 	}

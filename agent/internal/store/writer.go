@@ -22,41 +22,42 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
-// Writer writes what the agent knows to the state file and reads it back. From time to time it puts entries, scores and
-// positions in the logs together into a batch, which is written in one transaction. The batches wait in a queue (writer_commit.go).
+// Writer persists the agent's state and restores it at startup. It periodically collects entries, scores and log
+// checkpoints into a batch, which is queued and then written in one transaction (see writer_commit.go).
 //
-// Its own lock is taken last. A panic in a registered function is recovered, and the rest of the batch is written.
+// The Writer's lock is last in the lock order. If a registered function panics, the panic is recovered and the rest of
+// the batch is written.
 type Writer struct {
-	o      WriterOptions
-	log    *slog.Logger
-	alarms *health.Warnings
-	file   *Store
-	seed   uint64            // seed of the scores; set at the start
-	loaded map[string][]byte // what an earlier agent stored, until the part that it belongs to has taken it
-	extras map[string]func() ([]byte, bool)
-	early  map[string]func() ([]byte, bool)
-	many   []func(put func(string, []byte))
-	anew   []func() error
-	kick   wake.Bell // asks for a write soon
-	room   wake.Bell // signals that the queue has become shorter
+	opts            WriterOptions
+	log             *slog.Logger
+	warnings        *health.Warnings
+	file            *Store
+	seed            uint64            // hash seed of the scorer; set by Load
+	loaded          map[string][]byte // records read by Load that no component has claimed yet
+	savers          map[string]func() ([]byte, bool)
+	unlockedSavers  map[string]func() ([]byte, bool)
+	multiSavers     []func(put func(string, []byte))
+	recreateHooks   []func() error
+	commitRequested wake.Bell // signals that a commit was requested
+	queueShrank     wake.Bell // signals that the queue has become shorter
 
-	renewAt time.Time // when the file is copied again; only the maintenance loop uses it
+	nextPurge time.Time // time of the next Purge; used only by the maintenance loop
 
-	commitMu sync.Mutex    // held by the one goroutine that writes the queue
-	pace     time.Duration // how long a record takes to write; guarded by commitMu
-	handMu   sync.Mutex    // held by the one request that writes changes of people
+	commitMu      sync.Mutex    // held by the goroutine that writes the queued batches
+	timePerRecord time.Duration // average time to write one record; guarded by commitMu
+	manualMu      sync.Mutex    // held by the request that writes manual changes
 
-	mu      sync.Mutex     // guards the fields below
-	batch   Batch          // what the next batch will have, besides the changes of the Source
-	queue   []*Batch       // batches that are not on disk, the oldest first
-	hand    Batch          // changes by people that are not on disk
-	writing []*Batch       // changes by people that are being written
-	first   []block.Entry  // see WriteFirst
-	resets  []netip.Prefix // prefixes that people unblocked, until the reset scores under them are stored
-	failed  error          // why the last write failed
+	mu             sync.Mutex     // guards the fields below
+	batch          Batch          // content of the next batch, apart from the Source's changes
+	queue          []*Batch       // unwritten batches, oldest first
+	manual         Batch          // manual changes that have not been written yet
+	manualInFlight []*Batch       // manual changes that are being written
+	priority       []block.Entry  // entries queued by WritePriority
+	scoreResets    []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
+	lastErr        error          // error of the last write, or nil
 }
 
-const resetKey = "reset"
+const scoreResetKey = "reset"
 
 // A Source provides the entries and scores that a Writer saves.
 type Source interface {
@@ -64,7 +65,7 @@ type Source interface {
 	BetweenBatches(f func())
 	// WithChanges calls f while the scores are locked. addChanges adds what has changed since its last call.
 	WithChanges(f func(addChanges func(*Batch)))
-	// Unsaved returns the number of changed sources that addChanges would add.
+	// Unsaved returns the number of sources with changes that WithChanges has not yet added to a batch.
 	Unsaved() int
 }
 
@@ -76,33 +77,36 @@ type WriterOptions struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	Table    *block.Table
-	Source   func() Source // is not called before the first commit
+	Source   func() Source // not called before the first commit
 	Publish  func()        // announces new entries to the cluster, before they are on disk
 }
 
-// Register has a part of the agent keep something in the state file under a name. save is called for each batch, inside Source.WithChanges, and tells whether
-// there is something new.
-func (k *Writer) Register(name string, save func() (v []byte, news bool)) { k.extras[name] = save }
+// Register adds a component whose state is stored under name. save is called for each batch, inside Source.WithChanges,
+// and reports whether the state has changed.
+func (w *Writer) Register(name string, save func() (v []byte, changed bool)) { w.savers[name] = save }
 
-// RegisterUnlocked is like Extra, for parts whose own lock is taken before that of the Source.
-func (k *Writer) RegisterUnlocked(name string, save func() (v []byte, news bool)) {
-	k.early[name] = save
+// RegisterUnlocked is like Register, but save is called without the Source's lock. It is for components whose lock
+// precedes the Source's in the lock order.
+func (w *Writer) RegisterUnlocked(name string, save func() (v []byte, changed bool)) {
+	w.unlockedSavers[name] = save
 }
 
-// OnRecreate is for parts that write to the state file by themselves: f writes all again, because the file is new and empty.
-func (k *Writer) OnRecreate(f func() error) { k.anew = append(k.anew, f) }
+// OnRecreate registers f to run after the state file was recreated. Components that write to the file directly use it
+// to restore their data.
+func (w *Writer) OnRecreate(f func() error) { w.recreateHooks = append(w.recreateHooks, f) }
 
 // RegisterMany is like Register, for a component that saves several keys.
-func (k *Writer) RegisterMany(save func(put func(name string, v []byte))) {
-	k.many = append(k.many, save)
+func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
+	w.multiSavers = append(w.multiSavers, save)
 }
 
-// OpenWriter opens the state file. It reports whether this host had another name when the entries were made.
-func OpenWriter(o WriterOptions) (k *Writer, renamed bool, err error) {
-	s, aside, err := Open(o.Path, time.Now())
-	if ReadOnly(err) {
+// OpenWriter opens the state file. renamed reports whether stored entries were renamed because the node's name has
+// changed.
+func OpenWriter(o WriterOptions) (w *Writer, renamed bool, err error) {
+	s, quarantined, err := Open(o.Path, time.Now())
+	if IsReadOnly(err) {
 		o.Log.Error("the state file cannot be written: the agent starts all the same, and what it learns is lost at its end", "error", err)
-		if c, cerr := OpenCopy(o.Path); cerr == nil { // status warns from the first write on
+		if c, cerr := OpenCopy(o.Path); cerr == nil { // the status shows a warning after the first write
 			s, err = c, nil
 		}
 	}
@@ -117,99 +121,99 @@ func OpenWriter(o WriterOptions) (k *Writer, renamed bool, err error) {
 	if n > 0 {
 		o.Log.Info("this host has another name now: its entries were taken over", "node", o.Node, "entries", n)
 	}
-	if aside != "" {
-		o.Warnings.Warn("state", "the state file was damaged: it is kept as "+aside+"; "+s.Lost(), nil)
+	if quarantined != "" {
+		o.Warnings.Warn("state", "the state file was damaged: it is kept as "+quarantined+"; "+s.LossSummary(), nil)
 	}
 	return &Writer{
-		o: o, log: o.Log, alarms: o.Warnings, file: s, loaded: map[string][]byte{},
-		extras: map[string]func() ([]byte, bool){}, early: map[string]func() ([]byte, bool){},
-		kick: wake.New(), room: wake.New(),
+		opts: o, log: o.Log, warnings: o.Warnings, file: s, loaded: map[string][]byte{},
+		savers: map[string]func() ([]byte, bool){}, unlockedSavers: map[string]func() ([]byte, bool){},
+		commitRequested: wake.New(), queueShrank: wake.New(),
 	}, n > 0, nil
 }
 
 // Close closes the state file without a commit.
-func (k *Writer) Close() error { return k.file.Close() }
+func (w *Writer) Close() error { return w.file.Close() }
 
 // Seed returns the hash seed of this host's scores. It is valid after Load.
-func (k *Writer) Seed() uint64 { return k.seed }
+func (w *Writer) Seed() uint64 { return w.seed }
 
 // Erase rewrites the state file so that no deleted record remains in it, and passes the audit trail through edit.
-func (k *Writer) Erase(edit func(string) string) error { return k.file.Erase(edit) }
+func (w *Writer) Erase(edit func(string) string) error { return w.file.Erase(edit) }
 
-// Load reads the state file and returns the positions in the logs. It keeps what the functions in to do not take, until another
-// part asks for it.
-func (k *Writer) Load(to State) (marks map[string][]byte, err error) {
-	marks = map[string][]byte{}
-	to.Mark = func(id string, m []byte) { marks[id] = slices.Clone(m) }
+// Load reads the state file, passes entries and scores to the callbacks in to, and returns the log checkpoints. It
+// retains the records of other components until they call TakeSaved.
+func (w *Writer) Load(to State) (checkpoints map[string][]byte, err error) {
+	checkpoints = map[string][]byte{}
+	to.Mark = func(id string, m []byte) { checkpoints[id] = slices.Clone(m) }
 	to.Extra = func(name string, v []byte) {
 		switch {
 		case name == "seed" && len(v) == 8:
-			k.seed = binary.BigEndian.Uint64(v)
-		case name == resetKey:
-			k.resets = ParseNets(v)
+			w.seed = binary.BigEndian.Uint64(v)
+		case name == scoreResetKey:
+			w.scoreResets = ParseNets(v)
 		default:
-			k.loaded[name] = slices.Clone(v)
+			w.loaded[name] = slices.Clone(v)
 		}
 	}
-	if err := k.file.Load(to); err != nil {
+	if err := w.file.Load(to); err != nil {
 		return nil, err
 	}
-	if k.seed == 0 {
+	if w.seed == 0 {
 		var b [8]byte
 		if _, err := rand.Read(b[:]); err != nil {
 			return nil, err
 		}
-		k.seed = binary.BigEndian.Uint64(b[:])
-		k.Put("seed", b[:])
+		w.seed = binary.BigEndian.Uint64(b[:])
+		w.Put("seed", b[:])
 	}
-	if last := timeOf(k.Saved(clockKey)); !last.IsZero() {
-		k.o.Table.ClockWas(last, time.Now())
+	if last := decodeTime(w.Saved(clockKey)); !last.IsZero() {
+		w.opts.Table.ClockWas(last, time.Now())
 	}
-	if last := timeOf(k.Saved(renewedKey)); !last.IsZero() {
-		k.renewAt = last.Add(renewEvery)
+	if last := decodeTime(w.Saved(lastPurgeKey)); !last.IsZero() {
+		w.nextPurge = last.Add(purgeInterval)
 	}
-	return marks, nil
+	return checkpoints, nil
 }
 
-// Saved returns what an earlier agent stored under a name. It returns it only once.
-func (k *Writer) Saved(name string) []byte {
-	b := k.loaded[name]
-	delete(k.loaded, name)
+// TakeSaved returns the value that a previous agent stored under name. Later calls with the same name return nil.
+func (w *Writer) Saved(name string) []byte {
+	b := w.loaded[name]
+	delete(w.loaded, name)
 	return b
 }
 
-// Forget deletes what the state file has under a name.
-func (k *Writer) Forget(name string) {
-	if k.Saved(name) != nil {
-		k.Put(name, nil)
+// Delete removes the record that a previous agent stored under name, if there is one.
+func (w *Writer) Forget(name string) {
+	if w.Saved(name) != nil {
+		w.Put(name, nil)
 	}
 }
 
-// The methods below add to what will be written. They may be called with or without the Source's lock.
+// The methods below add data to the next batch. They may be called with or without the Source's lock.
 
-// Put stores v in the state file under a name.
-func (k *Writer) Put(name string, v []byte) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.batch.Put(name, v)
+// Put stores v under name with the next commit.
+func (w *Writer) Put(name string, v []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.batch.Put(name, v)
 }
 
-// Mark stores how far a log has been read. The Source's lock must be held, so that the position gets into the same batch as the
-// results of the lines.
-func (k *Writer) Mark(input string, at []byte) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.batch.Marks = with(k.batch.Marks, input, at)
+// PutCheckpoint stores how far a log input has been read. The caller must hold the Source's lock, so that the
+// checkpoint goes into the same batch as the effects of the lines.
+func (w *Writer) Mark(input string, at []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.batch.Marks = setInMap(w.batch.Marks, input, at)
 }
 
 // PutEvidence stores the evidence for a block.
-func (k *Writer) PutEvidence(p netip.Prefix, evidence []byte) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.batch.Evidence = with(k.batch.Evidence, p, evidence)
+func (w *Writer) PutEvidence(p netip.Prefix, evidence []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.batch.Evidence = setInMap(w.batch.Evidence, p, evidence)
 }
 
-func with[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
+func setInMap[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
 	if m == nil {
 		m = map[K][]byte{}
 	}
@@ -218,26 +222,27 @@ func with[K comparable](m map[K][]byte, key K, v []byte) map[K][]byte {
 }
 
 // Audit adds a record to the audit trail.
-func (k *Writer) Audit(a Audit) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.batch.Audit = append(k.batch.Audit, a)
+func (w *Writer) Audit(a Audit) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.batch.Audit = append(w.batch.Audit, a)
 }
 
-// NoteHand adds to the audit trail what a person did.
-func (k *Writer) NoteHand(at time.Time, who, action string, p netip.Prefix, detail string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.hand.Audit = append(k.hand.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
+// AuditManual adds a manual change to the audit trail.
+func (w *Writer) NoteHand(at time.Time, who, action string, p netip.Prefix, detail string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.manual.Audit = append(w.manual.Audit, Audit{Time: at.UTC(), Who: who, Action: action, Prefix: p, Detail: detail})
 }
 
-// ByHand adds to the audit trail what a person did, and logs it.
-func (k *Writer) ByHand(who, action string, p netip.Prefix, detail string) {
-	k.NoteHand(time.Now(), who, action, p, detail)
-	k.LogHand(who, action, p, detail)
+// RecordManual adds a manual change to the audit trail and logs it.
+func (w *Writer) ByHand(who, action string, p netip.Prefix, detail string) {
+	w.NoteHand(time.Now(), who, action, p, detail)
+	w.LogHand(who, action, p, detail)
 }
 
-func (k *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
+// LogManual logs a manual change without adding it to the audit trail.
+func (w *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
 	args := []any{"action", action, "who", who}
 	if p.IsValid() {
 		args = append(args, "prefix", p)
@@ -245,74 +250,76 @@ func (k *Writer) LogHand(who, action string, p netip.Prefix, detail string) {
 	if detail != "" {
 		args = append(args, "detail", detail)
 	}
-	k.log.Info("by hand", args...)
+	w.log.Info("by hand", args...)
 }
 
-// Reset notes that the scores under a prefix have been reset. The Source's lock must be held from the reset on.
-func (k *Writer) Reset(p netip.Prefix) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.resets = append(k.resets, p)
+// RecordScoreReset records that the scores within prefix p have been reset. The caller must have held the Source's lock
+// since the reset.
+func (w *Writer) Reset(p netip.Prefix) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.scoreResets = append(w.scoreResets, p)
 }
 
-// Sync waits until a change by a person is on disk, and meanwhile sends it to the other nodes. If it returns an error, the
-// change is in force, but may be lost at a restart. entries are those that the table made for the change.
-func (k *Writer) Sync(entries ...block.Entry) error {
-	k.o.Publish()
-	k.mu.Lock()
-	k.hand.Entries = append(k.hand.Entries, entries...)
-	k.mu.Unlock()
-	k.handMu.Lock() // another request may write this change too while this one waits
-	defer k.handMu.Unlock()
-	k.mu.Lock()
-	b := k.hand
-	k.hand = Batch{}
-	if k.resets != nil {
-		b.Extra = map[string][]byte{resetKey: FormatNets(k.resets)}
+// Sync writes pending manual changes to disk and publishes them to the peers meanwhile. entries are the table entries
+// that the change created. If Sync returns an error, the change is in effect but may be lost on restart.
+func (w *Writer) Sync(entries ...block.Entry) error {
+	w.opts.Publish()
+	w.mu.Lock()
+	w.manual.Entries = append(w.manual.Entries, entries...)
+	w.mu.Unlock()
+	w.manualMu.Lock() // a concurrent request may write this change while this one waits
+	defer w.manualMu.Unlock()
+	w.mu.Lock()
+	b := w.manual
+	w.manual = Batch{}
+	if w.scoreResets != nil {
+		b.Extra = map[string][]byte{scoreResetKey: FormatNets(w.scoreResets)}
 	}
-	k.writing = append(k.writing, &b)
-	k.mu.Unlock()
-	err := k.write(&b)
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.writing = nil
+	w.manualInFlight = append(w.manualInFlight, &b)
+	w.mu.Unlock()
+	err := w.write(&b)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.manualInFlight = nil
 	if err == nil {
 		return nil
 	}
-	k.failed = err
-	k.batch.Entries = append(k.batch.Entries, b.Entries...)
-	k.batch.Audit = append(k.batch.Audit, b.Audit...)
-	return k.NotWritten(err)
+	w.lastErr = err
+	w.batch.Entries = append(w.batch.Entries, b.Entries...)
+	w.batch.Audit = append(w.batch.Audit, b.Audit...)
+	return w.NotWritten(err)
 }
 
-// SyncAll waits until the change and everything before it is on disk.
-func (k *Writer) SyncAll() error {
-	if err := k.Sync(); err != nil {
+// SyncAll is like Sync, but also waits until all earlier changes are on disk.
+func (w *Writer) SyncAll() error {
+	if err := w.Sync(); err != nil {
 		return err
 	}
-	if err := k.Commit(); err != nil {
-		return k.NotWritten(err)
+	if err := w.Commit(); err != nil {
+		return w.NotWritten(err)
 	}
 	return nil
 }
 
-func (k *Writer) NotWritten(err error) error {
+// WrapWriteError returns the API error for a change that is in effect but could not be saved.
+func (w *Writer) NotWritten(err error) error {
 	return &control.Error{
 		Status: http.StatusInternalServerError, Text: "it is done, but could not be written to the state file: " + err.Error(),
-		Hint: "it holds until the agent restarts; " + k.cure(err),
+		Hint: "it holds until the agent restarts; " + w.writeErrorHint(err),
 	}
 }
 
-// cure says what to do about a state file that cannot be written.
-func (k *Writer) cure(err error) string {
+// writeErrorHint returns advice for the operator about a state file that cannot be written.
+func (w *Writer) writeErrorHint(err error) string {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return "make room for " + k.file.Path() + " and it will be written"
+		return "make room for " + w.file.Path() + " and it will be written"
 	}
-	if dir := filepath.Dir(k.file.Path()); !exists(dir) {
-		// systemd shows the service a new folder only when it starts it.
+	if dir := filepath.Dir(w.file.Path()); !exists(dir) {
+		// systemd makes a recreated directory visible to the service only when the service restarts.
 		return dir + " is gone: `mxshieldctl export >blocks.json`, restart the agent, `mxshieldctl import blocks.json`"
 	}
-	return "it will be written when " + k.file.Path() + " can be"
+	return "it will be written when " + w.file.Path() + " can be"
 }
 
 func exists(path string) bool {
@@ -320,28 +327,28 @@ func exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// The methods below return what was written or will be.
+// The methods below read both written and pending data.
 
 // unwrittenLocked returns the batches that are not on disk yet, the newest first.
-func (k *Writer) unwrittenLocked() []*Batch {
-	list := append(slices.Clone(k.queue), &k.batch)
-	list = append(list, k.writing...)
-	list = append(list, &k.hand)
+func (w *Writer) unwrittenLocked() []*Batch {
+	list := append(slices.Clone(w.queue), &w.batch)
+	list = append(list, w.manualInFlight...)
+	list = append(list, &w.manual)
 	slices.Reverse(list)
 	return list
 }
 
-// Evidence returns the evidence for a block, or nil.
-func (k *Writer) Evidence(p netip.Prefix) []byte {
-	k.mu.Lock()
-	for _, u := range k.unwrittenLocked() {
+// Evidence returns the stored or pending evidence for the block of p, or nil if there is none.
+func (w *Writer) Evidence(p netip.Prefix) []byte {
+	w.mu.Lock()
+	for _, u := range w.unwrittenLocked() {
 		if b := u.Evidence[p]; b != nil {
-			k.mu.Unlock()
+			w.mu.Unlock()
 			return b
 		}
 	}
-	k.mu.Unlock()
-	b, err := k.file.Evidence(p)
+	w.mu.Unlock()
+	b, err := w.file.Evidence(p)
 	if err != nil {
 		return nil // the entry itself still explains the block
 	}
@@ -349,21 +356,21 @@ func (k *Writer) Evidence(p netip.Prefix) []byte {
 }
 
 // History returns the audit records about p, the newest first, including those that are not on disk yet.
-func (k *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
+func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	var list []Audit
-	k.mu.Lock()
-	for _, b := range k.unwrittenLocked() {
+	w.mu.Lock()
+	for _, b := range w.unwrittenLocked() {
 		for _, a := range slices.Backward(b.Audit) {
 			if a.Prefix.IsValid() && a.Prefix.Overlaps(p) && len(list) < limit {
 				list = append(list, a)
 			}
 		}
 	}
-	k.mu.Unlock()
+	w.mu.Unlock()
 	if len(list) == limit {
 		return list, nil
 	}
-	old, err := k.file.History(p, limit-len(list))
+	old, err := w.file.History(p, limit-len(list))
 	fresh := list
 	for _, a := range old { // a record is in both lists if it was written in the meantime
 		if !slices.ContainsFunc(fresh, func(b Audit) bool {
@@ -372,19 +379,19 @@ func (k *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 			list = append(list, a)
 		}
 	}
-	inOrder(list)
+	fixAuditOrder(list)
 	return list, err
 }
 
-// outrun is how much earlier a change by a person may get to disk than older records of the agent.
-const outrun = time.Minute
+// maxAuditReorder is the longest time by which a manual change may overtake older automatic records on the way to disk.
+const maxAuditReorder = time.Minute
 
-// inOrder sorts records that got to disk before older ones. Otherwise it keeps the order of writing, even if the clock was set
-// back.
-func inOrder(list []Audit) {
+// fixAuditOrder moves records that were written ahead of older ones to their place in time. Otherwise it keeps the
+// write order, even if the clock was set back.
+func fixAuditOrder(list []Audit) {
 	for i := range list {
 		for ; i > 0; i-- {
-			if ahead := list[i].Time.Sub(list[i-1].Time); ahead <= 0 || ahead > outrun {
+			if ahead := list[i].Time.Sub(list[i-1].Time); ahead <= 0 || ahead > maxAuditReorder {
 				break
 			}
 			list[i], list[i-1] = list[i-1], list[i]
@@ -392,19 +399,19 @@ func inOrder(list []Audit) {
 	}
 }
 
-// Status adds the state file to the status.
-func (k *Writer) Status(to *control.Status, warnings map[string]string) {
-	to.State = control.State{Path: k.file.Path(), Bytes: k.file.Size()}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.failed != nil {
-		to.State.Error = k.failed.Error()
-		warnings["unsaved"] = "blocks and allows are not saved, and a restart would forget the newest: " + to.State.Error + "; " + k.cure(k.failed)
+// Status adds the path, size and last write error of the state file to the status.
+func (w *Writer) Status(to *control.Status, warnings map[string]string) {
+	to.State = control.State{Path: w.file.Path(), Bytes: w.file.Size()}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.lastErr != nil {
+		to.State.Error = w.lastErr.Error()
+		warnings["unsaved"] = "blocks and allows are not saved, and a restart would forget the newest: " + to.State.Error + "; " + w.writeErrorHint(w.lastErr)
 	}
 }
 
-// FormatNets and parseNets convert mynetworks for the state file. An agent that starts while Postfix does not answer must not
-// block these networks.
+// FormatPrefixes encodes prefixes for the state file, one per line, and ParsePrefixes decodes them. One use is
+// Postfix's mynetworks, which an agent must not block even if it starts while Postfix is unresponsive.
 func FormatNets(nets []netip.Prefix) []byte {
 	var b []byte
 	for _, p := range nets {
@@ -422,19 +429,20 @@ func ParseNets(b []byte) (nets []netip.Prefix) {
 	return nets
 }
 
-// Resets returns the prefixes that people had unblocked when an earlier agent ended, before the reset scores under them were stored.
-func (k *Writer) Resets() []netip.Prefix {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.resets
+// PendingScoreResets returns the manually unblocked prefixes whose score reset a previous agent did not store before it
+// exited.
+func (w *Writer) Resets() []netip.Prefix {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.scoreResets
 }
 
-// SavedWith returns what an earlier agent stored under names that begin with prefix. The keys of the result are without prefix.
-func (k *Writer) SavedWith(prefix string) map[string][]byte {
+// TakeSavedWithPrefix is like TakeSaved for all names that start with prefix. The keys of the result omit the prefix.
+func (w *Writer) SavedWith(prefix string) map[string][]byte {
 	found := map[string][]byte{}
-	for name := range k.loaded {
+	for name := range w.loaded {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {
-			found[rest] = k.Saved(name)
+			found[rest] = w.Saved(name)
 		}
 	}
 	return found

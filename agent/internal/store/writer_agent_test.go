@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// TestUnblockSurvivesKill: a change by a person is on disk while many blocks still wait, and it survives a kill.
+// A manual change reaches the disk ahead of many queued blocks and survives a kill.
 func TestUnblockSurvivesKill(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
@@ -20,22 +20,22 @@ func TestUnblockSurvivesKill(t *testing.T) {
 		d.Pipeline.Process(&tail.Batch{Input: "file:/log", Lines: agenttest.AttackLines(100+i*100, 100), Mark: []byte("2")})
 		d.State.Cut()
 	}
-	innocent, other := netip.PrefixFrom(agenttest.Attacker(7), 32), netip.PrefixFrom(agenttest.Attacker(8), 32)
-	if _, err := d.Server.Unblock("root", []netip.Prefix{innocent}, 0, "a customer"); err != nil {
+	unblocked, other := netip.PrefixFrom(agenttest.Attacker(7), 32), netip.PrefixFrom(agenttest.Attacker(8), 32)
+	if _, err := d.Server.Unblock("root", []netip.Prefix{unblocked}, 0, "a customer"); err != nil {
 		t.Fatal(err)
 	}
 	next := d.Restart(t)
 	now := time.Now()
 	if n := next.Table.Count(now).Blocks; n != 99 {
-		t.Fatalf("%d blocks are on disk: the answer waited for them", n)
+		t.Fatalf("%d blocks are on disk: the unblock waited for the queued batches", n)
 	}
-	if next.Table.Decide(innocent, now).Drop || !next.Table.Decide(other, now).Drop {
-		t.Errorf("after a kill: %+v and %+v", next.Table.Decide(innocent, now), next.Table.Decide(other, now))
+	if next.Table.Decide(unblocked, now).Drop || !next.Table.Decide(other, now).Drop {
+		t.Errorf("after a kill: %+v and %+v", next.Table.Decide(unblocked, now), next.Table.Decide(other, now))
 	}
-	if a, ok := next.Pipeline.Lookup(innocent.Addr(), now); ok && a.Evidence.Score > 0 {
+	if a, ok := next.Pipeline.Lookup(unblocked.Addr(), now); ok && a.Evidence.Score > 0 {
 		t.Errorf("after a kill it has its old score of %.0f again", a.Evidence.Score)
 	}
-	if h, err := next.State.History(innocent, 10); err != nil || len(h) != 2 || h[0].Action != "unblock" {
+	if h, err := next.State.History(unblocked, 10); err != nil || len(h) != 2 || h[0].Action != "unblock" {
 		t.Errorf("history: %v, %v", h, err)
 	}
 
@@ -49,7 +49,7 @@ func TestUnblockSurvivesKill(t *testing.T) {
 	}
 }
 
-// TestHistoryOrdersBlockBeforeUnblock: a source is blocked and unblocked at once. The history shows both in this order.
+// If a source is blocked and immediately unblocked, the history shows both in that order.
 func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
@@ -58,7 +58,7 @@ func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	if _, err := d.Server.Unblock("root", []netip.Prefix{p}, 0, ""); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // first in memory, then on disk
+	for range 2 { // check the pending records first, then the committed ones
 		h, err := d.State.History(p, 10)
 		if err != nil || len(h) != 2 || h[0].Action != "unblock" || h[1].Action != "block" {
 			t.Errorf("history: %v, %v", h, err)
@@ -67,7 +67,7 @@ func TestHistoryOrdersBlockBeforeUnblock(t *testing.T) {
 	}
 }
 
-// TestTruncatedFileIsRecreated: somebody truncates the state file of a running agent. The agent writes all blocks into a new file.
+// If the state file of a running agent is truncated, the agent writes all blocks to a new file.
 func TestTruncatedFileIsRecreated(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
@@ -87,12 +87,12 @@ func TestTruncatedFileIsRecreated(t *testing.T) {
 		t.Errorf("%d blocks are in the new file, seed %d for %d", n, next.State.Seed(), d.State.Seed())
 	}
 	if d.Warnings.All()["state"] == "" {
-		t.Error("nothing tells of it")
+		t.Error("there is no warning about the recreated file")
 	}
 }
 
-// TestFileIsCopiedWeekly: the state file is copied once a week, also across a restart.
-func TestFileIsCopiedWeekly(t *testing.T) {
+// The weekly schedule for copying the state file also holds across a restart.
+func TestStateFileIsPurgedWeekly(t *testing.T) {
 	t.Parallel()
 	d := agenttest.New(t, agenttest.Trap)
 	now := time.Now()

@@ -12,124 +12,129 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file writes the state file. The results of log lines are collected in batches, which wait in a queue. Each batch is one
-// short transaction. The file allows one writer at a time, and a change by a person must not wait until a hundred thousand
-// blocks are written. When the queue is full, reading of the logs pauses.
+// This file commits batches to the state file. The effects of log lines are collected in queued batches, and each batch
+// is one short transaction. bbolt allows only one writer at a time, and a manual change must not have to wait for
+// 100,000 blocks to be written. Log reading pauses while the queue is full.
 
 const (
-	// After a crash the lines since the last commit are read again. A commit costs more than what is in it, so that blocks share one in a flood.
-	commitSoon  = 50 * time.Millisecond  // how long a new block waits before it is written
-	commitEvery = 250 * time.Millisecond // ... or for how long after the last commit
-	commitLazy  = 5 * time.Second        // how often positions and scores are written
+	// After a crash, the log lines since the last commit are read again. The fixed cost of a commit exceeds that of its
+	// content, so blocks share a commit during a flood.
+	commitDelay        = 50 * time.Millisecond  // minimum delay before a new block is written
+	minCommitInterval  = 250 * time.Millisecond // minimum time between two requested commits
+	idleCommitInterval = 5 * time.Second        // interval at which checkpoints and scores are written
 
-	// cutSize is how many changed sources make a batch. maxQueue is how many batches can wait. A source takes some 1,500 bytes.
-	cutSize  = 500
-	maxQueue = 40
+	// batchSize is the number of changed sources that fill a batch, and maxQueuedBatches is the number of batches that
+	// can wait. A source takes about 1,500 bytes.
+	batchSize        = 500
+	maxQueuedBatches = 40
 
-	// commitTime is how long a transaction should take at most. A change by a person may have to wait for one transaction of
-	// the agent, and then for its own.
-	commitTime = 40 * time.Millisecond
+	// targetCommitTime is the longest time that a transaction should take. A manual change may have to wait for one
+	// background transaction and then for its own.
+	targetCommitTime = 40 * time.Millisecond
 
-	// clockKey is where the state file has the time of the last batch, in seconds since 1970.
+	// clockKey is the state file key for the time of the last batch, in Unix seconds.
 	clockKey = "clock"
 
-	// renewEvery is how often the state file is copied to a new one, so that nothing is left of what was deleted. renewedKey is where it has
-	// the time of the last copy, in seconds since 1970. auditKeep is how long the audit trail goes back.
-	renewEvery = 7 * 24 * time.Hour
-	renewAgain = 24 * time.Hour // after a failure
-	renewedKey = "renewed"
-	auditKeep  = 365 * 24 * time.Hour
+	// purgeInterval is how often the state file is copied to a new file, so that no deleted data remains in it.
+	// lastPurgeKey is the key for the time of the last copy, in Unix seconds. auditRetention is how long audit records
+	// are retained.
+	purgeInterval      = 7 * 24 * time.Hour
+	purgeRetryInterval = 24 * time.Hour // delay after a failed purge
+	lastPurgeKey       = "renewed"
+	auditRetention     = 365 * 24 * time.Hour
 
-	// maxUnsaved is how many records of the audit trail wait while the disk is full. The store keeps no more either.
-	maxUnsaved = 100_000
+	// maxPendingAudits limits the audit records that are buffered while the disk is full. The store would not retain
+	// more anyway.
+	maxPendingAudits = 100_000
 )
 
-// ScheduleCommit asks for a commit. Several requests can lead to one commit.
-func (k *Writer) ScheduleCommit() { k.kick.Ring() }
+// ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
+func (w *Writer) ScheduleCommit() { w.commitRequested.Ring() }
 
-// WriteFirst asks for a commit that writes e in a small transaction of its own, as for a manual change. On a full disk that may fit into
-// the file's free pages while the queued batches do not. It does not wait.
-func (k *Writer) WriteFirst(e block.Entry) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.first = append(k.first, e)
-	k.ScheduleCommit()
+// WritePriority schedules e to be written in a small transaction of its own, like a manual change. On a full disk, that
+// may fit into the file's free pages when the queued batches do not. WritePriority does not wait for the write.
+func (w *Writer) WriteFirst(e block.Entry) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.priority = append(w.priority, e)
+	w.ScheduleCommit()
 }
 
-// commitFirst writes the entries of WriteFirst. After an error, the next call tries again.
-func (k *Writer) commitFirst() {
-	k.mu.Lock()
-	list := k.first
-	k.mu.Unlock()
-	if len(list) == 0 || k.write(&Batch{Entries: list}) != nil {
-		return // the batch that follows has the entries too, and reports the error
+// commitPriority writes the entries queued by WritePriority. After an error, the next call retries them.
+func (w *Writer) commitPriority() {
+	w.mu.Lock()
+	list := w.priority
+	w.mu.Unlock()
+	if len(list) == 0 || w.write(&Batch{Entries: list}) != nil {
+		return // the next batch also contains the entries and reports the error
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.first = k.first[len(list):]
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.priority = w.priority[len(list):]
 }
 
-// Run writes the state file until ctx ends.
-func (k *Writer) Run(ctx context.Context) {
-	lazy := time.NewTicker(commitLazy)
+// Run commits changes to the state file until ctx is canceled.
+func (w *Writer) Run(ctx context.Context) {
+	lazy := time.NewTicker(idleCommitInterval)
 	defer lazy.Stop()
 	for last := (time.Time{}); ; last = time.Now() {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.kick:
+		case <-w.commitRequested:
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(max(commitSoon, commitEvery-time.Since(last))):
+			case <-time.After(max(commitDelay, minCommitInterval-time.Since(last))):
 			}
 		case <-lazy.C:
 		}
-		if err := k.Commit(); err != nil {
-			if k.alarms.Due("commit", time.Minute, time.Now()) {
-				k.log.Error("the state file cannot be written: blocks hold in the kernel, but a restart would forget the newest", "error", err)
+		if err := w.Commit(); err != nil {
+			if w.warnings.Due("commit", time.Minute, time.Now()) {
+				w.log.Error("the state file cannot be written: blocks hold in the kernel, but a restart would forget the newest", "error", err)
 			}
 		}
 	}
 }
 
-// WaitForDisk starts a new batch if the last lines led to many changes. It waits while too many changes are not on disk. If
-// writing fails, it does not wait, and the agent continues without the disk.
-func (k *Writer) WaitForDisk(ctx context.Context) {
-	if k.o.Source().Unsaved() < cutSize {
+// WaitForDisk applies backpressure to the log reader. If many changes have accumulated, it queues them as a batch and
+// waits while the queue is full. It does not wait while writes are failing, so that the agent keeps working without the
+// disk.
+func (w *Writer) WaitForDisk(ctx context.Context) {
+	if w.opts.Source().Unsaved() < batchSize {
 		return
 	}
-	k.Cut()
+	w.Cut()
 	for {
-		k.ScheduleCommit()
-		k.mu.Lock()
-		full := len(k.queue) >= maxQueue && k.failed == nil
-		k.mu.Unlock()
+		w.ScheduleCommit()
+		w.mu.Lock()
+		full := len(w.queue) >= maxQueuedBatches && w.lastErr == nil
+		w.mu.Unlock()
 		if !full {
 			return
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.room:
+		case <-w.queueShrank:
 		}
 	}
 }
 
-// Cut collects everything that has changed since the last cut into a batch, and puts it into the queue.
-func (k *Writer) Cut() {
-	source := k.o.Source()
+// QueueBatch collects all changes since its last call into a batch and adds the batch to the queue.
+func (w *Writer) Cut() {
+	source := w.opts.Source()
 	source.BetweenBatches(func() {
 		var early Batch
-		k.collect(&early, k.early)
-		source.WithChanges(func(addChanges func(*Batch)) { k.enqueue(early.Extra, addChanges) })
+		w.collect(&early, w.unlockedSavers)
+		source.WithChanges(func(addChanges func(*Batch)) { w.enqueue(early.Extra, addChanges) })
 	})
 }
 
-// collect adds to b the values that have changed.
-func (k *Writer) collect(b *Batch, savers map[string]func() ([]byte, bool)) {
+// collect calls each of the savers and adds the values that have changed to b.
+func (w *Writer) collect(b *Batch, savers map[string]func() ([]byte, bool)) {
 	for name, save := range savers {
-		k.o.Panics.Guard(savePanic, func() {
+		w.opts.Panics.Guard(savePanicLabel, func() {
 			if v, changed := save(); changed {
 				b.Put(name, v)
 			}
@@ -137,113 +142,114 @@ func (k *Writer) collect(b *Batch, savers map[string]func() ([]byte, bool)) {
 	}
 }
 
-// savePanic names a panic of a registered function in the status.
-const savePanic = "state record"
+// savePanicLabel identifies a panic of a registered function in the status.
+const savePanicLabel = "state record"
 
 // enqueue completes the current batch and adds it to the queue.
-func (k *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	b := k.batch
-	k.batch = Batch{}
+func (w *Writer) enqueue(early map[string][]byte, addChanges func(*Batch)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	b := w.batch
+	w.batch = Batch{}
 	addChanges(&b)
 	for name, v := range early {
 		b.Put(name, v)
 	}
-	k.collect(&b, k.extras)
-	for _, save := range k.many {
-		k.o.Panics.Guard(savePanic, func() { save(b.Put) })
+	w.collect(&b, w.savers)
+	for _, save := range w.multiSavers {
+		w.opts.Panics.Guard(savePanicLabel, func() { save(b.Put) })
 	}
-	if k.resets != nil { // this batch has the reset scores
-		b.Put(resetKey, nil)
-		k.resets = nil
+	if w.scoreResets != nil { // this batch contains the scores that were reset
+		b.Put(scoreResetKey, nil)
+		w.scoreResets = nil
 	}
 	if b.Empty() {
 		return
 	}
-	b.Put(clockKey, secondsOf(k.o.Table.Steady(time.Now())))
-	// Other nodes can send a hundred thousand entries at once. They may be in other batches than the positions in the logs.
-	for len(b.Entries) > len(b.Balances)+2*cutSize {
-		k.queue = append(k.queue, &Batch{Entries: b.Entries[:cutSize:cutSize]})
-		b.Entries = b.Entries[cutSize:]
+	b.Put(clockKey, encodeTime(w.opts.Table.Steady(time.Now())))
+	// Peers can send 100,000 entries at once, so split them up. They do not have to share a batch with the log
+	// checkpoints.
+	for len(b.Entries) > len(b.Balances)+2*batchSize {
+		w.queue = append(w.queue, &Batch{Entries: b.Entries[:batchSize:batchSize]})
+		b.Entries = b.Entries[batchSize:]
 	}
-	k.queue = append(k.queue, &b)
+	w.queue = append(w.queue, &b)
 }
 
-// Commit writes everything that has changed so far. After an error, the next commit writes it too.
-func (k *Writer) Commit() error {
-	k.commitMu.Lock()
-	defer k.commitMu.Unlock()
-	k.commitFirst()
-	k.Cut()
+// Commit writes all changes so far. If it fails, the next commit retries them.
+func (w *Writer) Commit() error {
+	w.commitMu.Lock()
+	defer w.commitMu.Unlock()
+	w.commitPriority()
+	w.Cut()
 	for {
-		k.mu.Lock()
-		b, n := k.nextLocked()
-		k.mu.Unlock()
+		w.mu.Lock()
+		b, n := w.nextBatchLocked()
+		w.mu.Unlock()
 		if n == 0 {
-			err := k.write(new(Batch)) // this finds out whether the file still exists
-			k.mu.Lock()
-			k.failed = err
-			k.mu.Unlock()
+			err := w.write(new(Batch)) // an empty write detects whether the file still exists
+			w.mu.Lock()
+			w.lastErr = err
+			w.mu.Unlock()
 			return err
 		}
-		began := time.Now()
-		err := k.write(b)
-		if records := size(b); err == nil && records > 0 {
-			k.pace = (3*k.pace + time.Since(began)/time.Duration(records)) / 4
+		start := time.Now()
+		err := w.write(b)
+		if records := countRecords(b); err == nil && records > 0 {
+			w.timePerRecord = (3*w.timePerRecord + time.Since(start)/time.Duration(records)) / 4
 		}
-		k.mu.Lock()
-		if k.failed = err; err == nil {
-			k.queue = slices.Delete(k.queue, 0, n)
+		w.mu.Lock()
+		if w.lastErr = err; err == nil {
+			w.queue = slices.Delete(w.queue, 0, n)
 		} else {
-			k.queue = []*Batch{joined(k.queue)} // keep one batch, because the disk may be full for days
+			w.queue = []*Batch{mergeBatches(w.queue)} // merge into one batch, because the disk may stay full for days
 		}
-		k.mu.Unlock()
-		k.room.Ring()
+		w.mu.Unlock()
+		w.queueShrank.Ring()
 		if err != nil {
 			return err
 		}
 	}
 }
 
-// nextLocked joins as many batches from the head of the queue as can be written in commitTime, and returns their number. They
-// stay in the queue, because readers look there for what is not on disk.
-func (k *Writer) nextLocked() (*Batch, int) {
+// nextBatchLocked merges as many batches from the head of the queue as can be written in targetCommitTime, and returns
+// the result and their number. The batches stay queued, because readers search the queue for unwritten data.
+func (w *Writer) nextBatchLocked() (*Batch, int) {
 	n, records := 0, 0
-	for n < len(k.queue) {
-		records += size(k.queue[n])
-		if n > 0 && time.Duration(records)*k.pace > commitTime {
+	for n < len(w.queue) {
+		records += countRecords(w.queue[n])
+		if n > 0 && time.Duration(records)*w.timePerRecord > targetCommitTime {
 			break
 		}
 		n++
 	}
 	if n == 1 {
-		return k.queue[0], 1
+		return w.queue[0], 1
 	}
-	return joined(k.queue[:n]), n
+	return mergeBatches(w.queue[:n]), n
 }
 
-func size(b *Batch) int {
+func countRecords(b *Batch) int {
 	return len(b.Entries) + len(b.Balances) + len(b.Scores) + len(b.Evidence) + len(b.Audit) + len(b.Marks) + len(b.Extra)
 }
 
-// joined returns a new batch with the content of several.
-func joined(list []*Batch) *Batch {
+// mergeBatches returns a new batch with the combined content of the given ones.
+func mergeBatches(list []*Batch) *Batch {
 	var j Batch
 	for _, b := range list {
 		j.Entries = append(j.Entries, b.Entries...)
 		j.Audit = append(j.Audit, b.Audit...)
-		j.Balances, j.Scores = over(j.Balances, b.Balances), over(j.Scores, b.Scores)
-		j.Marks = over(j.Marks, b.Marks)
-		j.Extra = over(j.Extra, b.Extra)
-		j.Evidence = over(j.Evidence, b.Evidence)
+		j.Balances, j.Scores = mergeMaps(j.Balances, b.Balances), mergeMaps(j.Scores, b.Scores)
+		j.Marks = mergeMaps(j.Marks, b.Marks)
+		j.Extra = mergeMaps(j.Extra, b.Extra)
+		j.Evidence = mergeMaps(j.Evidence, b.Evidence)
 	}
-	j.Audit = j.Audit[max(0, len(j.Audit)-maxUnsaved):]
+	j.Audit = j.Audit[max(0, len(j.Audit)-maxPendingAudits):]
 	return &j
 }
 
-// over returns the values of both maps. Newer values replace older ones.
-func over[K comparable](older, newer map[K][]byte) map[K][]byte {
+// mergeMaps returns the union of both maps, in which the values of newer take precedence. It may modify older.
+func mergeMaps[K comparable](older, newer map[K][]byte) map[K][]byte {
 	if older == nil {
 		return maps.Clone(newer)
 	}
@@ -251,90 +257,96 @@ func over[K comparable](older, newer map[K][]byte) map[K][]byte {
 	return older
 }
 
-// write writes a batch. If the file was damaged in the meantime, it is opened again first and gets all entries again.
-func (k *Writer) write(b *Batch) error {
-	err := k.file.Commit(b)
+// write commits a batch. If the file has been damaged, write first repairs it and stores all entries again.
+func (w *Writer) write(b *Batch) error {
+	err := w.file.Commit(b)
 	if !errors.Is(err, ErrDamaged) {
 		return err
 	}
-	mended, aside, merr := k.file.Mend(time.Now())
+	repaired, quarantined, merr := w.file.Repair(time.Now())
 	if merr != nil {
 		return merr
 	}
-	if mended {
+	if repaired {
 		text := "the state file was removed, replaced or read-only: the present one has all blocks, but evidence and history may be missing"
-		if aside != "" {
-			text = "the state file was damaged: it is kept as " + aside + "; " + k.file.Lost() + "; the blocks are whole"
+		if quarantined != "" {
+			text = "the state file was damaged: it is kept as " + quarantined + "; " + w.file.LossSummary() + "; the blocks are whole"
 		}
-		k.alarms.Warn("state", text, nil)
-		if err := k.rewriteAll(); err != nil {
+		w.warnings.Warn("state", text, nil)
+		if err := w.rewriteAll(); err != nil {
 			return err
 		}
 	}
-	return k.file.Commit(b)
+	return w.file.Commit(b)
 }
 
-// rewriteAll writes what is usually written only at the start, and all entries of the table.
-func (k *Writer) rewriteAll() error {
-	seed := Batch{Extra: map[string][]byte{"seed": binary.BigEndian.AppendUint64(nil, k.seed)}}
-	if err := k.file.Commit(&seed); err != nil {
+// rewriteAll fills a recreated file with the records that are normally written only at startup and with all entries of
+// the table.
+func (w *Writer) rewriteAll() error {
+	seed := Batch{Extra: map[string][]byte{"seed": binary.BigEndian.AppendUint64(nil, w.seed)}}
+	if err := w.file.Commit(&seed); err != nil {
 		return err
 	}
-	for _, write := range k.anew {
+	for _, write := range w.recreateHooks {
 		var err error
-		k.o.Panics.Guard(savePanic, func() { err = write() })
+		w.opts.Panics.Guard(savePanicLabel, func() { err = write() })
 		if err != nil {
 			return err
 		}
 	}
 	for from := uint32(0); ; {
 		var b Batch
-		if b.Entries, from = k.o.Table.Entries(from, 10*cutSize); len(b.Entries) == 0 {
+		if b.Entries, from = w.opts.Table.Entries(from, 10*batchSize); len(b.Entries) == 0 {
 			return nil
 		}
-		if err := k.file.Commit(&b); err != nil {
+		if err := w.file.Commit(&b); err != nil {
 			return err
 		}
 	}
 }
 
-func (k *Writer) Compact() {
-	n, err := k.file.Compact(k.o.Table.Count(time.Now()).Entries, k.o.Table.Holds,
+// Compact removes obsolete records from the state file and raises a warning if that fails.
+func (w *Writer) Compact() {
+	n, err := w.file.Compact(w.opts.Table.Count(time.Now()).Entries, w.opts.Table.Holds,
 		func(p netip.Prefix) bool {
-			return k.o.Table.Decide(p, k.o.Table.Steady(time.Now())).Drop
+			return w.opts.Table.Decide(p, w.opts.Table.Steady(time.Now())).Drop
 		})
 	if err != nil {
-		k.alarms.Warn("compact", "the state file cannot be compacted", err)
+		w.warnings.Warn("compact", "the state file cannot be compacted", err)
 		return
 	}
 	if n > 0 {
-		k.log.Debug("compacted the state file", "removed", n)
+		w.log.Debug("compacted the state file", "removed", n)
 	}
 }
 
-// Renew copies the state file once a week. Lines are read on meanwhile, and blocks reach the kernel, but changes by people wait.
-func (k *Writer) Renew(now time.Time) {
-	if now.Before(k.renewAt) {
+// PurgeIfDue copies the state file once a week to purge deleted data. Log processing and blocking continue meanwhile,
+// but manual changes wait.
+func (w *Writer) Renew(now time.Time) {
+	if now.Before(w.nextPurge) {
 		return
 	}
-	k.renewAt = now.Add(renewAgain)
-	k.Put(renewedKey, secondsOf(now))
-	err := k.Commit() // stored first: if the disk is so slow that the watchdog ends the agent, the next one must not do the same
+	w.nextPurge = now.Add(purgeRetryInterval)
+	w.Put(lastPurgeKey, encodeTime(now))
+	// Store the time first. If the disk is so slow that the watchdog kills the agent, the next agent must not repeat
+	// the copy.
+	err := w.Commit()
 	if err == nil {
-		err = k.file.Renew(now.Add(-auditKeep))
+		err = w.file.Purge(now.Add(-auditRetention))
 	}
 	if err != nil {
-		k.alarms.Warn("renew", "the state file may still have data about persons that are older than privacy.keep: it cannot be copied", err)
+		w.warnings.Warn("renew", "the state file may still have data about persons that are older than privacy.keep: it cannot be copied", err)
 		return
 	}
-	k.alarms.Clear("renew")
-	k.renewAt = now.Add(renewEvery)
+	w.warnings.Clear("renew")
+	w.nextPurge = now.Add(purgeInterval)
 }
 
-// secondsOf returns a time as the state file has it, and timeOf reads it. What is no time is the zero time.
-func secondsOf(t time.Time) []byte { return binary.BigEndian.AppendUint64(nil, uint64(t.Unix())) }
+// encodeTime encodes a time as Unix seconds for the state file. decodeTime reverses this and returns the zero time for
+// invalid input.
+func encodeTime(t time.Time) []byte { return binary.BigEndian.AppendUint64(nil, uint64(t.Unix())) }
 
-func timeOf(b []byte) (t time.Time) {
+func decodeTime(b []byte) (t time.Time) {
 	if len(b) == 8 {
 		t = time.Unix(int64(binary.BigEndian.Uint64(b)), 0)
 	}

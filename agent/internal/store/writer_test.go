@@ -13,17 +13,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// writer is a Writer and its Source.
-type writer struct {
+// testWriter combines a Writer with a fake Source.
+type testWriter struct {
 	*Writer
-	changed int // sources that the next batch will have
-	written int // sources in earlier batches
+	changed int // number of changed sources for the next batch
+	written int // number of sources in earlier batches
 }
 
-func (w *writer) BetweenBatches(f func()) { f() }
-func (w *writer) Unsaved() int            { return w.changed }
+func (w *testWriter) BetweenBatches(f func()) { f() }
+func (w *testWriter) Unsaved() int            { return w.changed }
 
-func (w *writer) WithChanges(f func(func(*Batch))) {
+func (w *testWriter) WithChanges(f func(func(*Batch))) {
 	f(func(b *Batch) {
 		for ; w.changed > 0; w.changed-- {
 			b.Put(fmt.Sprint("source ", w.written), []byte("1"))
@@ -32,10 +32,10 @@ func (w *writer) WithChanges(f func(func(*Batch))) {
 	})
 }
 
-func openTestWriter(t *testing.T) *writer {
+func openTestWriter(t *testing.T) *testWriter {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	w := new(writer)
+	w := new(testWriter)
 	var err error
 	w.Writer, _, err = OpenWriter(WriterOptions{
 		Path: filepath.Join(t.TempDir(), "state.db"), Node: "test", Log: log, Warnings: health.NewWarnings(log),
@@ -49,8 +49,8 @@ func openTestWriter(t *testing.T) *writer {
 	return w
 }
 
-// onDisk counts the changes that the state file has.
-func (w *writer) onDisk(t *testing.T) int {
+// countOnDisk returns the number of source records in the state file.
+func (w *testWriter) countOnDisk(t *testing.T) int {
 	t.Helper()
 	next := openTestWriter(t)
 	next.file.Close()
@@ -61,45 +61,46 @@ func (w *writer) onDisk(t *testing.T) int {
 	return len(next.SavedWith("source "))
 }
 
-// TestReaderWaitsForDisk: many offences are read only as fast as they can be written. When there is room again, reading continues.
-func TestReaderWaitsForDisk(t *testing.T) {
+// The log reader blocks while the commit queue is full and continues once the queue has drained.
+func TestLogReaderBlocksWhileCommitQueueIsFull(t *testing.T) {
 	w := openTestWriter(t)
-	for range maxQueue - 1 {
+	for range maxQueuedBatches - 1 {
 		w.changed = 1
 		w.Cut()
 	}
 	synctest.Test(t, func(t *testing.T) {
-		w.room, w.kick = make(chan struct{}, 1), make(chan struct{}, 1) // of this bubble
+		// The channels must belong to the synctest bubble.
+		w.queueShrank, w.commitRequested = make(chan struct{}, 1), make(chan struct{}, 1)
 		w.changed = 10
-		w.WaitForDisk(t.Context()) // after few changes it does not wait, however full the queue is
-		w.changed += cutSize
+		w.WaitForDisk(t.Context()) // with few changes, this does not wait even if the queue is full
+		w.changed += batchSize
 		done := false
 		go func() { w.WaitForDisk(t.Context()); done = true }()
 		synctest.Wait()
 		if done {
-			t.Fatal("it did not wait")
+			t.Fatal("WaitForDisk did not wait for the full queue")
 		}
 		if err := w.Commit(); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
 		if !done {
-			t.Error("it waits on when there is room")
+			t.Error("WaitForDisk still waits after the queue has drained")
 		}
 	})
-	if n := w.onDisk(t); n != maxQueue-1+cutSize+10 {
+	if n := w.countOnDisk(t); n != maxQueuedBatches-1+batchSize+10 {
 		t.Errorf("%d changes were written", n)
 	}
 }
 
-// TestDeadDisk: if the disk cannot be written, reading continues. When it works again, everything is written.
-func TestDeadDisk(t *testing.T) {
+// Log reading continues while the disk cannot be written, and all changes are written once it recovers.
+func TestWriterRetainsChangesWhileDiskFails(t *testing.T) {
 	w, dead := openTestWriter(t), openTestWriter(t)
 	good := w.file
 	dead.file.Close()
 	w.file = dead.file // every write fails
 	for range 3 {
-		w.changed = cutSize
+		w.changed = batchSize
 		if err := w.Commit(); err == nil {
 			t.Fatal("a closed file was written")
 		}
@@ -107,13 +108,13 @@ func TestDeadDisk(t *testing.T) {
 	}
 	w.ByHand("root", "block", netip.MustParsePrefix("198.18.0.1/32"), "")
 	if err := w.Sync(); err == nil {
-		t.Error("a person is told that it is on disk")
+		t.Error("Sync succeeded although the write failed")
 	}
 	w.file = good
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	if n := w.onDisk(t); n != 3*cutSize {
+	if n := w.countOnDisk(t); n != 3*batchSize {
 		t.Errorf("%d changes were written", n)
 	}
 	if h, err := w.History(netip.MustParsePrefix("198.18.0.1/32"), 10); err != nil || len(h) != 1 || time.Since(h[0].Time) > time.Minute {
@@ -121,16 +122,16 @@ func TestDeadDisk(t *testing.T) {
 	}
 }
 
-// An entry of WriteFirst reaches the disk without the queued batches, which this test's Changes never adds it to.
-func TestWriteFirst(t *testing.T) {
+// An entry passed to WritePriority reaches the disk on its own. The fake Source never adds it to a regular batch.
+func TestWritePriorityBypassesQueuedBatches(t *testing.T) {
 	w := openTestWriter(t)
-	r, err := w.o.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
+	r, err := w.opts.Table.Apply(block.Entry{Prefix: netip.MustParsePrefix("192.0.2.7/32"), Kind: block.Clear, Cause: block.Dictionary, Hits: 1}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.WriteFirst(r.Entry)
-	if err := w.Commit(); err != nil || len(w.first) > 0 {
-		t.Fatalf("%v, %d entries still wait", err, len(w.first))
+	if err := w.Commit(); err != nil || len(w.priority) > 0 {
+		t.Fatalf("%v, %d entries still wait", err, len(w.priority))
 	}
 	var stored []block.Entry
 	_, err = w.Load(State{Entry: func(e block.Entry) { stored = append(stored, e) }, BadEntry: func(err error) { t.Error(err) }})

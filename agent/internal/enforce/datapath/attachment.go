@@ -15,175 +15,182 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Attachment attaches the program to the interfaces, and keeps it attached unless somebody switched the shield off.
+// Attachment attaches the BPF program to the network interfaces and keeps it attached, unless an operator has switched
+// the shield off.
 type Attachment struct {
-	log     *slog.Logger
-	alarms  *health.Warnings
-	shield  *bpf.Shield // nil in a dry run
-	generic bool        // the config asks for generic XDP
-	dir     string      // the folder of the marker that says that the shield is off
-	socket  string      // the path of the control socket
-	table   *block.Table
-	fresh   func() // called when packets are dropped again, because blocked sources may have open sessions by now
+	log         *slog.Logger
+	warnings    *health.Warnings
+	shield      *bpf.Shield // nil in a dry run
+	wantGeneric bool        // the config selects generic XDP
+	markerDir   string      // directory of the marker file that `mxshieldctl off` writes
+	socket      string      // path of the control socket
+	table       *block.Table
+	// onAttach is called when dropping resumes, because blocked sources may have opened sessions in the meantime.
+	onAttach func()
 
-	mu     sync.Mutex // held while the program is attached or detached
-	next   time.Time  // when to look at the interfaces again even if nothing has happened; guarded by mu
-	marker atomic.Pointer[control.Marker]
-	inMind bool // guarded by mu: the shield is off, and the disk did not take the marker
-	began  atomic.Pointer[time.Time]
+	mu       sync.Mutex // serializes attaching and detaching
+	nextScan time.Time  // time of the next periodic interface scan; guarded by mu
+	marker   atomic.Pointer[control.Marker]
+	// markerUnsaved is set if the shield is off but the marker file could not be written. It is guarded by mu.
+	markerUnsaved bool
+	activatedAt   atomic.Pointer[time.Time]
 }
 
-// newPower takes the marker that an earlier agent left, or nil.
-func newPower(o *Options, fresh func()) *Attachment {
-	p := &Attachment{
-		log: o.Log, alarms: o.Warnings, shield: o.Shield, generic: o.Config.Attach == string(bpf.Generic), dir: filepath.Dir(o.Config.State), fresh: fresh,
+// newAttachment returns an Attachment that starts with the off marker in o.Off, which a previous agent may have left.
+func newAttachment(o *Options, onAttach func()) *Attachment {
+	att := &Attachment{
+		log: o.Log, warnings: o.Warnings, shield: o.Shield, wantGeneric: o.Config.Attach == string(bpf.Generic), markerDir: filepath.Dir(o.Config.State), onAttach: onAttach,
 		socket: o.Config.Socket, table: o.Table,
 	}
-	p.setMarker(o.Off)
-	return p
+	att.setMarker(o.Off)
+	return att
 }
 
-// setMarker records the state, and makes watchers follow it.
-func (p *Attachment) setMarker(m *control.Marker) {
-	p.marker.Store(m)
-	p.table.PauseWatch(m != nil || p.shield == nil)
+// setMarker records whether the shield is off (m is not nil) and pauses or resumes the table's watchers accordingly.
+func (att *Attachment) setMarker(m *control.Marker) {
+	att.marker.Store(m)
+	att.table.PauseWatch(m != nil || att.shield == nil)
 	if m == nil {
-		p.alarms.Check("watchers off", "watchers still report an empty set, although mxshield is on", control.ResumeWatchers(p.socket))
+		att.warnings.Check("watchers off", "watchers still report an empty set, although mxshield is on", control.ResumeWatchers(att.socket))
 	}
 }
 
-// Off returns who switched the shield off and when, or nil if it is on. Any lock may be held.
-func (p *Attachment) Off() *control.Marker { return p.marker.Load() }
+// Off returns the marker that records when and by which user the shield was switched off, or nil if it is on. It may be
+// called with any lock held.
+func (att *Attachment) Off() *control.Marker { return att.marker.Load() }
 
-// since returns when the shield was last switched on or attached again.
-func (p *Attachment) since() time.Time {
-	if t := p.began.Load(); t != nil {
+// activeSince returns the time at which the shield was last switched on or reattached.
+func (att *Attachment) activeSince() time.Time {
+	if t := att.activatedAt.Load(); t != nil {
 		return *t
 	}
 	return time.Time{}
 }
 
-func (p *Attachment) begin() {
+func (att *Attachment) markActive() {
 	now := time.Now()
-	p.began.Store(&now)
+	att.activatedAt.Store(&now)
 }
 
-// Attach attaches the program to the interfaces unless the shield is off. It returns an error if no interface is shielded.
-func (p *Attachment) Attach() error {
-	if p.shield == nil {
+// Attach attaches the program to the interfaces unless the shield is off. It returns an error if no interface could be
+// protected.
+func (att *Attachment) Attach() error {
+	if att.shield == nil {
 		return nil
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if m := p.Off(); m != nil {
-		p.log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
-		return p.shield.Detach()
+	att.mu.Lock()
+	defer att.mu.Unlock()
+	if m := att.Off(); m != nil {
+		att.log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "since", m.Since, "by", m.By, "reason", m.Reason)
+		return att.shield.Detach()
 	}
-	if on, err := p.attachLocked(); err != nil && on == 0 {
+	if on, err := att.attachLocked(); err != nil && on == 0 {
 		return err
 	}
-	p.begin()
-	p.fresh()
+	att.markActive()
+	att.onAttach()
 	return nil
 }
 
-// Follow attaches the program to new and renamed interfaces. It also obeys a marker that mxshieldctl changed without the agent.
-func (p *Attachment) Follow() { p.Look(true) }
+// Rescan attaches the program to new and renamed interfaces. It also applies an off marker that mxshieldctl has changed
+// without contacting the agent.
+func (att *Attachment) Follow() { att.Look(true) }
 
-// rest is how many times longer than a look at the interfaces the pause after it is, if nothing has happened. With 500
-// interfaces a look takes half a second.
-const rest = 200
+// idleFactor limits the cost of polling: if nothing changed, the next interface scan waits 200 times as long as the
+// last one took. With 500 interfaces, a scan takes half a second.
+const idleFactor = 200
 
-// Look obeys the marker. It also looks at the interfaces if something happened or the last look was long ago.
-func (p *Attachment) Look(happened bool) {
-	if p.shield == nil {
+// Reconcile applies the off marker on disk. It also scans the interfaces if linksChanged is set or a periodic scan is
+// due.
+func (att *Attachment) Look(linksChanged bool) {
+	if att.shield == nil {
 		return
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	was := p.Off()
-	m := p.markerLocked()
-	p.setMarker(m)
+	att.mu.Lock()
+	defer att.mu.Unlock()
+	was := att.Off()
+	m := att.markerLocked()
+	att.setMarker(m)
 	if m != nil {
 		if was == nil {
-			p.log.Warn("the shield was switched OFF while this agent did not answer", "since", m.Since, "by", m.By, "reason", m.Reason)
-			if err := p.shield.Detach(); err != nil {
-				p.alarms.Warn("attach", "the program could not be detached after `mxshieldctl off`", err)
+			att.log.Warn("the shield was switched OFF while this agent did not answer", "since", m.Since, "by", m.By, "reason", m.Reason)
+			if err := att.shield.Detach(); err != nil {
+				att.warnings.Warn("attach", "the program could not be detached after `mxshieldctl off`", err)
 			}
 		}
 		return
 	}
 	if was != nil {
-		p.log.Info("the shield was switched on while this agent did not answer")
-		p.begin()
+		att.log.Info("the shield was switched on while this agent did not answer")
+		att.markActive()
 	}
-	began := time.Now()
-	if happened || was != nil || !began.Before(p.next) {
-		_, _ = p.attachLocked() // the error is in status and in the log
-		p.next = time.Now().Add(rest * time.Since(began))
+	start := time.Now()
+	if linksChanged || was != nil || !start.Before(att.nextScan) {
+		_, _ = att.attachLocked() // attachLocked reports the error as a warning
+		att.nextScan = time.Now().Add(idleFactor * time.Since(start))
 	}
 }
 
-// markerLocked returns the marker. `mxshieldctl off` and `on` do not wait for an agent that hangs: so the one on disk is the truth, if the
-// disk took it.
-func (p *Attachment) markerLocked() *control.Marker {
-	m, err := control.ReadMarker(p.dir)
-	if err != nil || m == nil && p.inMind {
-		return p.Off()
+// markerLocked returns the current off marker. `mxshieldctl off` and `on` do not wait for a hung agent, so the file on
+// disk is authoritative unless it could not be written.
+func (att *Attachment) markerLocked() *control.Marker {
+	m, err := control.ReadMarker(att.markerDir)
+	if err != nil || m == nil && att.markerUnsaved {
+		return att.Off()
 	}
-	p.inMind = false
+	att.markerUnsaved = false
 	return m
 }
 
-// attachLocked attaches the program, warns of problems, and returns how many interfaces are shielded.
-func (p *Attachment) attachLocked() (int, error) {
-	err := p.shield.Attach()
-	on, aerr := p.shield.Attachments()
+// attachLocked attaches the program, raises warnings for any problems, and returns the number of protected interfaces.
+func (att *Attachment) attachLocked() (int, error) {
+	err := att.shield.Attach()
+	on, aerr := att.shield.Attachments()
 	if err = errors.Join(err, aerr); err != nil {
-		p.alarms.Warn("attach", "not every interface is shielded", err)
+		att.warnings.Warn("attach", "not every interface is shielded", err)
 	} else {
-		p.alarms.Clear("attach")
+		att.warnings.Clear("attach")
 	}
 	var generic []string
 	for _, a := range on {
-		if a.Mode == bpf.Generic && !p.generic { // if the config asks for it, status has a note instead
+		if a.Mode == bpf.Generic && !att.wantGeneric { // configured generic XDP only gets a note in the status
 			generic = append(generic, a.Interface)
 		}
 	}
 	if generic != nil {
-		p.alarms.Warn("mode", strings.Join(generic, ", ")+": shielded by generic XDP, which slows down everything that the host receives; neither tcx nor clsact works here", nil)
+		att.warnings.Warn("mode", strings.Join(generic, ", ")+": shielded by generic XDP, which slows down everything that the host receives; neither tcx nor clsact works here", nil)
 	} else {
-		p.alarms.Clear("mode")
+		att.warnings.Clear("mode")
 	}
 	return len(on), err
 }
 
-// AttachAnew attaches the program again to interfaces where it does not see packets any more.
-func (p *Attachment) AttachAnew(where []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.Off() != nil {
+// Reattach detaches the program from the named interfaces, on which it no longer sees packets, and attaches it again.
+func (att *Attachment) Reattach(interfaces []string) {
+	att.mu.Lock()
+	defer att.mu.Unlock()
+	if att.Off() != nil {
 		return // the shield has just been switched off
 	}
-	if err := p.shield.DetachFrom(where); err != nil {
-		p.log.Warn("detach the program", "interfaces", where, "error", err)
+	if err := att.shield.DetachFrom(interfaces); err != nil {
+		att.log.Warn("detach the program", "interfaces", interfaces, "error", err)
 	}
-	_, _ = p.attachLocked() // the error is in status and in the log
-	p.begin()
-	p.fresh()
+	_, _ = att.attachLocked() // attachLocked reports the error as a warning
+	att.markActive()
+	att.onAttach()
 }
 
-// SwitchOff detaches the program from all interfaces and writes the marker. It returns the names of the interfaces.
-// unwritten is why the marker is not on disk: then the shield is off until this agent ends.
-func (p *Attachment) SwitchOff(who, reason string) (names []string, unwritten, err error) {
-	m := &control.Marker{Off: control.Off{Since: time.Now(), By: who, Reason: reason}}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if was := p.Off(); was != nil { // add to what an earlier off detached
+// SwitchOff writes the off marker, detaches the program from all interfaces and returns their names. If the marker
+// cannot be written, markerErr is the reason, and the shield stays off only until this agent exits.
+func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr, err error) {
+	m := &control.Marker{Off: control.Off{Since: time.Now(), By: user, Reason: reason}}
+	att.mu.Lock()
+	defer att.mu.Unlock()
+	if was := att.Off(); was != nil { // keep the interfaces that an earlier `off` detached
 		m.Interfaces = was.Interfaces
 	}
-	if p.shield != nil {
-		on, err := p.shield.Attachments()
+	if att.shield != nil {
+		on, err := att.shield.Attachments()
 		if err != nil {
 			return nil, nil, err
 		}
@@ -196,26 +203,26 @@ func (p *Attachment) SwitchOff(who, reason string) (names []string, unwritten, e
 		}
 	}
 	// Write the marker first, because an agent that starts now must find it. Detach even if it cannot be written.
-	unwritten = control.WriteMarker(p.dir, m)
-	p.inMind = unwritten != nil
-	p.setMarker(m)
-	if p.shield != nil {
-		if err := p.shield.Detach(); err != nil {
-			return nil, unwritten, err
+	markerErr = control.WriteMarker(att.markerDir, m)
+	att.markerUnsaved = markerErr != nil
+	att.setMarker(m)
+	if att.shield != nil {
+		if err := att.shield.Detach(); err != nil {
+			return nil, markerErr, err
 		}
 	}
-	return names, unwritten, nil
+	return names, markerErr, nil
 }
 
-// AllowOn removes the marker, so that attach works again. It reports whether there was one.
-func (p *Attachment) AllowOn() (was bool, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	was = p.Off() != nil
-	if err := control.RemoveMarker(p.dir); err != nil {
+// ClearOffMarker removes the off marker, so that Attach takes effect again. It reports whether the shield was off.
+func (att *Attachment) AllowOn() (was bool, err error) {
+	att.mu.Lock()
+	defer att.mu.Unlock()
+	was = att.Off() != nil
+	if err := control.RemoveMarker(att.markerDir); err != nil {
 		return was, err
 	}
-	p.setMarker(nil)
-	p.inMind = false
+	att.setMarker(nil)
+	att.markerUnsaved = false
 	return was, nil
 }

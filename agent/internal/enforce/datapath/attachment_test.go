@@ -11,26 +11,27 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// TestOffWithoutDisk: the shield stays off although the disk does not take the marker, and `on` ends it.
-func TestOffWithoutDisk(t *testing.T) {
+// The shield stays off even if the off marker cannot be written, until `mxshieldctl on` clears it.
+func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	p := newPower(&Options{Config: &config.Config{State: filepath.Join(file, "state.db")}, Table: block.New(block.Options{Origin: "mx1"}), Warnings: health.NewWarnings(log), Log: log}, nil) // below a file there can be no folder
-	_, unwritten, err := p.SwitchOff("ann", "locked out")
-	if unwritten == nil || err != nil {
-		t.Fatalf("unwritten: %v, error: %v", unwritten, err)
+	// The marker cannot be written, because its directory is a regular file.
+	p := newAttachment(&Options{Config: &config.Config{State: filepath.Join(file, "state.db")}, Table: block.New(block.Options{Origin: "mx1"}), Warnings: health.NewWarnings(log), Log: log}, nil)
+	_, markerErr, err := p.SwitchOff("ann", "locked out")
+	if markerErr == nil || err != nil {
+		t.Fatalf("marker error: %v, error: %v", markerErr, err)
 	}
 	if m := p.markerLocked(); m == nil || m.By != "ann" {
-		t.Errorf("it switches itself on again: %+v", m)
+		t.Errorf("the shield switched itself on again: %+v", m)
 	}
-	p.dir = t.TempDir() // the disk is well again
+	p.markerDir = t.TempDir() // the marker directory is writable again
 	if _, err := p.AllowOn(); err != nil {
 		t.Fatal(err)
 	}
 	if m := p.markerLocked(); m != nil {
-		t.Errorf("it stays off: %+v", m)
+		t.Errorf("the shield is still off: %+v", m)
 	}
 }

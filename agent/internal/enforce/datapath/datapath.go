@@ -1,6 +1,6 @@
-// Package datapath manages the BPF program. It attaches and disables it (attachment.go), tracks the protected ports and
-// closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the program or
-// no log reports events (selfcheck.go, blind.go).
+// Package datapath manages the BPF program. It attaches and detaches the program (attachment.go), tracks the protected
+// ports and closes the sessions of blocked sources on them (ports.go, mailbox.go), and detects when packets bypass the
+// program or no log reports events (selfcheck.go, bypass.go, stall.go, silentlog.go).
 package datapath
 
 import (
@@ -15,23 +15,27 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Options of New.
+// Options holds the dependencies of the components that New creates.
 type Options struct {
 	Config   *config.Config
 	Shield   *bpf.Shield     // nil in a dry run
-	Off      *control.Marker // what an earlier agent left, if it was switched off
+	Off      *control.Marker // off marker left by a previous agent, or nil
 	Table    *block.Table
 	State    *store.Writer
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	Talks    func(netip.Addr) bool // reports whether a blocked source is being told why: its session is no gap
-	Events   func() uint64         // how many events were read from the logs
-	Resync   func() error          // brings the kernel in line with the table
+	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session is not a
+	// bypass.
+	Talks func(netip.Addr) bool
+	// EventCount returns the number of events read from the logs so far.
+	Events func() uint64
+	// Resync updates the BPF maps to match the block table.
+	Resync func() error
 }
 
-// New returns the parts. They do nothing until they are told to.
+// New returns the three datapath components. They do nothing until their methods are called.
 func New(o Options) (*Attachment, *Ports, *SelfCheck) {
 	ports := newPorts(&o)
-	ports.power = newPower(&o, ports.BlockedAny)
-	return ports.power, ports, &SelfCheck{o: &o, power: ports.power, ports: ports}
+	ports.attachment = newAttachment(&o, ports.BlockedAny)
+	return ports.attachment, ports, &SelfCheck{opts: &o, attachment: ports.attachment, ports: ports}
 }

@@ -8,51 +8,54 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
-// This file shields the mailbox ports, if the host has any: a source that is blocked for guessing passwords must not continue
-// at IMAP. If the config has `ports:`, only the ports named there are shielded.
+// This file protects the IMAP and POP3 ports if the host serves them, so that a source blocked for brute force cannot
+// continue its attack there. If the config sets `ports:`, only the ports listed there are protected.
 
-// mailboxPorts are POP3, IMAP, both with TLS from the start, and ManageSieve (IANA's service names; RFC 5804).
+// mailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
+// 5804).
 var mailboxPorts = []uint16{110, 143, 993, 995, 4190}
 
-// mailboxKey is where the state file has the ports that were found. At boot the agent may start before the mailbox server.
+// mailboxKey is the state file key for the detected mailbox ports. They are persisted because the agent may start
+// before the IMAP/POP3 server at boot.
 const mailboxKey = "mailboxes"
 
-// mailboxes are the ports that were found. Blocks that people made before Since leave them open, see block.ShieldMailboxes.
-type mailboxes struct {
+// mailboxState holds the detected IMAP/POP3 ports. Manual blocks created before Since leave these ports open; see
+// block.Table.ShieldMailboxes.
+type mailboxState struct {
 	Ports []uint16  `json:"ports"`
 	Since time.Time `json:"since"`
 }
 
-// mailboxes returns the ports that were found.
-func (s *Ports) mailboxes() mailboxes {
-	if m := s.found.Load(); m != nil {
+// detectedMailboxes returns the IMAP/POP3 ports detected so far.
+func (ps *Ports) detectedMailboxes() mailboxState {
+	if m := ps.mailboxes.Load(); m != nil {
 		return *m
 	}
-	return mailboxes{}
+	return mailboxState{}
 }
 
-// ResumeMailboxes shields the ports that an earlier agent found.
-func (s *Ports) ResumeMailboxes() {
-	b := s.o.State.Saved(mailboxKey)
-	var m mailboxes
-	if s.o.Config.PortsNamed || s.o.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
+// RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
+func (ps *Ports) ResumeMailboxes() {
+	b := ps.opts.State.Saved(mailboxKey)
+	var m mailboxState
+	if ps.opts.Config.PortsNamed || ps.opts.Shield == nil || b == nil || json.Unmarshal(b, &m) != nil {
 		return
 	}
 	m.Ports = slices.DeleteFunc(m.Ports, func(p uint16) bool { return !slices.Contains(mailboxPorts, p) })
-	s.shieldMailboxes(m)
+	ps.protectMailboxPorts(m)
 }
 
-// LookForMailboxes shields the ports of a mailbox server that was started since the last call.
-func (s *Ports) LookForMailboxes() {
-	if s.o.Config.PortsNamed || s.o.Shield == nil {
+// DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call.
+func (ps *Ports) LookForMailboxes() {
+	if ps.opts.Config.PortsNamed || ps.opts.Shield == nil {
 		return
 	}
 	found, err := sessions.Listeners(mailboxPorts)
 	if err != nil {
-		return // lookForListeners warns of this
+		return // a sock_diag error is reported when a session cannot be closed
 	}
-	was := s.mailboxes()
-	m := mailboxes{Ports: slices.Clone(was.Ports), Since: was.Since}
+	was := ps.detectedMailboxes()
+	m := mailboxState{Ports: slices.Clone(was.Ports), Since: was.Since}
 	for _, p := range found {
 		if !slices.Contains(m.Ports, p) {
 			m.Ports = append(m.Ports, p)
@@ -65,27 +68,27 @@ func (s *Ports) LookForMailboxes() {
 		m.Since = time.Now()
 	}
 	slices.Sort(m.Ports)
-	if !s.shieldMailboxes(m) {
+	if !ps.protectMailboxPorts(m) {
 		return
 	}
-	s.o.Log.Info("a mailbox server listens here: its ports are closed to those who are blocked for guessing passwords", "ports", m.Ports)
+	ps.opts.Log.Info("a mailbox server listens here: its ports are closed to those who are blocked for guessing passwords", "ports", m.Ports)
 	if b, err := json.Marshal(m); err == nil {
-		s.o.State.Put(mailboxKey, b)
+		ps.opts.State.Put(mailboxKey, b)
 	}
-	if err := s.o.Resync(); err != nil { // older blocks by hand leave these ports open
-		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+	if err := ps.opts.Resync(); err != nil { // older manual blocks leave these ports open
+		ps.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	s.ender.All()
+	ps.closer.ScanAll()
 }
 
-// shieldMailboxes reports whether the kernel accepted the ports.
-func (s *Ports) shieldMailboxes(m mailboxes) bool {
-	s.o.Table.ShieldMailboxes(m.Since)
-	if err := s.o.Shield.SetMailboxPorts(m.Ports); err != nil {
-		s.o.Warnings.Warn("mailboxes", "the ports of the mailbox server are not shielded: blocked sources can still connect to them", err)
+// protectMailboxPorts passes the IMAP/POP3 ports to the BPF program and reports whether that succeeded.
+func (ps *Ports) protectMailboxPorts(m mailboxState) bool {
+	ps.opts.Table.ShieldMailboxes(m.Since)
+	if err := ps.opts.Shield.SetMailboxPorts(m.Ports); err != nil {
+		ps.opts.Warnings.Warn("mailboxes", "the ports of the mailbox server are not shielded: blocked sources can still connect to them", err)
 		return false
 	}
-	s.o.Warnings.Clear("mailboxes")
-	s.found.Store(&m)
+	ps.opts.Warnings.Clear("mailboxes")
+	ps.mailboxes.Store(&m)
 	return true
 }

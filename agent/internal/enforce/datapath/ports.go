@@ -14,121 +14,123 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
 )
 
-// Ports knows the protected ports of this host and ends the open sessions of blocked sources on them.
+// Ports tracks the protected ports of this host and closes the open sessions of blocked sources on them.
 type Ports struct {
-	o     *Options
-	power *Attachment
-	ender *sessions.Ender           // nil in a dry run
-	found atomic.Pointer[mailboxes] // the mailbox ports that were found, nil if none; only the housekeeper changes it
+	opts       *Options
+	attachment *Attachment
+	closer     *sessions.Closer // nil in a dry run
+	// mailboxes holds the detected IMAP/POP3 ports, or nil. Only the maintenance loop changes it.
+	mailboxes atomic.Pointer[mailboxState]
 
 	listenerNote atomic.Pointer[string]
 }
 
 func newPorts(o *Options) *Ports {
-	s := &Ports{o: o}
+	ps := &Ports{opts: o}
 	if o.Shield != nil {
-		s.ender = sessions.New(sessions.Options{Ports: s.possible(), Ends: s.ends, Log: o.Log})
+		ps.closer = sessions.New(sessions.Options{Ports: ps.candidatePorts(), ShouldClose: ps.shouldClose, Log: o.Log})
 	}
-	return s
+	return ps
 }
 
-// Run ends sessions until ctx ends.
-func (s *Ports) Run(ctx context.Context) error { return s.ender.Run(ctx) }
+// Run closes the sessions of blocked sources until ctx is canceled.
+func (ps *Ports) Run(ctx context.Context) error { return ps.closer.Run(ctx) }
 
-// possible returns all ports that may be shielded.
-func (s *Ports) possible() []uint16 {
-	list := slices.Concat(s.o.Config.MXPorts, s.o.Config.SubmissionPorts)
-	if !s.o.Config.PortsNamed {
+// candidatePorts returns all ports that may be protected, including mailbox ports that have not been detected yet.
+func (ps *Ports) candidatePorts() []uint16 {
+	list := slices.Concat(ps.opts.Config.MXPorts, ps.opts.Config.SubmissionPorts)
+	if !ps.opts.Config.PortsNamed {
 		list = append(list, mailboxPorts...)
 	}
 	return list
 }
 
-// Blocked ends the open sessions of a prefix that has just been blocked.
-func (s *Ports) Blocked(p netip.Prefix) {
-	if s.ender != nil && s.power.Off() == nil {
-		s.ender.Fresh(p)
+// CloseSessions schedules the open sessions of a newly blocked prefix to be closed.
+func (ps *Ports) Blocked(p netip.Prefix) {
+	if ps.closer != nil && ps.attachment.Off() == nil {
+		ps.closer.AddPrefix(p)
 	}
 }
 
-// BlockedAny ends the open sessions of all blocked sources. It is called after many blocks at once, and after a time without
-// drops.
-func (s *Ports) BlockedAny() {
-	if s.ender != nil && s.power.Off() == nil {
-		s.ender.All()
+// CloseBlockedSessions schedules the open sessions of all blocked sources to be closed. It is called after many blocks
+// at once, and after a period in which no packets were dropped.
+func (ps *Ports) BlockedAny() {
+	if ps.closer != nil && ps.attachment.Off() == nil {
+		ps.closer.ScanAll()
 	}
 }
 
-// ends reports whether a session must end, which is so if the block table drops its packets.
-func (s *Ports) ends(local netip.AddrPort, peer netip.Addr) bool {
-	if s.power.Off() != nil || s.o.Talks(peer) || slices.ContainsFunc(s.o.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
+// shouldClose reports whether a session must be closed, which is the case if the block table drops its packets.
+func (ps *Ports) shouldClose(local netip.AddrPort, peer netip.Addr) bool {
+	if ps.attachment.Off() != nil || ps.opts.Talks(peer) || slices.ContainsFunc(ps.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(local.Addr()) }) {
 		return false
 	}
-	decision := s.o.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())
+	decision := ps.opts.Table.Decide(netip.PrefixFrom(peer, peer.BitLen()), time.Now())
 	switch port := local.Port(); {
-	case slices.Contains(s.o.Config.SubmissionPorts, port):
+	case slices.Contains(ps.opts.Config.SubmissionPorts, port):
 		return decision.Drop && decision.Scope&block.ScopeSubmission != 0
-	case slices.Contains(s.o.Config.MXPorts, port):
+	case slices.Contains(ps.opts.Config.MXPorts, port):
 		return decision.Drop && decision.Scope&block.ScopeMX != 0
 	}
-	return slices.Contains(s.mailboxes().Ports, local.Port()) && s.o.Table.ClosesMailboxes(&decision)
+	return slices.Contains(ps.detectedMailboxes().Ports, local.Port()) && ps.opts.Table.ClosesMailboxes(&decision)
 }
 
-// Closed returns the ports that a decision closes.
-func (s *Ports) Closed(d *block.Decision) (list []uint16) {
+// BlockedPorts returns the ports on which decision d drops packets.
+func (ps *Ports) Closed(d *block.Decision) (list []uint16) {
 	if !d.Drop {
 		return nil
 	}
 	if d.Scope&block.ScopeMX != 0 {
-		list = append(list, s.o.Config.MXPorts...)
+		list = append(list, ps.opts.Config.MXPorts...)
 	}
 	if d.Scope&block.ScopeSubmission != 0 {
-		list = append(list, s.o.Config.SubmissionPorts...)
+		list = append(list, ps.opts.Config.SubmissionPorts...)
 	}
-	if s.o.Table.ClosesMailboxes(d) {
-		list = append(list, s.mailboxes().Ports...)
+	if ps.opts.Table.ClosesMailboxes(d) {
+		list = append(list, ps.detectedMailboxes().Ports...)
 	}
 	return list
 }
 
-// ListenerNote returns a note if nothing listens on the protected ports. That is no warning, because it is normal with containers.
+// ListenerNote returns a status note if nothing listens on the protected ports. This is not a warning, because it is
+// normal when the mail server runs in a container.
 func ListenerNote(cfg *config.Config) string {
 	on, err := sessions.Listeners(slices.Concat(cfg.MXPorts, cfg.SubmissionPorts))
-	if err != nil || len(on) > 0 { // if the kernel cannot tell, there is a warning when a session cannot be ended
+	if err != nil || len(on) > 0 { // a sock_diag error is reported when a session cannot be closed
 		return ""
 	}
 	return "nothing listens on a protected port here, so the mail server is stopped or runs in a container; in a container, packets of blocked " +
 		"sources are dropped, but their open sessions last until the server's timeout, and floods are not detected"
 }
 
-// LookForListeners updates the note of ListenerNote in the status.
-func (s *Ports) LookForListeners() {
-	note := ListenerNote(s.o.Config)
-	s.listenerNote.Store(&note)
+// CheckListeners updates the status note that ListenerNote returns.
+func (ps *Ports) LookForListeners() {
+	note := ListenerNote(ps.opts.Config)
+	ps.listenerNote.Store(&note)
 }
 
 // PlanPorts returns the ports that an agent with this config would protect now.
 func PlanPorts(cfg *config.Config) control.Ports {
 	p := control.Ports{MX: cfg.MXPorts, Submission: cfg.SubmissionPorts}
 	if !cfg.PortsNamed {
-		p.Mailbox, _ = sessions.Listeners(mailboxPorts) // after an error the agent finds none either
+		p.Mailbox, _ = sessions.Listeners(mailboxPorts) // on error, the agent would not detect any ports either
 		slices.Sort(p.Mailbox)
 	}
 	return p
 }
 
-// Status adds the protected ports and the ended sessions to the status.
-func (s *Ports) Status(to *control.Status, warnings map[string]string) {
-	to.Ports = control.Ports{MX: s.o.Config.MXPorts, Submission: s.o.Config.SubmissionPorts, Mailbox: s.mailboxes().Ports}
-	if note := s.listenerNote.Load(); note != nil && *note != "" {
+// Status adds the protected ports and the number of closed sessions to the status.
+func (ps *Ports) Status(to *control.Status, warnings map[string]string) {
+	to.Ports = control.Ports{MX: ps.opts.Config.MXPorts, Submission: ps.opts.Config.SubmissionPorts, Mailbox: ps.detectedMailboxes().Ports}
+	if note := ps.listenerNote.Load(); note != nil && *note != "" {
 		to.Notes = append(to.Notes, *note)
 	}
-	if s.ender == nil {
+	if ps.closer == nil {
 		return
 	}
-	live := s.ender.Status()
-	to.Ended = live.Ended
-	if live.Problem != nil {
-		warnings["sessions"] = "open sessions of blocked sources cannot be ended: " + hint.Text(live.Problem)
+	live := ps.closer.Status()
+	to.Ended = live.Closed
+	if live.Err != nil {
+		warnings["sessions"] = "open sessions of blocked sources cannot be ended: " + hint.Text(live.Err)
 	}
 }

@@ -15,41 +15,43 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file collects data for blind.go, which notices that the agent reads no events, or that packets bypass the program.
+// This file collects the input of the BypassDetector, which detects that the agent reads no events or that packets
+// bypass the BPF program.
 
-// BlindEvery is how often the totals are compared. blind.go counts in minutes.
+// SelfCheckInterval is how often the packet counters are compared. The BypassDetector assumes one sample per minute.
 const BlindEvery = time.Minute
 
-// SelfCheck collects what blind.go compares.
+// SelfCheck feeds log statistics, sessions and packet counters to a BypassDetector and acts on its results.
 type SelfCheck struct {
-	o      *Options
-	power  *Attachment
-	ports  *Ports
-	rested time.Time // when to look for clients again; only the housekeeper uses it
+	opts       *Options
+	attachment *Attachment
+	ports      *Ports
+	// nextClientScan is the earliest time at which the clients are listed again. Only the maintenance loop uses it.
+	nextClientScan time.Time
 
-	mu    sync.Mutex
-	watch BypassDetector // guarded by mu
+	mu       sync.Mutex
+	detector BypassDetector // guarded by mu
 }
 
-// locked runs f with the lock held. If f panics, the lock is released, so that the rest of the agent continues.
-func (s *SelfCheck) locked(f func()) {
+// withLock runs f with s.mu held. It releases the lock even if f panics, so that the rest of the agent keeps running.
+func (s *SelfCheck) withLock(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
 }
 
-// Lines counts the lines of an input, and how many of them were events.
+// CountLines records that a log input delivered some lines, and how many of them were parsed as events.
 func (s *SelfCheck) Lines(input string, lines, events int) {
-	s.locked(func() { s.watch.Line(input, lines, events) })
+	s.withLock(func() { s.detector.CountLines(input, lines, events) })
 }
 
-// Session checks a session that the log reports: if its source is blocked, packets bypass the program. With exempt local
-// addresses this proves nothing, because no log names the local address.
+// ObserveSession checks a connect event from the log. If its source is blocked, packets are bypassing the BPF program.
+// The check is skipped if some local addresses are exempt, because logs do not include the local address.
 func (s *SelfCheck) Session(e *maillog.Event, now time.Time) {
-	if e.Kind != maillog.Connect || s.o.Shield == nil || s.power.Off() != nil || len(s.o.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
+	if e.Kind != maillog.Connect || s.opts.Shield == nil || s.attachment.Off() != nil || len(s.opts.Config.Exempt) > 0 || now.Sub(e.Time).Abs() > time.Minute {
 		return
 	}
-	on := s.o.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)
+	on := s.opts.Table.Decide(netip.PrefixFrom(e.Source, e.Source.BitLen()), now)
 	scope := block.ScopeMX
 	if e.Submission {
 		scope = block.ScopeSubmission
@@ -58,14 +60,17 @@ func (s *SelfCheck) Session(e *maillog.Event, now time.Time) {
 		return
 	}
 	since := on.By.Since
-	if on := s.power.since(); on.After(since) {
+	if on := s.attachment.activeSince(); on.After(since) {
 		since = on
 	}
-	s.locked(func() { s.watch.Session(e.Source, e.Time, since, func() string { return s.wayOf(e.Source) }) })
+	s.withLock(func() {
+		s.detector.ObserveSession(e.Source, e.Time, since, func() string { return s.describePath(e.Source) })
+	})
 }
 
-// wayOf explains how the packets of a source probably arrive: over the interface that our route to the source uses.
-func (s *SelfCheck) wayOf(a netip.Addr) string {
+// describePath explains how the packets of address a probably arrive, assuming that they use the interface of the route
+// back to a.
+func (s *SelfCheck) describePath(a netip.Addr) string {
 	routes, err := netlink.RouteGet(a.AsSlice())
 	if err != nil || len(routes) == 0 {
 		return "there is no route back to them: something in front of this host passes them on under their addresses"
@@ -75,100 +80,101 @@ func (s *SelfCheck) wayOf(a netip.Addr) string {
 		return "how they come in cannot be told"
 	}
 	name := link.Attrs().Name
-	if on, err := s.o.Shield.Attachments(); err == nil && slices.ContainsFunc(on, func(a bpf.Attachment) bool { return a.Interface == name }) {
+	if on, err := s.opts.Shield.Attachments(); err == nil && slices.ContainsFunc(on, func(a bpf.Attachment) bool { return a.Interface == name }) {
 		return fmt.Sprintf("%s is shielded, so their packets come another way: a proxy or load balancer whose address is not in the log, or an interface that is not under `interfaces`", name)
 	}
 	return fmt.Sprintf("they come in over %s, which is not shielded: name it under `interfaces`", name)
 }
 
-// Compare compares the totals. If the program no longer sees packets, it is attached again, or in another way.
+// CompareCounters compares the packet counters of the interfaces with those of the BPF program. If the program no
+// longer sees packets, it is reattached, if necessary in another attach mode.
 func (s *SelfCheck) Compare() {
-	if s.o.Shield == nil || s.power.Off() != nil {
+	if s.opts.Shield == nil || s.attachment.Off() != nil {
 		return
 	}
-	c, err := s.totals()
+	c, err := s.readCounters()
 	if err != nil {
-		s.o.Log.Debug("compare what the kernel counts", "error", err)
+		s.opts.Log.Debug("compare what the kernel counts", "error", err)
 		return
 	}
-	var cure Cure
-	var where []string
-	s.locked(func() { cure, where = s.watch.Minute(time.Now(), c) })
-	switch cure {
-	case AttachAnew:
-		s.o.Log.Warn("packets arrive and the program in the kernel sees none: it is attached anew", "interfaces", where)
-	case AttachElse:
-		s.o.Log.Warn("packets arrive and the program in the kernel sees none, again: it is attached in another way than native XDP, unless the config wants that", "interfaces", where)
-		s.o.Shield.LeaveNative(where)
+	var remedy Remedy
+	var interfaces []string
+	s.withLock(func() { remedy, interfaces = s.detector.ObserveCounters(time.Now(), c) })
+	switch remedy {
+	case Reattach:
+		s.opts.Log.Warn("packets arrive and the program in the kernel sees none: it is attached anew", "interfaces", interfaces)
+	case SwitchAttachMode:
+		s.opts.Log.Warn("packets arrive and the program in the kernel sees none, again: it is attached in another way than native XDP, unless the config wants that", "interfaces", interfaces)
+		s.opts.Shield.LeaveNative(interfaces)
 	default:
 		return
 	}
-	s.power.AttachAnew(where)
+	s.attachment.Reattach(interfaces)
 }
 
-// lookForClients finds out who is connected to the mail server while no log reports anything. It does nothing if the config
-// says that no logs are read.
-func (s *SelfCheck) lookForClients(now time.Time) {
-	if s.o.Config.NoLogs {
+// scanClients lists the clients that are connected to the mail server while the logs yield no events. It does nothing
+// if the config disables log reading.
+func (s *SelfCheck) scanClients(now time.Time) {
+	if s.opts.Config.NoLogs {
 		return
 	}
-	quiet, events := false, s.o.Events()
-	s.locked(func() { quiet = s.watch.Quiet(events) })
-	if !quiet || now.Before(s.rested) {
+	quiet, events := false, s.opts.Events()
+	s.withLock(func() { quiet = s.detector.NeedsClientScan(events) })
+	if !quiet || now.Before(s.nextClientScan) {
 		return
 	}
-	began := time.Now()
-	defer func() { s.rested = now.Add(20 * time.Since(began)) }() // with thousands of connections this is slow, so it must be rare
-	all, err := sessions.Clients(s.ports.possible())
+	start := time.Now()
+	defer func() { s.nextClientScan = now.Add(20 * time.Since(start)) }() // limits the cost with thousands of connections
+	all, err := sessions.Clients(s.ports.candidatePorts())
 	if err != nil {
-		s.o.Log.Debug("ask the kernel for the mail server's clients", "error", err)
+		s.opts.Log.Debug("ask the kernel for the mail server's clients", "error", err)
 		return
 	}
-	more, err := sessions.Forwarded(s.ports.possible())
-	if err != nil { // some kernels do not support this
-		s.o.Log.Debug("ask the kernel for the clients of containers", "error", err)
+	more, err := sessions.Forwarded(s.ports.candidatePorts())
+	if err != nil { // some kernels do not support listing conntrack entries
+		s.opts.Log.Debug("ask the kernel for the clients of containers", "error", err)
 	}
 	all = append(all, more...)
-	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.o.Talks(c.Peer.Addr()) })
+	all = slices.DeleteFunc(all, func(c sessions.Client) bool { return s.opts.Talks(c.Peer.Addr()) })
 	list := make([]Client, len(all))
 	for i, c := range all {
 		list[i] = Client(c)
 	}
-	s.locked(func() { s.watch.Clients(now, list) })
+	s.withLock(func() { s.detector.ObserveClients(now, list) })
 }
 
-// Tell shows the warnings of blind.go in status and in the log.
+// UpdateWarnings publishes the BypassDetector's current warnings in the status and the log.
 func (s *SelfCheck) Tell(now time.Time) {
 	var all map[string]string
-	s.lookForClients(now)
-	s.locked(func() { all = s.watch.Warnings(now) })
-	s.o.Warnings.WarnAll("blind ", all)
+	s.scanClients(now)
+	s.withLock(func() { all = s.detector.Warnings(now) })
+	s.opts.Warnings.WarnAll("blind ", all)
 }
 
-// totals reads the totals from the kernel.
-func (s *SelfCheck) totals() (c Counts, err error) {
-	counters, err := s.o.Shield.Counters()
+// readCounters reads the packet counters of the BPF program and of the protected interfaces.
+func (s *SelfCheck) readCounters() (c PacketCounts, err error) {
+	counters, err := s.opts.Shield.Counters()
 	if err != nil {
 		return c, err
 	}
 	for _, n := range counters {
-		c.Counted += n
+		c.Processed += n
 	}
-	on, err := s.o.Shield.Attachments()
+	on, err := s.opts.Shield.Attachments()
 	if err != nil {
 		return c, err
 	}
-	c.Arrived = map[string]uint64{}
+	c.Received = map[string]uint64{}
 	for _, a := range on {
 		dev, err := netlink.LinkByIndex(a.Index)
 		if err != nil {
 			return c, err
 		}
 		if s := dev.Attrs().Statistics; s != nil {
-			c.Arrived[a.Interface] = s.RxPackets
+			c.Received[a.Interface] = s.RxPackets
 		}
 		if a.Mode == bpf.Native {
-			c.Native = append(c.Native, a.Interface)
+			c.NativeInterfaces = append(c.NativeInterfaces, a.Interface)
 		}
 	}
 	return c, nil

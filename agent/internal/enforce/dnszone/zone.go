@@ -1,18 +1,19 @@
-// Package dnszone serves the block table as a DNS list (RFC 5782), so that hosts without XDP and Postfix's reject_rbl_client can use
-// it. It is an authoritative server, over UDP and TCP. It asks the table for each answer.
+// Package dnszone serves the block table as a DNSBL (RFC 5782), for hosts without XDP and for Postfix's
+// reject_rbl_client. It is an authoritative DNS server for UDP and TCP that looks up each query in the table.
 //
-//	7.2.0.192.bl.example.org.  A    127.0.0.3   (2 + the number of the cause, see Code)
+//	7.2.0.192.bl.example.org.  A    127.0.0.3   (2 + the number of the cause, see ReturnCode)
 //	7.2.0.192.bl.example.org.  TXT  "192.0.2.7 blocked by mx1: dictionary, until 2026-11-23T18:00:00Z"
 //
-// A second zone says who is known here, for servers that hold or check strangers:
+// A second zone is a DNSWL of known senders, for servers that delay or check unknown clients:
 //
 //	8.2.0.192.known.example.org.  A    127.0.0.3
 //	8.2.0.192.known.example.org.  TXT  "192.0.2.8 known to mx1: mail accepted on 12 days"
 //
-// IPv6 addresses have 32 nibbles. By RFC 5782 section 5, 127.0.0.2 and ::ffff:127.0.0.2 are always listed, and 127.0.0.1 and
-// ::ffff:127.0.0.1 never.
+// IPv6 addresses are written as 32 nibbles. As RFC 5782 section 5 requires, 127.0.0.2 and ::ffff:127.0.0.2 are always
+// listed, and 127.0.0.1 and ::ffff:127.0.0.1 never are.
 //
-// Only clients may ask, and nobody gets the whole zone (AXFR). Answers are too small for amplification attacks.
+// Only the configured clients may query, and zone transfers (AXFR) are refused. The responses are too small for
+// amplification attacks.
 package dnszone
 
 import (
@@ -35,76 +36,80 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Listing is what the table says of a listed address.
+// Listing describes the block that covers a listed address.
 type Listing struct {
 	Prefix netip.Prefix
 	Cause  block.Cause
-	Until  time.Time // zero: no end
+	Until  time.Time // expiry; zero for a permanent block
 }
 
 // Options configure a Server.
 type Options struct {
-	Zone   string         // for example bl.example.org, with or without the last dot; empty: blocks are not served
-	Known  string         // the same for those who are known
-	Listen netip.AddrPort // UDP and TCP; port 0 takes one that is free
-	// Clients may ask; default: loopback addresses. Others are refused (RFC 1035 REFUSED), and their TCP connections are closed.
+	Zone   string         // DNSBL zone, such as bl.example.org (final dot optional); empty disables it
+	Known  string         // DNSWL zone of known senders; empty disables it
+	Listen netip.AddrPort // address for UDP and TCP; port 0 selects a free port
+	// Clients lists the networks that may query; the default is loopback. Queries from other addresses get REFUSED (RFC
+	// 1035), and their TCP connections are closed.
 	Clients []netip.Prefix
-	Node    string // this host's name, in TXT answers and the SOA
-	// Lookup says whether packets of an address are dropped now. Many goroutines call it, once per question.
+	Node    string // name of this host, used in TXT and SOA records
+	// Lookup reports whether an address is currently blocked. It is called concurrently, once per query.
 	Lookup func(netip.Addr) (Listing, bool)
-	// KnownAs says why an address is known, or "". It is called like Lookup.
+	// KnownReason returns the reason why an address is a known sender, or "" if it is not. It is called concurrently,
+	// once per query.
 	KnownAs func(netip.Addr) string
 	Now     func() time.Time
 	Log     *slog.Logger
-	// ListenUDP and ListenTCP open the sockets. Default: package net's.
+	// ListenUDP and ListenTCP open the sockets. They default to the functions of package net.
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 	ListenTCP func(network string, at *net.TCPAddr) (*net.TCPListener, error)
 }
 
-// TTL is how long clients may cache an answer. After this time an unblock is known everywhere.
+// TTL is how long clients may cache an answer, and therefore how long an unblock takes to reach all of them.
 const TTL = time.Minute
 
-// Bounds of the server.
+// These constants limit the resources that TCP clients can use.
 const (
-	maxConns    = 256             // TCP connections at once; for the next one, package door closes the one that was silent longest
-	idleTimeout = 5 * time.Second // of a TCP connection
-	maxQueries  = 128             // on one TCP connection
+	maxConns          = 256             // concurrent TCP connections; beyond that, the longest idle one is closed
+	idleTimeout       = 5 * time.Second // idle time after which a TCP connection is closed
+	maxQueriesPerConn = 128             // queries per TCP connection
 )
 
-// Code is the answer for a cause, from 127.0.0.3 (dictionary) to 127.0.0.12 (manual). 127.0.0.2 is only the test entry.
-func Code(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 0, 2 + byte(c)}) }
+// ReturnCode returns the DNSBL return code for a cause, from 127.0.0.3 (dictionary) to 127.0.0.12 (manual). The code
+// 127.0.0.2 is reserved for the test entry.
+func ReturnCode(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 0, 2 + byte(c)}) }
 
-// TestEntry is the text of the test entry. By it one knows a list that an mxshield publishes, from 0.1.0 on.
+// TestEntry is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0 or
+// later.
 const TestEntry = "the test entry of RFC 5782"
 
 var testCode = netip.AddrFrom4([4]byte{127, 0, 0, 2})
 
-// Stats counts questions since the start.
+// Stats holds the query counters since the server started.
 type Stats struct {
 	Queries uint64 `json:"queries"`
 	Listed  uint64 `json:"listed"`
-	Refused uint64 `json:"refused"` // with TCP connections from other addresses than the clients
+	Refused uint64 `json:"refused"` // includes TCP connections from addresses that may not query
 }
 
-// Server serves a zone.
+// Server is an authoritative DNS server for the DNSBL and DNSWL zones.
 type Server struct {
-	o       Options
-	zones   []served
-	packets net.PacketConn
-	conns   net.Listener
+	opts        Options
+	zones       []zone
+	udpConn     net.PacketConn
+	tcpListener net.Listener
 
-	queries, listed, refused atomic.Uint64
+	queryCount, listedCount, refusedCount atomic.Uint64
 }
 
-// served is a zone.
-type served struct {
-	name string // lower case, with the last dot
-	find func(netip.Addr) (code netip.Addr, text string, ok bool)
+// zone is one DNS zone with its lookup function.
+type zone struct {
+	name   string // lowercase, with the final dot
+	lookup func(netip.Addr) (code netip.Addr, text string, ok bool)
 }
 
-func (z *served) ns() string { return "ns." + z.name }
+func (z *zone) nameserver() string { return "ns." + z.name }
 
-// Listen opens the sockets. Run serves them.
+// Listen opens the UDP and TCP sockets. Call Run to serve queries on them.
 func Listen(o Options) (*Server, error) {
 	if len(o.Clients) == 0 {
 		o.Clients = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
@@ -118,17 +123,18 @@ func Listen(o Options) (*Server, error) {
 	if o.ListenTCP == nil {
 		o.ListenTCP = net.ListenTCP
 	}
-	s := &Server{o: o}
-	for name, find := range map[string]func(netip.Addr) (netip.Addr, string, bool){o.Zone: s.blocked, o.Known: s.known} {
+	s := &Server{opts: o}
+	for name, find := range map[string]func(netip.Addr) (netip.Addr, string, bool){o.Zone: s.lookupBlocked, o.Known: s.lookupKnown} {
 		if name == "" {
 			continue
 		}
 		if err := CheckName(name); err != nil {
 			return nil, err
 		}
-		s.zones = append(s.zones, served{strings.ToLower(dns.Fqdn(name)), find})
+		s.zones = append(s.zones, zone{strings.ToLower(dns.Fqdn(name)), find})
 	}
-	// UDP and TCP need the same port. If the kernel chooses one for UDP, it may be taken for TCP.
+	// UDP and TCP must use the same port. If the kernel chooses the UDP port, that port may be in use for TCP, so
+	// retry.
 	var err error
 	for range 10 {
 		var packets *net.UDPConn
@@ -138,7 +144,7 @@ func Listen(o Options) (*Server, error) {
 		at := netip.AddrPortFrom(o.Listen.Addr(), packets.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 		var l net.Listener
 		if l, err = o.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
-			s.packets, s.conns, s.o.Listen = packets, l, at
+			s.udpConn, s.tcpListener, s.opts.Listen = packets, l, at
 			return s, nil
 		}
 		packets.Close()
@@ -149,10 +155,10 @@ func Listen(o Options) (*Server, error) {
 	return nil, fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(o.Zone, o.Known), err)
 }
 
-// maxName leaves room for 32 nibbles and their dots (RFC 1035: 255 bytes on the wire).
-const maxName = 253 - 64
+// maxZoneNameLen leaves space for 32 nibbles and their dots. RFC 1035 limits a name to 255 bytes on the wire.
+const maxZoneNameLen = 253 - 64
 
-// CheckName says what is wrong with the name of a zone.
+// CheckName returns an error if name is not usable as a zone name.
 func CheckName(name string) error {
 	labels, ok := dns.IsDomainName(name)
 	switch {
@@ -160,32 +166,32 @@ func CheckName(name string) error {
 		return fmt.Errorf("%.80q is no DNS name", name)
 	case labels < 2:
 		return fmt.Errorf("%.80q is a top-level domain", name)
-	case len(name) > maxName:
+	case len(name) > maxZoneNameLen:
 		return fmt.Errorf("%.80q... is too long: %d bytes, and the nibbles of an address come in front", name, len(name))
 	}
 	return nil
 }
 
-// Addr is where the server listens.
-func (s *Server) Addr() netip.AddrPort { return s.o.Listen }
+// Addr returns the address on which the server listens.
+func (s *Server) Addr() netip.AddrPort { return s.opts.Listen }
 
-// Stats returns the counters.
+// Stats returns the current query counters.
 func (s *Server) Stats() Stats {
-	return Stats{Queries: s.queries.Load(), Listed: s.listed.Load(), Refused: s.refused.Load()}
+	return Stats{Queries: s.queryCount.Load(), Listed: s.listedCount.Load(), Refused: s.refusedCount.Load()}
 }
 
-// Run serves until ctx ends. It returns an error only if a socket fails before that. After a panic in a callback it
-// closes the sockets and repeats the panic.
+// Run serves queries until ctx is canceled. It returns an error only if a socket fails before that. If a callback
+// panics, Run closes the sockets and panics again.
 func (s *Server) Run(ctx context.Context) error {
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		defer g.Recover() // the library starts a goroutine for each query
+		defer g.Recover() // the dns package starts a goroutine for each query
 		s.ServeDNS(w, q)
 	})
 	servers := []*dns.Server{
-		{PacketConn: s.packets, Handler: handler, ReadTimeout: idleTimeout, UDPSize: 1232},
-		{Listener: door.Listen(s.conns, door.New(maxConns), s.who), Handler: handler, ReadTimeout: idleTimeout, WriteTimeout: idleTimeout, MaxTCPQueries: maxQueries, IdleTimeout: func() time.Duration { return idleTimeout }},
+		{PacketConn: s.udpConn, Handler: handler, ReadTimeout: idleTimeout, UDPSize: 1232},
+		{Listener: door.Listen(s.tcpListener, door.New(maxConns), s.admitConn), Handler: handler, ReadTimeout: idleTimeout, WriteTimeout: idleTimeout, MaxTCPQueries: maxQueriesPerConn, IdleTimeout: func() time.Duration { return idleTimeout }},
 	}
 	failed := make(chan error, len(servers))
 	for _, srv := range servers {
@@ -193,7 +199,7 @@ func (s *Server) Run(ctx context.Context) error {
 		srv.NotifyStartedFunc = func() { close(started) }
 		g.Go(func() { failed <- srv.ActivateAndServe() })
 		select {
-		case <-started: // only what has started can be shut down
+		case <-started: // a server must have started before it can be shut down
 		case err := <-failed:
 			failed <- err
 		}
@@ -204,22 +210,22 @@ func (s *Server) Run(ctx context.Context) error {
 	case err = <-failed:
 	}
 	for _, srv := range servers {
-		_ = srv.Shutdown() // it says so if it was not running
+		_ = srv.Shutdown() // fails only if the server was not running
 	}
-	s.packets.Close()
-	s.conns.Close()
+	s.udpConn.Close()
+	s.tcpListener.Close()
 	if ctx.Err() == nil {
-		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.o.Zone, s.o.Known), err)
+		return fmt.Errorf("serve the DNS zone %s: %w", cmp.Or(s.opts.Zone, s.opts.Known), err)
 	}
 	return nil
 }
 
-// ServeDNS answers a message. The library has checked that it has exactly one question.
+// ServeDNS responds to a query. The dns package has already checked that it contains exactly one question.
 func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
-	s.queries.Add(1)
-	m := s.answer(addrOf(w.RemoteAddr()), q)
+	s.queryCount.Add(1)
+	m := s.buildResponse(clientAddr(w.RemoteAddr()), q)
 	if m.Rcode == dns.RcodeRefused {
-		s.refused.Add(1)
+		s.refusedCount.Add(1)
 	}
 	size := dns.MinMsgSize
 	if opt := q.IsEdns0(); opt != nil {
@@ -230,34 +236,34 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	}
 	m.Truncate(min(size, dns.MaxMsgSize))
 	if err := w.WriteMsg(m); err != nil && !errors.Is(err, net.ErrClosed) {
-		s.o.Log.Debug("answer a DNS question", "error", err)
+		s.opts.Log.Debug("answer a DNS question", "error", err)
 	}
 }
 
-// addrOf returns the address of a client.
-func addrOf(a net.Addr) netip.Addr {
+// clientAddr returns the IP address of a UDP or TCP client.
+func clientAddr(a net.Addr) netip.Addr {
 	if u, ok := a.(*net.UDPAddr); ok {
 		return u.AddrPort().Addr().Unmap().WithZone("")
 	}
 	return door.Addr(a)
 }
 
-// client says whether an address may ask.
-func (s *Server) client(a netip.Addr) bool {
-	return slices.ContainsFunc(s.o.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
+// isAllowedClient reports whether address a may query the server.
+func (s *Server) isAllowedClient(a netip.Addr) bool {
+	return slices.ContainsFunc(s.opts.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// who admits clients to TCP connections. Others take no place.
-func (s *Server) who(c net.Conn) (door.Caller, bool) {
-	a := addrOf(c.RemoteAddr())
-	if !s.client(a) {
-		s.refused.Add(1)
+// admitConn reports whether a TCP connection comes from an allowed client. Other connections do not get a slot.
+func (s *Server) admitConn(c net.Conn) (door.Caller, bool) {
+	a := clientAddr(c.RemoteAddr())
+	if !s.isAllowedClient(a) {
+		s.refusedCount.Add(1)
 		return door.Caller{}, false
 	}
 	return door.At(a), true
 }
 
-func (s *Server) answer(from netip.Addr, q *dns.Msg) *dns.Msg {
+func (s *Server) buildResponse(from netip.Addr, q *dns.Msg) *dns.Msg {
 	m := new(dns.Msg)
 	m.SetReply(q)
 	m.Rcode = dns.RcodeSuccess
@@ -278,10 +284,10 @@ func (s *Server) answer(from netip.Addr, q *dns.Msg) *dns.Msg {
 	}
 	question := q.Question[0]
 	name := strings.ToLower(question.Name)
-	at := slices.IndexFunc(s.zones, func(z served) bool { return name == z.name || strings.HasSuffix(name, "."+z.name) })
+	at := slices.IndexFunc(s.zones, func(z zone) bool { return name == z.name || strings.HasSuffix(name, "."+z.name) })
 	if at < 0 || question.Qclass != dns.ClassINET && question.Qclass != dns.ClassANY ||
 		question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR ||
-		!s.client(from) {
+		!s.isAllowedClient(from) {
 		m.Rcode = dns.RcodeRefused
 		return m
 	}
@@ -297,23 +303,24 @@ func (s *Server) answer(from netip.Addr, q *dns.Msg) *dns.Msg {
 		if !exists {
 			m.Rcode = dns.RcodeNameError
 		}
-		m.Ns = []dns.RR{s.soa(z)} // lets clients cache that there is no entry (RFC 2308)
+		m.Ns = []dns.RR{s.soa(z)} // the SOA record enables negative caching (RFC 2308)
 	}
 	return m
 }
 
-// records returns the records of a name, and whether the name exists. below is the part of the name in front of the zone.
-func (s *Server) records(z *served, below, name string) (list []dns.RR, exists bool) {
+// records returns the records of a name and reports whether the name exists. subdomain is the part of the name before
+// the zone.
+func (s *Server) records(z *zone, subdomain, name string) (list []dns.RR, exists bool) {
 	header := func(t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: uint32(TTL / time.Second)}
 	}
-	switch below {
+	switch subdomain {
 	case "":
 		soa := s.soa(z)
 		soa.Hdr.Name = name
-		return []dns.RR{soa, &dns.NS{Hdr: header(dns.TypeNS), Ns: z.ns()}}, true
+		return []dns.RR{soa, &dns.NS{Hdr: header(dns.TypeNS), Ns: z.nameserver()}}, true
 	case "ns":
-		a := s.o.Listen.Addr()
+		a := s.opts.Listen.Addr()
 		switch {
 		case a.IsUnspecified():
 			return nil, true
@@ -322,41 +329,42 @@ func (s *Server) records(z *served, below, name string) (list []dns.RR, exists b
 		}
 		return []dns.RR{&dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()}}, true
 	}
-	addr, part := parse(below)
+	addr, partial := parseReversedAddr(subdomain)
 	if !addr.IsValid() {
-		return nil, part
+		return nil, partial
 	}
 	code, text, ok := lookup(z, addr)
 	if !ok {
-		return nil, part
+		return nil, partial
 	}
-	s.listed.Add(1)
+	s.listedCount.Add(1)
 	list = []dns.RR{&dns.A{Hdr: header(dns.TypeA), A: code.AsSlice()}, &dns.TXT{Hdr: header(dns.TypeTXT), Txt: []string{text}}}
 	return list, true
 }
 
-// lookup returns the entry of an address. The test entries of IPv6 are IPv4-mapped.
-func lookup(z *served, a netip.Addr) (code netip.Addr, text string, ok bool) {
+// lookup returns the return code and TXT record for an address in zone z. The IPv6 test entries are IPv4-mapped
+// addresses.
+func lookup(z *zone, a netip.Addr) (code netip.Addr, text string, ok bool) {
 	switch plain := a.Unmap(); {
 	case plain == testCode:
 		return testCode, TestEntry, true
 	case plain.IsLoopback():
 		return netip.Addr{}, "", false
 	}
-	code, text, ok = z.find(a.Unmap())
+	code, text, ok = z.lookup(a.Unmap())
 	return code, text[:min(len(text), 255)], ok
 }
 
-// knownCode is the answer for those who are known.
+// knownCode is the DNSWL return code for known senders.
 var knownCode = netip.AddrFrom4([4]byte{127, 0, 0, 3})
 
-func (s *Server) known(a netip.Addr) (code netip.Addr, text string, ok bool) {
-	why := s.o.KnownAs(a)
-	return knownCode, fmt.Sprintf("%s known to %s: %s", a, s.o.Node, why), why != ""
+func (s *Server) lookupKnown(a netip.Addr) (code netip.Addr, text string, ok bool) {
+	why := s.opts.KnownAs(a)
+	return knownCode, fmt.Sprintf("%s known to %s: %s", a, s.opts.Node, why), why != ""
 }
 
-func (s *Server) blocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
-	l, ok := s.o.Lookup(a)
+func (s *Server) lookupBlocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
+	l, ok := s.opts.Lookup(a)
 	if !ok {
 		return netip.Addr{}, "", false
 	}
@@ -364,23 +372,23 @@ func (s *Server) blocked(a netip.Addr) (code netip.Addr, text string, ok bool) {
 	if !l.Until.IsZero() {
 		until = "until " + l.Until.UTC().Format(time.RFC3339)
 	}
-	return Code(l.Cause), fmt.Sprintf("%s blocked by %s: %s, %s", l.Prefix, s.o.Node, l.Cause, until), true
+	return ReturnCode(l.Cause), fmt.Sprintf("%s blocked by %s: %s, %s", l.Prefix, s.opts.Node, l.Cause, until), true
 }
 
-func (s *Server) soa(z *served) *dns.SOA {
+func (s *Server) soa(z *zone) *dns.SOA {
 	return &dns.SOA{
 		Hdr: dns.RR_Header{Name: z.name, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: uint32(TTL / time.Second)},
-		Ns:  z.ns(), Mbox: "postmaster." + z.name,
-		Serial:  uint32(s.o.Now().Unix()), // nobody transfers it
+		Ns:  z.nameserver(), Mbox: "postmaster." + z.name,
+		Serial:  uint32(s.opts.Now().Unix()), // arbitrary, because the zone is never transferred
 		Refresh: 3600, Retry: 600, Expire: 86400, Minttl: uint32(TTL / time.Second),
 	}
 }
 
-// parse reads the labels in front of the zone: four octets or 32 nibbles, the last one first. part says that the name may be the
-// end of longer ones. Such a name exists without records, because resolvers that send minimised questions (RFC 9156) would take
-// the longer ones for missing otherwise (RFC 8020).
-func parse(below string) (a netip.Addr, part bool) {
-	labels := strings.Split(below, ".")
+// parseReversedAddr parses the labels before the zone, which are four octets or 32 nibbles in reverse order. partial
+// reports whether the name may be a suffix of longer names. Such a name must exist without records, because resolvers
+// that use QNAME minimisation (RFC 9156) would otherwise conclude that the longer names do not exist (RFC 8020).
+func parseReversedAddr(subdomain string) (a netip.Addr, partial bool) {
+	labels := strings.Split(subdomain, ".")
 	if len(labels) > 32 {
 		return netip.Addr{}, false
 	}
@@ -388,13 +396,13 @@ func parse(below string) (a netip.Addr, part bool) {
 	var v6 [16]byte
 	var v4 [4]byte
 	for i, l := range slices.Backward(labels) {
-		at := len(labels) - 1 - i // of the address, from its front
-		if n, ok := nibble(l); ok && nibbles {
+		at := len(labels) - 1 - i // index of this octet or nibble in the address
+		if n, ok := parseNibble(l); ok && nibbles {
 			v6[at/2] |= n << (4 * (1 - at%2))
 		} else {
 			nibbles = false
 		}
-		if n, ok := octet(l); ok && octets {
+		if n, ok := parseOctet(l); ok && octets {
 			v4[at] = n
 		} else {
 			octets = false
@@ -404,12 +412,12 @@ func parse(below string) (a netip.Addr, part bool) {
 	case len(labels) == 32 && nibbles:
 		return netip.AddrFrom16(v6), false
 	case len(labels) == 4 && octets:
-		return netip.AddrFrom4(v4), nibbles // 1.0.0.2 is 2.0.0.1, and the beginning of 2001::/16
+		return netip.AddrFrom4(v4), nibbles // 1.0.0.2 means 2.0.0.1, but is also the start of 2001::/16
 	}
 	return netip.Addr{}, nibbles || octets
 }
 
-func nibble(l string) (byte, bool) {
+func parseNibble(l string) (byte, bool) {
 	if len(l) != 1 {
 		return 0, false
 	}
@@ -422,8 +430,8 @@ func nibble(l string) (byte, bool) {
 	return 0, false
 }
 
-// octet reads a number from 0 to 255 without leading zeros.
-func octet(l string) (byte, bool) {
+// parseOctet parses a decimal number from 0 to 255 without leading zeros.
+func parseOctet(l string) (byte, bool) {
 	if len(l) == 0 || len(l) > 3 || len(l) > 1 && l[0] == '0' {
 		return 0, false
 	}

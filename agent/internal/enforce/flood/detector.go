@@ -2,128 +2,135 @@ package flood
 
 import "time"
 
-// This file detects that unknown clients overload the mail server, and computes the share of them to admit.
+// This file detects that unknown clients are overloading the mail server, and computes the share of them to admit.
 //
-// The mail server is full when connections wait for a process, do not become fewer, and all processes are taken. If most of its sessions
-// are strangers', that is a flood. It is one sooner if more strangers come in a moment than may have a process, and do not become fewer. From then on
-// strangers get half of the pace that the full server had, and at most three quarters of its processes. That leaves room for known senders. The flood is
-// over when all strangers could be let in for half a minute.
+// The mail server is full when all its processes are busy and its accept queue does not shrink. That is a flood if most
+// sessions belong to unknown clients. A flood is detected earlier if a sudden burst of unknown clients exceeds their
+// process quota and does not shrink. During a flood, unknown clients get half of the session rate of the full server
+// and at most three quarters of its processes, which leaves capacity for known senders. The flood ends once all unknown
+// clients have been admitted for 30 seconds.
 //
-// A Detector counts nothing itself and has no clock: it is told what was counted, and when.
+// A Detector does no measuring and has no clock. The caller passes in each sample and its time.
 
-// Every is how often to look in a flood, and Soon while one may begin: until it is noticed, known senders are turned away. Rarely is for all other times.
+// Sessions are sampled every FloodInterval during a flood. They are sampled every AlertInterval while a flood may be
+// starting, because known senders are turned away until it is detected. IdleInterval applies at all other times.
 const (
-	Every  = 200 * time.Millisecond
-	Soon   = 100 * time.Millisecond
-	Rarely = 500 * time.Millisecond
+	FloodInterval = 200 * time.Millisecond
+	AlertInterval = 100 * time.Millisecond
+	IdleInterval  = 500 * time.Millisecond
 )
 
-// Lately is for [Count].Answered.
-const Lately = 2 * Every
+// RecentReplyWindow is how long after a server reply a session counts in [Sample].RecentlyReplied.
+const RecentReplyWindow = 2 * FloodInterval
 
 const (
-	overAfter = 30 * time.Second
+	floodEndDelay = 30 * time.Second
 
-	// Parts of the processes. When strangers have more than the first, fewer are let in; from the second on none.
-	freeRoom, fullRoom = 0.5, 0.75
-	queueRoom          = 0.02 // so many connections may wait before no more strangers are let in
+	// These are fractions of the server's processes. The admission rate falls once unknown clients hold
+	// throttleFraction of them, and reaches zero at quotaFraction.
+	throttleFraction, quotaFraction = 0.5, 0.75
+	queueFraction                   = 0.02 // queue length at which no more unknown clients are admitted
 
-	crowdedLooks = 3    // in a row; a mail server that was just started has a crowd too
-	served       = 0.95 // from one look to the next, honest strangers who came at once become fewer than that
+	minCongestedSamples = 3    // consecutive congested samples; a server that has just started is briefly congested too
+	burstDrainRatio     = 0.95 // a legitimate burst shrinks below this ratio from one sample to the next
 )
 
-// Count is what was counted at one look. While nobody waits and there is no flood, the zero Count will do.
-type Count struct {
-	Served    int     // sessions that have a process of the mail server
-	Owed      int     // of these, those in which the client waits for the mail server's answer
-	Answered  int     // ... and those in which the mail server spoke lately
-	Waiting   int     // connections that wait for one
-	Full      bool    // nobody can wait: the mail server turns clients away, or soon will
-	Strangers int     // of both, those of strangers
-	Ended     int     // sessions of strangers that have ended since the last look, without those that the agent ended
-	Idle      float64 // how much of the processors was idle since the last look, 0 to 1
+// Sample is one measurement of the mail server's sessions. The zero value is sufficient while the accept queue is empty
+// and there is no flood.
+type Sample struct {
+	Served          int     // sessions that a server process has accepted
+	AwaitingReply   int     // accepted sessions that are waiting for the server's reply
+	RecentlyReplied int     // accepted sessions in which the server replied recently
+	Queued          int     // connections in the accept queue
+	Full            bool    // the server has no queue and is rejecting clients, or soon will
+	UnknownClients  int     // accepted and queued sessions of unknown clients
+	Ended           int     // sessions of unknown clients that ended since the last sample, excluding evictions
+	IdleCPU         float64 // idle CPU fraction since the last sample, from 0 to 1
 }
 
-// State is what to do.
+// State is the admission decision of a Detector.
 type State struct {
-	Since time.Time // the flood began then; zero: there is none
-	Share float64   // of the strangers is to be let in
-	Room  int       // how many sessions the mail server can have at a time
+	Since      time.Time // start of the flood; zero if there is none
+	AdmitShare float64   // fraction of unknown clients to admit
+	Capacity   int       // maximum number of concurrent sessions of the mail server
 }
 
-// On says whether there is a flood.
-func (s State) On() bool { return !s.Since.IsZero() }
+// Active reports whether a flood is in progress.
+func (s State) Active() bool { return !s.Since.IsZero() }
 
-// Queue is how many connections may wait for a process. While they do, no strangers are let in: known senders would wait behind them, and the
-// kernel turns everybody away when its queue is full.
-func (s State) Queue() int { return max(1, int(queueRoom*float64(s.Room))) }
+// MaxQueued returns the accept queue length at which no more unknown clients are admitted. A longer queue would delay
+// known senders, and the kernel turns all clients away once the queue is full.
+func (s State) MaxQueued() int { return max(1, int(queueFraction*float64(s.Capacity))) }
 
-// Many is how many of the processes strangers may have before fewer are let in, and Most is how many they may have.
-func (s State) Many() int { return int(freeRoom * float64(s.Room)) }
-func (s State) Most() int { return int(fullRoom * float64(s.Room)) }
+// SoftLimit returns the number of processes that unknown clients may hold before the admission rate falls. HardLimit
+// returns the maximum number that they may hold.
+func (s State) SoftLimit() int { return int(throttleFraction * float64(s.Capacity)) }
+func (s State) HardLimit() int { return int(quotaFraction * float64(s.Capacity)) }
 
-// Detector judges what is counted. The zero Detector has seen nothing. It is for one goroutine.
+// Detector detects floods in a series of samples and computes the admission rate. The zero value is ready to use. It is
+// not safe for concurrent use.
 type Detector struct {
-	Limit int // of the mail server's processes; 0: not known, then the most that was seen counts
+	ProcessLimit int // process limit of the mail server; if 0, the observed maximum is used
 
-	state     State
-	last      time.Time // look
-	queue     queue
-	crowded   int       // looks in a row at which it was
-	strangers int       // at the last look
-	pace      pace      // of strangers, in a flood
-	allIn     time.Time // since when all are let in
+	state              State
+	lastSampleAt       time.Time // time of the last sample
+	queue              queueMonitor
+	congestedSamples   int           // number of consecutive congested samples
+	lastUnknownClients int           // sessions of unknown clients in the last sample
+	rate               rateEstimator // controls the admission rate during a flood
+	admitAllSince      time.Time     // time since which all unknown clients have been admitted
 }
 
-// On says whether there is a flood.
-func (w *Detector) On() bool { return w.state.On() }
+// Active reports whether a flood is in progress.
+func (d *Detector) Active() bool { return d.state.Active() }
 
-// Look takes in a count and returns what to do until the next.
-func (w *Detector) Look(now time.Time, c Count) State {
-	took := now.Sub(w.last)
-	w.last = now
-	if w.state.On() {
-		w.follow(now, took, c)
-		return w.state
+// Observe processes a sample and returns the state that applies until the next one.
+func (d *Detector) Observe(now time.Time, c Sample) State {
+	took := now.Sub(d.lastSampleAt)
+	d.lastSampleAt = now
+	if d.state.Active() {
+		d.updateShare(now, took, c)
+		return d.state
 	}
-	full := w.queue.overflows(now, c, w.Limit) || c.Full
-	if w.crowded++; !w.isCrowded(now, c) {
-		w.crowded = 0
+	full := d.queue.isOverloaded(now, c, d.ProcessLimit) || c.Full
+	if d.congestedSamples++; !d.isCongested(now, c) {
+		d.congestedSamples = 0
 	}
-	w.strangers = c.Strangers
-	if full && 2*c.Strangers > c.Served+c.Waiting || w.crowded == crowdedLooks {
-		*w = Detector{Limit: w.Limit, state: State{Since: now, Share: firstShare}, last: now, pace: newPace(now)}
-		w.learnRoom(c)
+	d.lastUnknownClients = c.UnknownClients
+	if full && 2*c.UnknownClients > c.Served+c.Queued || d.congestedSamples == minCongestedSamples {
+		*d = Detector{ProcessLimit: d.ProcessLimit, state: State{Since: now, AdmitShare: initialShare}, lastSampleAt: now, rate: newRateEstimator(now)}
+		d.updateCapacity(c)
 	}
-	return w.state
+	return d.state
 }
 
-// isCrowded says whether strangers who came in a moment want all the processes that they may have, and do not become fewer.
-func (w *Detector) isCrowded(now time.Time, c Count) bool {
-	return w.Limit > 0 && w.queue.rush && c.Strangers >= State{Room: w.Limit}.Most() && float64(c.Strangers) > served*float64(w.strangers) &&
-		!w.queue.standstill(now, c) && now.Sub(w.queue.again) >= recovers
+// isCongested reports whether a burst of unknown clients has used up their process quota and is not shrinking.
+func (d *Detector) isCongested(now time.Time, c Sample) bool {
+	return d.ProcessLimit > 0 && d.queue.burst && c.UnknownClients >= State{Capacity: d.ProcessLimit}.HardLimit() && float64(c.UnknownClients) > burstDrainRatio*float64(d.lastUnknownClients) &&
+		!d.queue.isStalled(now, c) && now.Sub(d.queue.resumedAt) >= stallRecoveryTime
 }
 
-// follow sets the share in a flood, and ends it.
-func (w *Detector) follow(now time.Time, took time.Duration, c Count) {
-	w.learnRoom(c)
-	room := float64(w.state.Room)
-	w.pace.look(now, took, c, room)
-	free := (fullRoom - float64(c.Strangers)/room) / (fullRoom - freeRoom)
-	w.state.Share = w.pace.share * min(max(free, 0), 1)
+// updateShare adjusts the admitted share during a flood, and ends the flood once it has subsided.
+func (d *Detector) updateShare(now time.Time, elapsed time.Duration, c Sample) {
+	d.updateCapacity(c)
+	capacity := float64(d.state.Capacity)
+	d.rate.observe(now, elapsed, c, capacity)
+	free := (quotaFraction - float64(c.UnknownClients)/capacity) / (quotaFraction - throttleFraction)
+	d.state.AdmitShare = d.rate.share * min(max(free, 0), 1)
 	switch {
-	case w.state.Share < 1, c.Waiting >= w.state.Queue():
-		w.allIn = time.Time{}
-	case w.allIn.IsZero():
-		w.allIn = now
-	case now.Sub(w.allIn) >= overAfter:
-		*w = Detector{Limit: w.Limit, last: now}
+	case d.state.AdmitShare < 1, c.Queued >= d.state.MaxQueued():
+		d.admitAllSince = time.Time{}
+	case d.admitAllSince.IsZero():
+		d.admitAllSince = now
+	case now.Sub(d.admitAllSince) >= floodEndDelay:
+		*d = Detector{ProcessLimit: d.ProcessLimit, lastSampleAt: now}
 	}
 }
 
-// learnRoom notes how many sessions the server can have.
-func (w *Detector) learnRoom(c Count) {
-	if w.state.Room = max(w.state.Room, c.Served); w.Limit > 0 {
-		w.state.Room = w.Limit
+// updateCapacity sets the server's capacity to its process limit or, if that is unknown, to the most sessions seen so
+// far.
+func (d *Detector) updateCapacity(c Sample) {
+	if d.state.Capacity = max(d.state.Capacity, c.Served); d.ProcessLimit > 0 {
+		d.state.Capacity = d.ProcessLimit
 	}
 }

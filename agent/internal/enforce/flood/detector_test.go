@@ -7,50 +7,51 @@ import (
 	"time"
 )
 
-// Floods of all kinds: known senders are served at once, from the first moment on, strangers get their part, and when the attackers have gone, it ends.
-func TestFloods(t *testing.T) {
+// In every kind of flood, known senders are served promptly, unknown clients get their share, and the flood ends when
+// the attackers stop.
+func TestKnownSendersAreServedDuringFloods(t *testing.T) {
 	const begin, end = 100., 220.
 	for name, c := range map[string]struct {
-		clients int
-		session session
-		limit   int // that the mail server told
-		floods  bool
-		first   float64 // median of known senders in the first two seconds, in ms
-		soon    float64 // seconds after which they do not wait any more
-		least   float64 // sessions of strangers a second
+		clients         int
+		session         simSession
+		limit           int // configured process limit; 0 if unknown
+		floods          bool
+		maxEarlyLatency float64 // maximum median latency of known senders in the first two seconds, in ms
+		settleTime      float64 // seconds after which known senders must no longer be delayed
+		minRate         float64 // minimum sessions of unknown clients per second
 	}{
-		"guessers":                      {300, session{true, 0.006, 0.01}, 100, true, 120, 9, 100},
-		"guessers, limit not known":     {300, session{true, 0.006, 0.01}, 0, true, 1100, 9, 100},
-		"more guessers":                 {2000, session{true, 0.006, 0.01}, 100, true, 120, 9, 100},
-		"slow talkers":                  {300, session{true, 0.003, 5}, 100, true, 15, 12, 5},
-		"slow talkers, limit not known": {300, session{true, 0.003, 5}, 0, true, 6000, 12, 5},
-		"silent":                        {300, session{true, 0.003, 300}, 100, true, 15, 25, 0},
+		"guessers":                      {300, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
+		"guessers, limit not known":     {300, simSession{true, 0.006, 0.01}, 0, true, 1100, 9, 100},
+		"more guessers":                 {2000, simSession{true, 0.006, 0.01}, 100, true, 120, 9, 100},
+		"slow talkers":                  {300, simSession{true, 0.003, 5}, 100, true, 15, 12, 5},
+		"slow talkers, limit not known": {300, simSession{true, 0.003, 5}, 0, true, 6000, 12, 5},
+		"silent":                        {300, simSession{true, 0.003, 300}, 100, true, 15, 25, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(100, 0.005)
-			w.watch.Limit, w.now = c.limit, begin
+			w := newSimulation(100, 0.005)
+			w.detector.ProcessLimit, w.now = c.limit, begin
 			for range c.clients {
-				w.calls = append(w.calls, call{session: c.session, hammer: true, at: begin + w.r.Float64()/4})
+				w.attempts = append(w.attempts, connAttempt{simSession: c.session, reconnects: true, at: begin + w.r.Float64()/4})
 			}
-			const known = 1 << 20 // the numbers of strangers are below
-			came, honest, floods := 0, 0, 0
+			const known = 1 << 20 // unknown clients have IDs below this
+			knownCount, legitimate, floods := 0, 0, 0
 			for w.now < end {
-				if w.r.Float64() < 5*w.tick { // honest strangers, whom nobody sends away
-					honest++
-					w.calls = append(w.calls, call{session: session{true, 0.01, 0.3}, at: w.now, since: w.now, number: honest})
+				if w.r.Float64() < 5*w.tick { // legitimate unknown clients
+					legitimate++
+					w.attempts = append(w.attempts, connAttempt{simSession: simSession{true, 0.01, 0.3}, at: w.now, startedAt: w.now, id: legitimate})
 				}
-				if w.now >= begin+float64(came)/10 {
-					came++
-					w.calls = append(w.calls, call{session: session{false, 0.003, 0.001}, at: w.now, since: w.now, number: known + came})
+				if w.now >= begin+float64(knownCount)/10 {
+					knownCount++
+					w.attempts = append(w.attempts, connAttempt{simSession: simSession{false, 0.003, 0.001}, at: w.now, startedAt: w.now, id: known + knownCount})
 				}
-				was := w.state.On()
-				if w.step(); w.state.On() && !was {
+				was := w.state.Active()
+				if w.step(); w.state.Active() && !was {
 					floods++
 				}
 			}
 			took := func(from, to int) (ms []float64) {
 				for n := from; n < to; n++ {
-					if s, ok := w.took[n]; ok {
+					if s, ok := w.latency[n]; ok {
 						ms = append(ms, 1000*s)
 					} else {
 						ms = append(ms, math.Inf(1))
@@ -59,17 +60,17 @@ func TestFloods(t *testing.T) {
 				slices.Sort(ms)
 				return ms
 			}
-			first, later, strangers := took(known+1, known+21), took(known+1+int(10*c.soon), known+came-50), took(1, honest-20)
-			pace := float64(w.total) / (end - begin)
-			t.Logf("%d floods; known senders took %.0f / %.0f ms at first and %.0f / %.0f later, strangers %.0f / %.0f; %.1f sessions of strangers end a second", floods,
-				first[10], first[18], later[len(later)/2], later[len(later)*9/10], strangers[len(strangers)/2], strangers[len(strangers)*9/10], pace)
-			if (floods > 0) != c.floods || first[10] > c.first || later[len(later)/2] > 120 || later[len(later)*9/10] > 250 || pace < c.least {
-				t.Error("known senders or strangers suffer")
+			first, later, unknown := took(known+1, known+21), took(known+1+int(10*c.settleTime), known+knownCount-50), took(1, legitimate-20)
+			rate := float64(w.totalEnded) / (end - begin)
+			t.Logf("%d floods; known senders took %.0f / %.0f ms at first and %.0f / %.0f later, unknown clients %.0f / %.0f; %.1f unknown sessions end per second", floods,
+				first[10], first[18], later[len(later)/2], later[len(later)*9/10], unknown[len(unknown)/2], unknown[len(unknown)*9/10], rate)
+			if (floods > 0) != c.floods || first[10] > c.maxEarlyLatency || later[len(later)/2] > 120 || later[len(later)*9/10] > 250 || rate < c.minRate {
+				t.Error("latency or throughput is out of bounds")
 			}
 
-			w.calls = nil
+			w.attempts = nil
 			for i := range w.served {
-				w.served[i].call.hammer = false
+				w.served[i].attempt.reconnects = false
 			}
 			for w.now < end+80 {
 				w.step()
@@ -81,58 +82,59 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// A handful of looks that mean nothing: a moment's queue, one that is being served, a server that takes nobody, known senders.
-func TestNoFlood(t *testing.T) {
-	for name, looks := range map[string][]Count{
-		"a moment":      {{Served: 50, Answered: 50, Waiting: 50, Strangers: 100}, {Served: 50, Answered: 50, Waiting: 0, Strangers: 50}, {Served: 50, Answered: 50, Waiting: 50, Strangers: 100}, {Served: 50, Answered: 50, Waiting: 0, Strangers: 50}, {Served: 50, Answered: 50, Waiting: 50, Strangers: 100}},
-		"it is started": {{Served: 5, Answered: 5, Waiting: 95, Strangers: 100}, {Served: 30, Answered: 30, Waiting: 70, Strangers: 100}, {Served: 55, Answered: 55, Waiting: 45, Strangers: 100}, {Served: 80, Answered: 80, Waiting: 20, Strangers: 100}, {Served: 95, Answered: 95, Waiting: 5, Strangers: 100}},
-		"it hangs":      {{Served: 0, Answered: 0, Waiting: 90, Strangers: 90}, {Served: 0, Answered: 0, Waiting: 92, Strangers: 92}, {Served: 0, Answered: 0, Waiting: 95, Strangers: 95}, {Served: 0, Answered: 0, Waiting: 100, Strangers: 100}, {Served: 0, Answered: 0, Waiting: 100, Strangers: 100}},
-		"known senders": {{Served: 100, Answered: 100, Waiting: 50, Strangers: 75}, {Served: 100, Answered: 100, Waiting: 50, Strangers: 75}, {Served: 100, Answered: 100, Waiting: 50, Strangers: 75}, {Served: 100, Answered: 100, Waiting: 50, Strangers: 75}, {Served: 100, Answered: 100, Waiting: 50, Strangers: 75}},
+// None of these is a flood: a brief queue, a queue that is draining, a hung server, or a server that is full of known
+// senders.
+func TestHarmlessQueuesAreNotFloods(t *testing.T) {
+	for name, samples := range map[string][]Sample{
+		"a moment":      {{Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}, {Served: 50, RecentlyReplied: 50, Queued: 0, UnknownClients: 50}, {Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}, {Served: 50, RecentlyReplied: 50, Queued: 0, UnknownClients: 50}, {Served: 50, RecentlyReplied: 50, Queued: 50, UnknownClients: 100}},
+		"it is started": {{Served: 5, RecentlyReplied: 5, Queued: 95, UnknownClients: 100}, {Served: 30, RecentlyReplied: 30, Queued: 70, UnknownClients: 100}, {Served: 55, RecentlyReplied: 55, Queued: 45, UnknownClients: 100}, {Served: 80, RecentlyReplied: 80, Queued: 20, UnknownClients: 100}, {Served: 95, RecentlyReplied: 95, Queued: 5, UnknownClients: 100}},
+		"it hangs":      {{Served: 0, RecentlyReplied: 0, Queued: 90, UnknownClients: 90}, {Served: 0, RecentlyReplied: 0, Queued: 92, UnknownClients: 92}, {Served: 0, RecentlyReplied: 0, Queued: 95, UnknownClients: 95}, {Served: 0, RecentlyReplied: 0, Queued: 100, UnknownClients: 100}, {Served: 0, RecentlyReplied: 0, Queued: 100, UnknownClients: 100}},
+		"known senders": {{Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}, {Served: 100, RecentlyReplied: 100, Queued: 50, UnknownClients: 75}},
 	} {
-		w := newWorld(100, Every.Seconds())
-		for _, c := range looks {
+		w := newSimulation(100, FloodInterval.Seconds())
+		for _, c := range samples {
 			w.now += w.tick
-			if s := w.watch.Look(w.time(), c); s.On() {
-				t.Errorf("%s: a flood", name)
+			if s := w.detector.Observe(w.time(), c); s.Active() {
+				t.Errorf("%s: detected as a flood", name)
 			}
 		}
 	}
 }
 
-// TestCrowd: eighty members of a mailing list call back at once. A busy host needs a second for them, which is no flood. If they do not become
-// fewer, it is one.
-func TestCrowd(t *testing.T) {
+// Eighty recipients of a mailing list make callouts at once. It is not a flood if a busy host drains the queue within a
+// second, but it is one if the queue does not shrink.
+func TestBurstIsFloodOnlyIfQueueDoesNotShrink(t *testing.T) {
 	for _, c := range []struct {
 		waiting []int
 		flood   bool
 	}{{[]int{8, 70, 60, 45, 30, 18, 18, 17, 12, 6}, false}, {[]int{70, 60, 50, 30, 18, 18, 17, 12}, false}, {[]int{8, 70, 75, 80}, true}, {[]int{70, 68, 72}, true}} {
-		w, now := Detector{Limit: 100}, time.Unix(0, 0)
+		w, now := Detector{ProcessLimit: 100}, time.Unix(0, 0)
 		for i, n := range c.waiting {
-			now = now.Add(Soon)
-			w.Look(now, Count{Served: 20 + 3*i, Answered: 20, Waiting: n, Strangers: 20 + 3*i + n})
+			now = now.Add(AlertInterval)
+			w.Observe(now, Sample{Served: 20 + 3*i, RecentlyReplied: 20, Queued: n, UnknownClients: 20 + 3*i + n})
 		}
-		if w.On() != c.flood {
-			t.Errorf("%v wait: flood %v", c.waiting, w.On())
+		if w.Active() != c.flood {
+			t.Errorf("queue lengths %v: flood %v", c.waiting, w.Active())
 		}
 	}
 }
 
-// TestSlowStart: if hardly any session ended while silent clients had all processes, that is no reason to let in hardly anybody later.
-func TestSlowStart(t *testing.T) {
-	w := newWorld(100, Every.Seconds())
-	w.watch.Limit = 100
-	look := func(c Count) State {
+// A low session rate while idle clients hold all processes must not keep the admitted share low afterwards.
+func TestAdmissionRateRecoversAfterIdleClients(t *testing.T) {
+	w := newSimulation(100, FloodInterval.Seconds())
+	w.detector.ProcessLimit = 100
+	observe := func(c Sample) State {
 		w.now += w.tick
-		return w.watch.Look(w.time(), c)
+		return w.detector.Observe(w.time(), c)
 	}
 	for i := range 10 {
-		look(Count{Served: 100, Answered: 1, Waiting: 50, Strangers: 150, Ended: i % 2})
+		observe(Sample{Served: 100, RecentlyReplied: 1, Queued: 50, UnknownClients: 150, Ended: i % 2})
 	}
 	var s State
-	for range 40 { // eight seconds
-		s = look(Count{Served: 5, Answered: 1, Strangers: 5, Ended: 1})
+	for range 40 { // 40 samples are eight seconds
+		s = observe(Sample{Served: 5, RecentlyReplied: 1, UnknownClients: 5, Ended: 1})
 	}
-	if !s.On() || s.Share < 0.5 {
+	if !s.Active() || s.AdmitShare < 0.5 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -1,9 +1,9 @@
-// Package flood delays unknown clients while they overload the mail server, on the MX ports and the submission ports.
-// detector.go decides how many are admitted, and the kernel enforces that. portgroups.go has the two groups of ports,
-// known.go the sources that never wait, bouncer.go the choice of sessions to close, and penalties.go the sources that
-// wait longer.
+// Package flood implements admission control: it delays unknown clients while they overload the mail server, separately
+// for the MX ports and the submission ports. detector.go decides what share of them is admitted, and the BPF program
+// enforces it. portgroups.go runs the two port groups, knownsenders.go tracks the sources that are never delayed,
+// evict.go selects the sessions to close, and penalties.go tracks the sources that are delayed longer.
 //
-// A door has a lock of its own and calls no function of Options while it holds it.
+// Each port group has its own lock and does not call any Options callback while holding it.
 package flood
 
 import (
@@ -26,147 +26,153 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Options of New.
+// Options holds the dependencies and callbacks for New.
 type Options struct {
 	Config   *config.Config
 	Shield   *bpf.Shield
 	Table    *block.Table
-	Known    *known.Sources // who never waits
+	Known    *known.Sources // known senders, which are never delayed
 	Warnings *health.Warnings
 	Log      *slog.Logger
-	Off      func() bool                 // reports whether the shield is switched off
-	Talks    func(netip.Addr) bool       // reports whether a blocked source is being told why: it takes no place of the mail server
-	Score    func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
-	News     wake.Bell                   // rings when the log has new lines: whoever connects is in it
+	// IsOff reports whether the shield is switched off.
+	Off func() bool
+	// IsResponding reports whether the SMTP rejection responder is serving a blocked source. Such a session occupies no
+	// mail server process.
+	Talks func(netip.Addr) bool
+	// WithScorer calls its argument with the scorer locked.
+	Score func(func(s *score.Scorer))
+	// LogActivity is signaled when the log has new lines, which happens whenever a client connects.
+	News wake.Bell
 }
 
-// sourceOf returns the prefix that the kernel treats as one source.
+// sourceOf returns the prefix that the BPF program treats as one source.
 func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
 const (
-	floodLease = 3 * time.Second // without news the kernel lets everybody in after this
-	almostAll  = 1 - 1e-9        // with a share of 1 it would let in also those who have penalties
+	admissionLease = 3 * time.Second // the BPF program admits all clients if not updated within this time
+	maxFloodShare  = 1 - 1e-9        // a share of exactly 1 would also admit penalized sources
 )
 
-// floods keeps a part of the strangers waiting while the mail server is full of them. It is nil without limits.flood.
-type floods struct {
-	o      *Options
-	log    *slog.Logger
-	alarms *health.Warnings
-	shield *bpf.Shield
-	door   floodDoor
-	room   mtaconf.Room
+// controller applies admission control to one port group while unknown clients overload the mail server. There is no
+// controller unless limits.flood is enabled.
+type controller struct {
+	opts     *Options
+	log      *slog.Logger
+	warnings *health.Warnings
+	shield   *bpf.Shield
+	group    portGroup
+	limit    mtaconf.Room
 
-	// Only watch uses these.
-	looked, next time.Time
-	watch        Detector
-	seen         lastSeen
-	cpus         processors
-	stop         context.CancelFunc // of what counts the sessions that end, in a flood
-	all          sync.WaitGroup     // what stop stops
-	few          time.Time          // since then connections wait, and most are from a handful of sources
+	// The following fields are used only by the sampling loop.
+	lastPoll, nextPoll time.Time
+	detector           Detector
+	lastSnapshot       sessionSnapshot
+	cpu                cpuTimes
+	stopCounting       context.CancelFunc // stops the goroutine that counts ended sessions during a flood
+	wg                 sync.WaitGroup     // waits for the goroutine that counts ended sessions
+	dominatedSince     time.Time          // time since which there is a queue and a few sources hold most sessions
 
-	gone atomic.Int64 // sessions of strangers that have ended since the last look
+	endedCount atomic.Int64 // sessions of unknown clients that have ended since the last sample
 
-	mu        sync.Mutex // guards what follows
-	known     map[netip.Prefix]guestKind
-	ended     map[sessions.ID]struct{} // by the agent, and the kernel has not told so yet
+	mu        sync.Mutex // guards the fields below
+	classes   map[netip.Prefix]clientClass
+	evicted   map[sessions.ID]struct{} // sessions closed by the agent that the kernel has not reported yet
 	state     State
 	stats     control.Flood
 	penalties penalties
 
-	distrusted []string // the suspended nodes when forgetLiars last looked
-	unseen     string   // why a flood would not be noticed
+	suspendedNodes     []string // suspended nodes at the last call of forgetRemoteSenders
+	undetectableReason string   // reason why a flood would not be detected
 }
 
-// look counts the sessions, acts on what the Detector makes of them, and says when to look again.
-func (f *floods) look(ctx context.Context, now time.Time) (again time.Duration) {
-	if f.o.Off() {
-		if f.watch.On() {
-			f.watch = Detector{Limit: f.watch.Limit}
-			f.follow(ctx, State{})
+// poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll.
+func (ctl *controller) poll(ctx context.Context, now time.Time) (again time.Duration) {
+	if ctl.opts.Off() {
+		if ctl.detector.Active() {
+			ctl.detector = Detector{ProcessLimit: ctl.detector.ProcessLimit}
+			ctl.applyState(ctx, State{})
 		}
-		f.countNobody()
-		return Rarely
+		ctl.resetSessionStats()
+		return IdleInterval
 	}
-	waiting, err := sessions.Waiting(f.door.ports)
+	waiting, err := sessions.AcceptQueueLen(ctl.group.ports)
 	var all []sessions.Session
-	if err == nil && (waiting > 0 || f.mayBeFull() || f.watch.On()) {
-		all, err = f.sessions()
+	if err == nil && (waiting > 0 || ctl.mayBeFull() || ctl.detector.Active()) {
+		all, err = ctl.listSessions()
 	}
 	if err != nil {
-		f.alarms.Warn("flood", "the kernel does not tell the mail server's sessions: floods are not noticed", err)
-		return Rarely
+		ctl.warnings.Warn("flood", "the kernel does not tell the mail server's sessions: floods are not noticed", err)
+		return IdleInterval
 	}
-	f.alarms.Clear("flood")
-	if len(all) == 0 && !f.watch.On() {
-		f.watch.Look(now, Count{})
-		f.countNobody()
-		if !f.room.Refuses {
-			return Rarely
+	ctl.warnings.Clear("flood")
+	if len(all) == 0 && !ctl.detector.Active() {
+		ctl.detector.Observe(now, Sample{})
+		ctl.resetSessionStats()
+		if !ctl.limit.Refuses {
+			return IdleInterval
 		}
-		return Soon
+		return AlertInterval
 	}
-	c, bySource := f.count(all)
-	c.Full = f.isFull(c.Served)
-	c.Ended, c.Idle = int(f.gone.Swap(0)), f.cpus.idle()
-	state := f.watch.Look(now, c)
-	f.follow(ctx, state)
-	if state.On() {
-		f.penalize(bySource, now)
-		list := mustGo(bySource, state, c.Waiting > 0 || c.Full)
-		if f.room.Refuses {
-			list = crowdedOut(bySource, state, list)
+	c, bySource := ctl.sampleSessions(all)
+	c.Full = ctl.isFull(c.Served)
+	c.Ended, c.IdleCPU = int(ctl.endedCount.Swap(0)), ctl.cpu.idleFraction()
+	state := ctl.detector.Observe(now, c)
+	ctl.applyState(ctx, state)
+	if state.Active() {
+		ctl.penalize(bySource, now)
+		list := selectEvictions(bySource, state, c.Queued > 0 || c.Full)
+		if ctl.limit.Refuses {
+			list = evictOverQuota(bySource, state, list)
 		}
-		f.end(list)
-		if !f.room.Refuses {
-			return Every
+		ctl.evict(list)
+		if !ctl.limit.Refuses {
+			return FloodInterval
 		}
 	}
-	return Soon // known senders who are turned away come back after minutes
+	return AlertInterval // sample often, because a rejected known sender retries only after minutes
 }
 
-// countNobody is for times in which sessions are not counted.
-func (f *floods) countNobody() {
-	f.few = time.Time{}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.stats.Served, f.stats.Waiting, f.stats.Strangers, f.stats.Few = 0, 0, 0, false
+// resetSessionStats zeroes the session statistics while sessions are not being counted.
+func (ctl *controller) resetSessionStats() {
+	ctl.dominatedSince = time.Time{}
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers, ctl.stats.Few = 0, 0, 0, false
 }
 
-// follow does what a state asks for.
-func (f *floods) follow(ctx context.Context, state State) {
-	f.mu.Lock()
-	was := f.state
-	f.state = state
-	if f.stats.Since, f.stats.Share, f.stats.Room = state.Since.UTC(), state.Share, state.Room; state.On() && !was.On() {
-		f.stats.Floods++
+// applyState records a new state, logs the start or end of a flood, and updates the admission rate in the BPF program.
+func (ctl *controller) applyState(ctx context.Context, state State) {
+	ctl.mu.Lock()
+	was := ctl.state
+	ctl.state = state
+	if ctl.stats.Since, ctl.stats.Share, ctl.stats.Room = state.Since.UTC(), state.AdmitShare, state.Capacity; state.Active() && !was.Active() {
+		ctl.stats.Floods++
 	}
-	served, waiting, strangers := f.stats.Served, f.stats.Waiting, f.stats.Strangers
-	f.mu.Unlock()
+	served, waiting, unknown := ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers
+	ctl.mu.Unlock()
 	switch {
-	case state.On() && !was.On():
-		f.log.Warn(f.door.name+" is full of strangers: a part of them waits", "served", served, "waiting", waiting, "strangers", strangers)
-		f.countEnded(ctx)
-	case was.On() && !state.On():
-		f.log.Info(f.door.name+" is not full of strangers any more: nobody waits", "after", time.Since(was.Since).Round(time.Second))
-		f.stop()
-		f.forgiveAll()
+	case state.Active() && !was.Active():
+		ctl.log.Warn(ctl.group.name+" is full of strangers: a part of them waits", "served", served, "waiting", waiting, "strangers", unknown)
+		ctl.startCountingEnded(ctx)
+	case was.Active() && !state.Active():
+		ctl.log.Info(ctl.group.name+" is not full of strangers any more: nobody waits", "after", time.Since(was.Since).Round(time.Second))
+		ctl.stopCounting()
+		ctl.clearPenalties()
 	}
-	if state.On() || was.On() {
-		f.letIn(state)
+	if state.Active() || was.Active() {
+		ctl.setAdmission(state)
 	}
 }
 
-func (f *floods) letIn(state State) {
+func (ctl *controller) setAdmission(state State) {
 	share, waiting, until := 1., 0, time.Time{}
-	if state.On() {
-		share, until = min(state.Share, almostAll), time.Now().Add(floodLease)
-		if !f.room.Refuses { // else nobody waits in the queue
-			waiting = state.Queue()
+	if state.Active() {
+		share, until = min(state.AdmitShare, maxFloodShare), time.Now().Add(admissionLease)
+		if !ctl.limit.Refuses { // a server that rejects excess clients has no accept queue
+			waiting = state.MaxQueued()
 		}
 	}
-	if err := f.shield.LetInAt(f.door.scope, share, waiting, until); err != nil && f.alarms.Due("flood share", time.Minute, time.Now()) {
-		f.log.Warn("the kernel was not told how many strangers to let in", "error", err)
+	if err := ctl.shield.LetInAt(ctl.group.scope, share, waiting, until); err != nil && ctl.warnings.Due("flood share", time.Minute, time.Now()) {
+		ctl.log.Warn("the kernel was not told how many strangers to let in", "error", err)
 	}
 }

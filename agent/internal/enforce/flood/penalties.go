@@ -12,76 +12,78 @@ import (
 )
 
 const (
-	suspectPoints = 40.       // of a stranger who gets no further session
-	suspectFor    = time.Hour // at most; the flood may be over sooner
-	logDelay      = time.Second
+	penaltyThreshold      = 40.       // score at which an unknown client is no longer admitted
+	sourcePenaltyDuration = time.Hour // upper limit; a penalty also ends with the flood
+	logDelay              = time.Second
 
-	networkPart  = 8  // a network may have one of so many of the strangers' sessions
-	networkLeast = 10 // ... or that many
+	networkQuotaDivisor = 8  // a network may have 1/8 of the sessions of unknown clients
+	minNetworkQuota     = 10 // sessions that a network may have in any case
 
-	networkWait, networkLongest = 4 * time.Second, 32 * time.Second // twice as long each time
+	minNetworkPenalty, maxNetworkPenalty = 4 * time.Second, 32 * time.Second // the penalty doubles each time
 )
 
-// penalties are whom the kernel keeps waiting in a flood, however many strangers it lets in: those who have offended, and networks that would take
-// the places of all others. It is no block. Nobody else hears of it, and it is over with the flood.
+// penalties tracks the prefixes that the BPF program does not admit during a flood, regardless of the admission rate:
+// sources with offences, and networks that would displace all other clients. A penalty is not a block. It is not
+// replicated and ends with the flood.
 type penalties struct {
-	bpf *bpf.Shield
+	shield *bpf.Shield
 
-	left []leaver // whose session has ended, the oldest first
-	all  map[netip.Prefix]penalty
+	recentlyEnded []endedSession // recently ended sessions, oldest first
+	byPrefix      map[netip.Prefix]penalty
 }
 
-type leaver struct {
+type endedSession struct {
 	source netip.Addr
 	at     time.Time
 }
 
 type penalty struct {
-	until   time.Time
-	lasts   time.Duration
-	offence string // of a source, see control.Offence; "" for a network
+	expiresAt time.Time
+	duration  time.Duration
+	offence   string // offence of a source (see control.Offence); empty for a network
 }
 
-// leaves notes that a session of a stranger has ended.
-func (l *penalties) leaves(source netip.Addr, now time.Time) {
-	if len(l.left) < mostEnded {
-		l.left = append(l.left, leaver{source, now})
+// recordEnded records that a session of an unknown client has ended.
+func (ps *penalties) recordEnded(source netip.Addr, now time.Time) {
+	if len(ps.recentlyEnded) < maxTrackedSessions {
+		ps.recentlyEnded = append(ps.recentlyEnded, endedSession{source, now})
 	}
 }
 
-// judged returns the sources whose sessions the log must have told of by now.
-func (l *penalties) judged(now time.Time) (list []netip.Addr) {
+// popLogged removes and returns the sources whose sessions ended at least logDelay ago and must therefore be in the log
+// by now.
+func (ps *penalties) popLogged(now time.Time) (list []netip.Addr) {
 	n := 0
-	for ; n < len(l.left) && now.Sub(l.left[n].at) >= logDelay; n++ {
-		list = append(list, l.left[n].source)
+	for ; n < len(ps.recentlyEnded) && now.Sub(ps.recentlyEnded[n].at) >= logDelay; n++ {
+		list = append(list, ps.recentlyEnded[n].source)
 	}
-	l.left = slices.Delete(l.left, 0, n)
+	ps.recentlyEnded = slices.Delete(ps.recentlyEnded, 0, n)
 	return list
 }
 
-// take keeps a source or network waiting. If it has waited before, a network waits twice as long.
-func (l *penalties) take(p netip.Prefix, lasts time.Duration, offence string, now time.Time) error {
-	if was, ok := l.all[p]; ok && offence == "" {
-		if now.Before(was.until) {
+// add penalizes a source or network. For a network that was penalized before, the duration doubles.
+func (ps *penalties) add(p netip.Prefix, duration time.Duration, offence string, now time.Time) error {
+	if was, ok := ps.byPrefix[p]; ok && offence == "" {
+		if now.Before(was.expiresAt) {
 			return nil
 		}
-		lasts = min(2*was.lasts, networkLongest)
+		duration = min(2*was.duration, maxNetworkPenalty)
 	}
-	bad := penalty{now.Add(lasts), lasts, offence}
-	if l.bpf != nil {
-		if err := l.bpf.Penalize(p, bad.until); err != nil {
+	pen := penalty{now.Add(duration), duration, offence}
+	if ps.shield != nil {
+		if err := ps.shield.Penalize(p, pen.expiresAt); err != nil {
 			return err
 		}
 	}
-	if l.all == nil {
-		l.all = map[netip.Prefix]penalty{}
+	if ps.byPrefix == nil {
+		ps.byPrefix = map[netip.Prefix]penalty{}
 	}
-	l.all[p] = bad
+	ps.byPrefix[p] = pen
 	return nil
 }
 
-// networkOf is the IPv6 /48 of a source: an attacker may have all of it. An IPv4 address is its own network, since nobody has many for
-// himself.
+// networkOf returns the /48 of an IPv6 source, because an attacker may control all of it. An IPv4 address is its own
+// network, because an attacker rarely has many of them.
 func networkOf(source netip.Prefix) netip.Prefix {
 	if source.Addr().Is4() {
 		return source
@@ -89,120 +91,122 @@ func networkOf(source netip.Prefix) netip.Prefix {
 	return netip.PrefixFrom(source.Addr(), 48).Masked()
 }
 
-// greedy returns the networks that have more than their part of the strangers' sessions: those that are open, and those that ended lately.
-func (l *penalties) greedy(bySource map[netip.Prefix]*guests) (list []netip.Prefix) {
+// overQuotaNetworks returns the IPv6 networks that have more than their share of the open and recently ended sessions
+// of unknown clients.
+func (ps *penalties) overQuotaNetworks(bySource map[netip.Prefix]*sourceSessions) (list []netip.Prefix) {
 	uses, all := map[netip.Prefix]int{}, 0
 	for source, g := range bySource {
-		if g.kind == stranger {
+		if g.class == unknownClient {
 			uses[networkOf(source)] += len(g.sessions)
 			all += len(g.sessions)
 		}
 	}
-	for _, x := range l.left {
+	for _, x := range ps.recentlyEnded {
 		uses[networkOf(sourceOf(x.source))]++
 		all++
 	}
 	for p, n := range uses {
-		if p.Addr().Is6() && n > max(networkLeast, all/networkPart) {
+		if p.Addr().Is6() && n > max(minNetworkQuota, all/networkQuotaDivisor) {
 			list = append(list, p)
 		}
 	}
 	return list
 }
 
-// clear lets all wait as others do.
-func (l *penalties) clear() error {
-	l.left = nil
-	return l.drop(slices.Collect(maps.Keys(l.all)))
+// clear removes all penalties.
+func (ps *penalties) clear() error {
+	ps.recentlyEnded = nil
+	return ps.remove(slices.Collect(maps.Keys(ps.byPrefix)))
 }
 
-func (l *penalties) drop(list []netip.Prefix) error {
+func (ps *penalties) remove(list []netip.Prefix) error {
 	for _, p := range list {
-		delete(l.all, p)
+		delete(ps.byPrefix, p)
 	}
-	if l.bpf == nil || len(list) == 0 {
+	if ps.shield == nil || len(list) == 0 {
 		return nil
 	}
-	return l.bpf.Forgive(list)
+	return ps.shield.Forgive(list)
 }
 
-// about returns why a source has to wait longer than others.
-func (l *penalties) about(source netip.Prefix, now time.Time) (bad penalty, ok bool) {
+// lookup returns the active penalty of a source or of its network.
+func (ps *penalties) lookup(source netip.Prefix, now time.Time) (pen penalty, ok bool) {
 	for _, p := range []netip.Prefix{source, networkOf(source)} {
-		if bad = l.all[p]; now.Before(bad.until) {
-			return bad, true
+		if pen = ps.byPrefix[p]; now.Before(pen.expiresAt) {
+			return pen, true
 		}
 	}
 	return penalty{}, false
 }
 
-// keptOut counts whom the kernel keeps waiting now.
-func (l *penalties) keptOut(now time.Time) (n int) {
-	for _, bad := range l.all {
-		if now.Before(bad.until) {
+// countActive returns the number of penalties that have not expired.
+func (ps *penalties) countActive(now time.Time) (n int) {
+	for _, pen := range ps.byPrefix {
+		if now.Before(pen.expiresAt) {
 			n++
 		}
 	}
 	return n
 }
 
-// penalize finds out who has offended in the last sessions, and which networks are greedy.
-func (f *floods) penalize(bySource map[netip.Prefix]*guests, now time.Time) {
-	f.mu.Lock()
-	left := f.penalties.judged(now)
-	f.mu.Unlock()
+// penalize adds penalties for sources with offences in their recent sessions and for networks that exceed their quota.
+func (ctl *controller) penalize(bySource map[netip.Prefix]*sourceSessions, now time.Time) {
+	ctl.mu.Lock()
+	left := ctl.penalties.popLogged(now)
+	ctl.mu.Unlock()
 	offences := map[netip.Prefix]string{}
 	if len(left) > 0 {
-		f.o.Score(func(score *score.Scorer) {
+		ctl.opts.Score(func(score *score.Scorer) {
 			for _, a := range left {
-				if account, ok := score.Lookup(a, now); ok && account.Evidence.Score >= suspectPoints {
+				if account, ok := score.Lookup(a, now); ok && account.Evidence.Score >= penaltyThreshold {
 					offences[sourceOf(a)] = control.Offence(account.Cause, account.Evidence.Reason())
 				}
 			}
 		})
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
 	var err error
 	for p, offence := range offences {
 		if err == nil {
-			err = f.penalties.take(p, suspectFor, offence, now)
+			err = ctl.penalties.add(p, sourcePenaltyDuration, offence, now)
 		}
 	}
-	if f.state.Share < 1 {
-		for _, p := range f.penalties.greedy(bySource) {
+	if ctl.state.AdmitShare < 1 {
+		for _, p := range ctl.penalties.overQuotaNetworks(bySource) {
 			if err == nil {
-				err = f.penalties.take(p, networkWait, "", now)
+				err = ctl.penalties.add(p, minNetworkPenalty, "", now)
 			}
 		}
 	}
-	if err != nil && f.alarms.Due("flood penalties", time.Minute, now) {
-		f.log.Warn("some strangers wait no longer than others do", "error", err)
+	if err != nil && ctl.warnings.Due("flood penalties", time.Minute, now) {
+		ctl.log.Warn("some strangers wait no longer than others do", "error", err)
 	}
 }
 
-// forgive lets sources wait as others do against whom nothing speaks any more. Most often a person has unblocked them, on any host.
-func (f *floods) forgive(now time.Time) {
-	f.mu.Lock()
-	taken := slices.Collect(maps.Keys(f.penalties.all))
-	f.mu.Unlock()
-	f.o.Score(func(score *score.Scorer) {
+// liftPenalties removes the penalties of sources whose score has fallen below the threshold, usually because an
+// operator has unblocked them on some node.
+func (ctl *controller) liftPenalties(now time.Time) {
+	ctl.mu.Lock()
+	taken := slices.Collect(maps.Keys(ctl.penalties.byPrefix))
+	ctl.mu.Unlock()
+	ctl.opts.Score(func(score *score.Scorer) {
 		taken = slices.DeleteFunc(taken, func(p netip.Prefix) bool {
 			account, ok := score.Lookup(p.Addr(), now)
-			return p != sourceOf(p.Addr()) || ok && account.Evidence.Score >= suspectPoints
+			return p != sourceOf(p.Addr()) || ok && account.Evidence.Score >= penaltyThreshold
 		})
 	})
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if err := f.penalties.drop(taken); err != nil {
-		f.log.Warn("some unblocked sources have to wait until the flood is over", "error", err)
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	if err := ctl.penalties.remove(taken); err != nil {
+		ctl.log.Warn("some unblocked sources have to wait until the flood is over", "error", err)
 	}
 }
 
-func (f *floods) forgiveAll() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if err := f.penalties.clear(); err != nil {
-		f.log.Warn("some strangers may have to wait in the next flood for up to an hour", "error", err)
+func (ctl *controller) clearPenalties() {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	if err := ctl.penalties.clear(); err != nil {
+		ctl.log.Warn("some strangers may have to wait in the next flood for up to an hour", "error", err)
 	}
 }

@@ -15,71 +15,72 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestSuspectsWait: who has offended once gets no further session in a flood. Who has not waits as others do, and afterwards nobody does.
-func TestSuspectsWait(t *testing.T) {
+// A source with offences is not admitted during a flood until it is unblocked. Other unknown clients keep the normal
+// admission rate.
+func TestOffenderIsPenalizedUntilUnblocked(t *testing.T) {
 	now := time.Now()
 	scorer := score.New(score.DefaultConfig())
 	suspect, other := netip.MustParseAddr("192.0.2.7"), netip.MustParseAddr("198.51.100.8")
 	for i := range 5 {
 		scorer.Observe(&maillog.Event{Kind: maillog.UnknownRecipient, Source: suspect, Time: now, Count: 1, User: uint64(i+1) * 0x9e3779b97f4a7c15}, now)
 	}
-	f := &floods{
-		o: &Options{
+	f := &controller{
+		opts: &Options{
 			Config: &config.Config{}, Table: block.New(block.Options{Origin: "test"}), Known: new(known.Sources), Score: func(f func(*score.Scorer)) { f(scorer) },
 		},
-		log: slog.New(slog.DiscardHandler), state: State{Since: now, Share: 0.25, Room: 100},
+		log: slog.New(slog.DiscardHandler), state: State{Since: now, AdmitShare: 0.25, Capacity: 100},
 	}
 	for _, a := range []netip.Addr{suspect, other} {
-		f.penalties.leaves(a, now)
+		f.penalties.recordEnded(a, now)
 	}
 	f.penalize(nil, now)
-	if w := f.why(suspect); !strings.Contains(w, "25%") {
-		t.Errorf("before the log has told: %q", w)
+	if w := f.explainDelay(suspect); !strings.Contains(w, "25%") {
+		t.Errorf("before the offence was logged: %q", w)
 	}
 	f.penalize(nil, now.Add(logDelay))
-	if w := f.why(suspect); !strings.Contains(w, "has to wait until the flood is over") {
-		t.Errorf("the suspect: %q", w)
+	if w := f.explainDelay(suspect); !strings.Contains(w, "has to wait until the flood is over") {
+		t.Errorf("penalized source: %q", w)
 	}
-	if w := f.why(other); !strings.Contains(w, "25%") {
-		t.Errorf("another stranger: %q", w)
+	if w := f.explainDelay(other); !strings.Contains(w, "25%") {
+		t.Errorf("other unknown client: %q", w)
 	}
-	f.forgive(now)
-	if w := f.why(suspect); !strings.Contains(w, "has to wait until the flood is over") {
-		t.Errorf("nobody has unblocked it: %q", w)
+	f.liftPenalties(now)
+	if w := f.explainDelay(suspect); !strings.Contains(w, "has to wait until the flood is over") {
+		t.Errorf("without an unblock: %q", w)
 	}
-	scorer.ResetMany([]netip.Prefix{netip.PrefixFrom(suspect, 32)}) // as an unblock does
-	f.forgive(now)
-	if w := f.why(suspect); !strings.Contains(w, "25%") {
-		t.Errorf("a person has unblocked it: %q", w)
+	scorer.ResetMany([]netip.Prefix{netip.PrefixFrom(suspect, 32)}) // an unblock resets the score in the same way
+	f.liftPenalties(now)
+	if w := f.explainDelay(suspect); !strings.Contains(w, "25%") {
+		t.Errorf("after an unblock: %q", w)
 	}
 }
 
-// TestGreedyNetworks: an attacker with many addresses of one network does not take the places of all strangers. His neighbours elsewhere and
-// small networks do not wait for it, and a flood from everywhere has no greedy network.
-func TestGreedyNetworks(t *testing.T) {
+// An attacker with many addresses in one IPv6 network must not displace all other unknown clients. Other networks are
+// not penalized, even if the flood comes from many of them.
+func TestNetworkOverQuotaGetsDoublingPenalty(t *testing.T) {
 	l, now := &penalties{}, time.Now()
-	all := map[netip.Prefix]*guests{}
+	all := map[netip.Prefix]*sourceSessions{}
 	for i := range 60 {
-		all[netip.MustParsePrefix(fmt.Sprintf("2001:db8:1:%x::/64", i))] = guestsOf(stranger, 1, 0)
-		all[netip.MustParsePrefix(fmt.Sprintf("2001:db8:2:%x::/64", i))] = guestsOf(regular, 1, 0)
-		all[netip.MustParsePrefix(fmt.Sprintf("198.18.%d.1/32", i))] = guestsOf(stranger, 1, 0)
+		all[netip.MustParsePrefix(fmt.Sprintf("2001:db8:1:%x::/64", i))] = acceptedSessions(unknownClient, 1, 0)
+		all[netip.MustParsePrefix(fmt.Sprintf("2001:db8:2:%x::/64", i))] = acceptedSessions(knownSender, 1, 0)
+		all[netip.MustParsePrefix(fmt.Sprintf("198.18.%d.1/32", i))] = acceptedSessions(unknownClient, 1, 0)
 	}
-	list := l.greedy(all)
+	list := l.overQuotaNetworks(all)
 	if len(list) != 1 || list[0].String() != "2001:db8:1::/48" {
-		t.Fatalf("greedy: %v", list)
+		t.Fatalf("networks over quota: %v", list)
 	}
-	for _, want := range []time.Duration{networkWait, 2 * networkWait, 4 * networkWait} {
-		for range 3 { // looks
-			if err := l.take(list[0], networkWait, "", now); err != nil {
+	for _, want := range []time.Duration{minNetworkPenalty, 2 * minNetworkPenalty, 4 * minNetworkPenalty} {
+		for range 3 { // repeated samples must not extend an active penalty
+			if err := l.add(list[0], minNetworkPenalty, "", now); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if bad, ok := l.about(netip.MustParsePrefix("2001:db8:1:ff::/64"), now); !ok || bad.until.Sub(now) != want {
-			t.Errorf("waits for %v, want %v", bad.until.Sub(now), want)
+		if pen, ok := l.lookup(netip.MustParsePrefix("2001:db8:1:ff::/64"), now); !ok || pen.expiresAt.Sub(now) != want {
+			t.Errorf("penalty lasts %v, want %v", pen.expiresAt.Sub(now), want)
 		}
 		now = now.Add(want)
 	}
-	if _, ok := l.about(netip.MustParsePrefix("2001:db8:1:ff::/64"), now); ok {
-		t.Error("waits for ever")
+	if _, ok := l.lookup(netip.MustParsePrefix("2001:db8:1:ff::/64"), now); ok {
+		t.Error("the penalty never expires")
 	}
 }

@@ -13,70 +13,73 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// PortGroups are the MX ports and the submission ports. Their processes are not the same, so each group has a limit of its own, and strangers
-// who fill one of them do not wait at the other.
-type PortGroups []*floods
+// PortGroups holds one controller for the MX ports and one for the submission ports. Different server processes serve
+// them, so each group has its own limit, and a flood on one group does not delay clients on the other.
+type PortGroups []*controller
 
-// A floodDoor is what differs between the two.
-type floodDoor struct {
-	scope  uint8 // bpf.ScopeMX or bpf.ScopeSubmission
-	ports  []uint16
-	name   string // of what is full of strangers
-	places int    // how many sessions a stranger may have at a time
+// A portGroup holds the settings that differ between the MX ports and the submission ports.
+type portGroup struct {
+	scope       uint8 // bpf.ScopeMX or bpf.ScopeSubmission
+	ports       []uint16
+	name        string // name of the service, for messages
+	maxSessions int    // concurrent sessions allowed per unknown client
 }
 
-func New(o Options) (doors PortGroups) {
+// New returns the controllers of the port groups, or nil if flood control is disabled or unavailable.
+func New(o Options) (groups PortGroups) {
 	if !o.Config.Limits.Flood || o.Shield == nil || !o.Shield.KnowsFloods() {
 		return nil
 	}
-	for _, d := range []floodDoor{
-		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", places: strangerSessions},
-		// A mail program opens several connections at once.
-		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", places: 5},
+	for _, d := range []portGroup{
+		{scope: bpf.ScopeMX, ports: o.Config.MXPorts, name: "the mail server", maxSessions: maxUnknownSessions},
+		// A mail client (MUA) opens several connections at once.
+		{scope: bpf.ScopeSubmission, ports: o.Config.SubmissionPorts, name: "the submission service", maxSessions: 5},
 	} {
-		if d.scope == bpf.ScopeMX || len(d.ports) > 0 { // the first one also learns who is known
-			doors = append(doors, &floods{o: &o, log: o.Log, alarms: o.Warnings, shield: o.Shield, door: d, penalties: penalties{bpf: o.Shield}})
+		if d.scope == bpf.ScopeMX || len(d.ports) > 0 { // the MX group always exists, because it syncs the known senders
+			groups = append(groups, &controller{opts: &o, log: o.Log, warnings: o.Warnings, shield: o.Shield, group: d, penalties: penalties{shield: o.Shield}})
 		}
 	}
-	return doors
+	return groups
 }
 
-// On reports whether strangers wait at the MX ports now.
-func (doors PortGroups) On() bool { return len(doors) > 0 && doors[0].on() }
+// Active reports whether a flood is in progress on the MX ports.
+func (groups PortGroups) On() bool { return len(groups) > 0 && groups[0].isActive() }
 
-// How often to learn who is known. Who has logged in from a new address, to read his mail, does not wait when he sends some.
+// The known senders are refreshed every refreshInterval, or every floodRefreshInterval during a flood, so that a user
+// who has just logged in from a new address to read mail is not delayed when sending.
 const (
-	learnEvery = time.Minute
-	learnSoon  = 2 * time.Second
+	refreshInterval      = time.Minute
+	floodRefreshInterval = 2 * time.Second
 )
 
-// Run looks at the sessions of all doors until ctx ends.
-func (doors PortGroups) Run(ctx context.Context) {
+// Run monitors the sessions of all port groups until ctx is canceled.
+func (groups PortGroups) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
-	for _, f := range doors {
-		f.askRoom(ctx)
-		f.learn(ctx)
+	for _, f := range groups {
+		f.loadProcessLimit(ctx)
+		f.refresh(ctx)
 	}
-	all.Go(func() { doors.watch(ctx) })
-	if len(doors) == 0 {
+	all.Go(func() { groups.runSampling(ctx) })
+	if len(groups) == 0 {
 		return
 	}
 	learned := time.Now()
-	task.Every(ctx, learnSoon, func(now time.Time) {
-		if now.Sub(learned) < learnEvery && !slices.ContainsFunc(doors, (*floods).on) {
+	task.Every(ctx, floodRefreshInterval, func(now time.Time) {
+		if now.Sub(learned) < refreshInterval && !slices.ContainsFunc(groups, (*controller).isActive) {
 			return
 		}
-		for _, f := range doors {
-			f.learn(ctx)
+		for _, f := range groups {
+			f.refresh(ctx)
 		}
 		learned = now
 	})
 }
 
-// watch looks at the mail server's sessions until ctx ends. One timer is for all doors, because to wake up costs more than to look.
-func (doors PortGroups) watch(ctx context.Context) {
-	if len(doors) == 0 {
+// runSampling samples the mail server's sessions until ctx is canceled. All groups share one timer, because a wakeup
+// costs more than a sample.
+func (groups PortGroups) runSampling(ctx context.Context) {
+	if len(groups) == 0 {
 		return
 	}
 	timer := time.NewTimer(0)
@@ -85,82 +88,85 @@ func (doors PortGroups) watch(ctx context.Context) {
 		var now time.Time
 		select {
 		case <-ctx.Done():
-			for _, f := range doors {
-				f.letIn(State{}) // it would end by itself
-				f.all.Wait()
+			for _, f := range groups {
+				f.setAdmission(State{}) // admit all clients now instead of when the lease expires
+				f.wg.Wait()
 			}
 			return
-		case <-doors[0].o.News:
+		case <-groups[0].opts.News:
 			now = time.Now()
-			for _, f := range doors {
-				if soon := f.looked.Add(Soon); !f.watch.On() && soon.Before(f.next) {
-					f.next = soon
+			for _, f := range groups {
+				if earliest := f.lastPoll.Add(AlertInterval); !f.detector.Active() && earliest.Before(f.nextPoll) {
+					f.nextPoll = earliest
 				}
 			}
 		case now = <-timer.C:
 		}
-		next := now.Add(Rarely)
-		for _, f := range doors {
-			if !now.Before(f.next) {
-				f.looked, f.next = now, now.Add(f.look(ctx, now))
+		next := now.Add(IdleInterval)
+		for _, f := range groups {
+			if !now.Before(f.nextPoll) {
+				f.lastPoll, f.nextPoll = now, now.Add(f.poll(ctx, now))
 			}
-			if f.next.Before(next) {
-				next = f.next
+			if f.nextPoll.Before(next) {
+				next = f.nextPoll
 			}
 		}
 		timer.Reset(time.Until(next))
 	}
 }
 
-func (f *floods) on() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.state.On()
+func (ctl *controller) isActive() bool {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	return ctl.state.Active()
 }
 
-// learn notes who is known at a door, and whether a flood there would be noticed.
-func (f *floods) learn(ctx context.Context) {
-	if f.door.scope == bpf.ScopeMX {
-		f.learnSenders(ctx)
+// refresh updates the group's known senders and penalties, and checks whether a flood would be detected.
+func (ctl *controller) refresh(ctx context.Context) {
+	if ctl.group.scope == bpf.ScopeMX {
+		ctl.syncKnownSenders(ctx)
 	} else {
-		f.learnUsers(time.Now())
+		ctl.refreshExemptSources(time.Now())
 	}
-	f.forgive(time.Now())
-	f.lookForBlind()
+	ctl.liftPenalties(time.Now())
+	ctl.checkDetectability()
 }
 
-// learnUsers notes from where so many people log in that a block would hurt them. Who else logged in is known; see learnSenders.
-func (f *floods) learnUsers(now time.Time) {
-	all := map[netip.Prefix]guestKind{}
-	f.o.Score(func(score *score.Scorer) {
+// refreshExemptSources records the exempt sources, including addresses from which so many users log in that a block
+// would hurt them. Other addresses with logins are known senders; see syncKnownSenders.
+func (ctl *controller) refreshExemptSources(now time.Time) {
+	all := map[netip.Prefix]clientClass{}
+	ctl.opts.Score(func(score *score.Scorer) {
 		for _, s := range score.Spared(now) {
-			all[sourceOf(s.Prefix.Addr())] = free
+			all[sourceOf(s.Prefix.Addr())] = exemptClient
 		}
 	})
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.known, f.stats.Known = all, f.o.Known.Told()
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.classes, ctl.stats.Known = all, ctl.opts.Known.Told()
 }
 
-func (doors PortGroups) Status(to *control.Status, warnings map[string]string) {
-	for _, f := range doors {
-		f.status(to, warnings)
+// Status adds the flood statistics and warnings of all port groups to the status.
+func (groups PortGroups) Status(to *control.Status, warnings map[string]string) {
+	for _, f := range groups {
+		f.addStatus(to, warnings)
 	}
 }
 
-// Why says where a source has to wait; "" if nowhere.
-func (doors PortGroups) Why(a netip.Addr) string {
-	for _, f := range doors {
-		if why := f.why(a); why != "" {
+// ExplainDelay describes why and on which ports an address is being delayed. It returns "" if it is not.
+func (groups PortGroups) Why(a netip.Addr) string {
+	for _, f := range groups {
+		if why := f.explainDelay(a); why != "" {
 			return why
 		}
 	}
 	return ""
 }
 
-func (doors PortGroups) WhyKnown(a netip.Addr) string {
-	if len(doors) == 0 {
+// ExplainKnown returns the reason why an address is never delayed during a flood, or "" if it may be delayed.
+func (groups PortGroups) WhyKnown(a netip.Addr) string {
+	if len(groups) == 0 {
 		return ""
 	}
-	return doors[0].whyKnown(a)
+	return groups[0].explainKnown(a)
 }

@@ -10,154 +10,154 @@ import (
 )
 
 const (
-	fewSources = 8               // if so many strangers have most of the strangers' sessions, this is no flood of strangers, but perhaps a proxy
-	fewLeast   = 20              // with fewer sessions than this only a single source can have most
-	fewAfter   = 5 * time.Second // from then on status says so
-	mostEnded  = 1 << 14         // sessions ended by the agent that are remembered
+	maxDominantSources      = 8               // if this many sources hold most unknown sessions, they may be a proxy and not a flood
+	minSessionsForDominance = 20              // below this many sessions, only a single source counts as dominant
+	dominanceWarnDelay      = 5 * time.Second // time before the status warns about dominant sources
+	maxTrackedSessions      = 1 << 14         // maximum number of closed sessions that are remembered
 )
 
-// guests are the sessions of one source.
-type guests struct {
-	kind     guestKind
-	places   int // that a stranger may have at a time; 0: strangerSessions
-	sessions []sessions.Session
+// sourceSessions holds the open sessions of one source.
+type sourceSessions struct {
+	class       clientClass
+	maxSessions int // limit for an unknown client; 0 means maxUnknownSessions
+	sessions    []sessions.Session
 }
 
-// count sums up sessions by who has them. Those who may have as many as they want are not in bySource.
-func (f *floods) count(all []sessions.Session) (c Count, bySource map[netip.Prefix]*guests) {
-	bySource = map[netip.Prefix]*guests{}
+// sampleSessions summarizes the sessions and groups them by source. Exempt sources are omitted from bySource.
+func (ctl *controller) sampleSessions(all []sessions.Session) (c Sample, bySource map[netip.Prefix]*sourceSessions) {
+	bySource = map[netip.Prefix]*sourceSessions{}
 	for _, s := range all {
-		if slices.ContainsFunc(f.o.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(s.Local) }) {
-			continue // that address is not shielded
+		if slices.ContainsFunc(ctl.opts.Config.Exempt, func(p netip.Prefix) bool { return p.Contains(s.Local) }) {
+			continue // the local address is not protected
 		}
-		if f.o.Talks(s.Peer.Addr()) {
-			continue // it has no process of the mail server
+		if ctl.opts.Talks(s.Peer.Addr()) {
+			continue // a responder session occupies no mail server process
 		}
-		countOne(&c, s)
-		kind := f.kindOf(s.Peer.Addr())
-		if kind == free {
+		addToSample(&c, s)
+		kind := ctl.classify(s.Peer.Addr())
+		if kind == exemptClient {
 			continue
 		}
 		source := sourceOf(s.Peer.Addr())
 		g := bySource[source]
 		if g == nil {
-			g = &guests{kind: kind, places: f.door.places}
+			g = &sourceSessions{class: kind, maxSessions: ctl.group.maxSessions}
 			bySource[source] = g
 		}
 		g.sessions = append(g.sessions, s)
-		if g.kind == stranger {
-			c.Strangers++
+		if g.class == unknownClient {
+			c.UnknownClients++
 		}
 	}
-	few, now := fromFew(bySource, c.Strangers), time.Now()
-	if !few || c.Waiting == 0 {
-		f.few = time.Time{}
-	} else if f.few.IsZero() {
-		f.few = now
+	few, now := hasDominantSources(bySource, c.UnknownClients), time.Now()
+	if !few || c.Queued == 0 {
+		ctl.dominatedSince = time.Time{}
+	} else if ctl.dominatedSince.IsZero() {
+		ctl.dominatedSince = now
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.stats.Few = !f.few.IsZero() && now.Sub(f.few) >= fewAfter
-	f.stats.Served, f.stats.Waiting, f.stats.Strangers = c.Served, c.Waiting, c.Strangers
-	if few && !f.state.On() {
-		c.Strangers = 0
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.stats.Few = !ctl.dominatedSince.IsZero() && now.Sub(ctl.dominatedSince) >= dominanceWarnDelay
+	ctl.stats.Served, ctl.stats.Waiting, ctl.stats.Strangers = c.Served, c.Queued, c.UnknownClients
+	if few && !ctl.state.Active() {
+		c.UnknownClients = 0
 	}
 	return c, bySource
 }
 
-func countOne(c *Count, s sessions.Session) {
+func addToSample(c *Sample, s sessions.Session) {
 	if !s.Accepted {
-		c.Waiting++
+		c.Queued++
 		return
 	}
 	c.Served++
-	if s.Silent == 0 {
-		c.Owed++
+	if s.IdleTime == 0 {
+		c.AwaitingReply++
 	}
-	if s.Answered <= Lately {
-		c.Answered++
+	if s.SinceLastReply <= RecentReplyWindow {
+		c.RecentlyReplied++
 	}
 }
 
-// fromFew says whether a handful of sources has most of the strangers' sessions.
-func fromFew(bySource map[netip.Prefix]*guests, strangers int) bool {
+// hasDominantSources reports whether a few sources hold most of the sessions of unknown clients.
+func hasDominantSources(bySource map[netip.Prefix]*sourceSessions, unknown int) bool {
 	var sizes []int
 	for _, g := range bySource {
-		if g.kind == stranger {
+		if g.class == unknownClient {
 			sizes = append(sizes, len(g.sessions))
 		}
 	}
 	slices.Sort(sizes)
-	few, most := fewSources, 0
-	if strangers < fewLeast {
+	few, topSessions := maxDominantSources, 0
+	if unknown < minSessionsForDominance {
 		few = 1
 	}
 	for _, n := range sizes[max(0, len(sizes)-few):] {
-		most += n
+		topSessions += n
 	}
-	return 2*most > strangers
+	return 2*topSessions > unknown
 }
 
-// countEnded counts the sessions of strangers that end, until the flood does.
-func (f *floods) countEnded(ctx context.Context) {
-	ctx, f.stop = context.WithCancel(ctx)
-	f.gone.Store(0)
-	f.mu.Lock()
-	f.ended = map[sessions.ID]struct{}{}
-	f.mu.Unlock()
-	f.all.Go(func() {
-		err := sessions.Ended(ctx, f.door.ports, func(id sessions.ID, a netip.Addr) {
-			f.sessionEnded(id, a)
+// startCountingEnded starts a goroutine that counts the ended sessions of unknown clients until the flood is over.
+func (ctl *controller) startCountingEnded(ctx context.Context) {
+	ctx, ctl.stopCounting = context.WithCancel(ctx)
+	ctl.endedCount.Store(0)
+	ctl.mu.Lock()
+	ctl.evicted = map[sessions.ID]struct{}{}
+	ctl.mu.Unlock()
+	ctl.wg.Go(func() {
+		err := sessions.WatchEnded(ctx, ctl.group.ports, func(id sessions.ID, a netip.Addr) {
+			ctl.handleSessionEnd(id, a)
 		})
 		if err != nil {
-			f.log.Warn("the pace of the mail server cannot be told; strangers get a part of its processes", "error", err)
+			ctl.log.Warn("the pace of the mail server cannot be told; strangers get a part of its processes", "error", err)
 		}
 	})
 }
 
-func (f *floods) sessionEnded(id sessions.ID, source netip.Addr) {
-	byUs := f.wasEnded(id)
-	if f.kindOf(source) != stranger {
+func (ctl *controller) handleSessionEnd(id sessions.ID, source netip.Addr) {
+	evicted := ctl.popEvicted(id)
+	if ctl.classify(source) != unknownClient {
 		return
 	}
-	if !byUs {
-		f.gone.Add(1)
+	if !evicted {
+		ctl.endedCount.Add(1)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.penalties.leaves(source, time.Now())
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.penalties.recordEnded(source, time.Now())
 }
 
-// end ends sessions. They say nothing about the pace of the mail server.
-func (f *floods) end(list []sessions.Session) {
-	f.noteEnded(list)
-	n, err := sessions.End(list)
-	if err != nil && f.alarms.Due("flood end", time.Minute, time.Now()) {
-		f.log.Warn("sessions of strangers cannot be ended", "error", err)
+// evict closes the given sessions. They do not count toward the server's session rate.
+func (ctl *controller) evict(list []sessions.Session) {
+	ctl.recordEvicted(list)
+	n, err := sessions.Close(list)
+	if err != nil && ctl.warnings.Due("flood end", time.Minute, time.Now()) {
+		ctl.log.Warn("sessions of strangers cannot be ended", "error", err)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.stats.Ended += uint64(n)
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.stats.Ended += uint64(n)
 }
 
-// noteEnded remembers which sessions the agent ends. The kernel tells of them within moments. What it does not tell, because the news was
-// lost or the session had just ended by itself, must not pile up.
-func (f *floods) noteEnded(list []sessions.Session) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.ended) > mostEnded {
-		clear(f.ended)
+// recordEvicted remembers the sessions that the agent closes until the kernel reports them, which normally takes a
+// moment. The set is bounded, because a report can be lost or the session may already have ended.
+func (ctl *controller) recordEvicted(list []sessions.Session) {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	if len(ctl.evicted) > maxTrackedSessions {
+		clear(ctl.evicted)
 	}
 	for i := range list {
-		f.ended[list[i].ID] = struct{}{}
+		ctl.evicted[list[i].ID] = struct{}{}
 	}
 }
 
-// wasEnded says whether the agent has ended a session. It is asked once.
-func (f *floods) wasEnded(id sessions.ID) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	_, was := f.ended[id]
-	delete(f.ended, id)
+// popEvicted reports whether the agent closed the session, and forgets the session.
+func (ctl *controller) popEvicted(id sessions.ID) bool {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	_, was := ctl.evicted[id]
+	delete(ctl.evicted, id)
 	return was
 }

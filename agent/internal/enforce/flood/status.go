@@ -10,59 +10,60 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// status adds the part about floods to the status.
-func (f *floods) status(to *control.Status, warnings map[string]string) {
-	if f == nil {
+// addStatus adds the flood statistics and warnings of this port group to the status.
+func (ctl *controller) addStatus(to *control.Status, warnings map[string]string) {
+	if ctl == nil {
 		return
 	}
-	f.noteBlind(to)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	s := f.stats
-	if f.state.On() {
-		s.KeptOut = f.penalties.keptOut(time.Now())
+	ctl.addDetectabilityNote(to)
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	s := ctl.stats
+	if ctl.state.Active() {
+		s.KeptOut = ctl.penalties.countActive(time.Now())
 	}
-	if f.door.scope == bpf.ScopeSubmission {
+	if ctl.group.scope == bpf.ScopeSubmission {
 		to.FloodSubmission = &s
 	} else {
 		to.Flood = &s
 	}
 	if s.Few {
-		warnings["flood few "+f.door.name] = "connections wait because " + f.door.name + " is full, and most of them come from a handful of addresses: strangers are not made to wait, since that may be a proxy. If it is none, block them, or set limits: {syn_per_source: N}"
+		warnings["flood few "+ctl.group.name] = "connections wait because " + ctl.group.name + " is full, and most of them come from a handful of addresses: strangers are not made to wait, since that may be a proxy. If it is none, block them, or set limits: {syn_per_source: N}"
 	}
 }
 
-// why says what a flood means for a source, as what follows its name: "has to wait until ..."; "" if nothing.
-func (f *floods) why(a netip.Addr) string {
-	if f == nil {
+// explainDelay describes how the flood affects an address, as a phrase such as "has to wait until ...". It returns ""
+// if the address is not affected.
+func (ctl *controller) explainDelay(a netip.Addr) string {
+	if ctl == nil {
 		return ""
 	}
 	now := time.Now()
-	f.mu.Lock()
-	state := f.state
-	bad, waits := f.penalties.about(sourceOf(a), now)
-	f.mu.Unlock()
-	if !state.On() || f.kindOf(a) != stranger {
+	ctl.mu.Lock()
+	state := ctl.state
+	pen, waits := ctl.penalties.lookup(sourceOf(a), now)
+	ctl.mu.Unlock()
+	if !state.Active() || ctl.classify(a) != unknownClient {
 		return ""
 	}
-	full := f.door.name + " is full of strangers since " + control.Clock(state.Since, now)
-	switch until := control.Clock(bad.until, now); {
-	case waits && bad.offence != "":
-		return fmt.Sprintf("has to wait until the flood is over, %s at the latest, because %s: %s", until, bad.offence, full)
+	full := ctl.group.name + " is full of strangers since " + control.Clock(state.Since, now)
+	switch until := control.Clock(pen.expiresAt, now); {
+	case waits && pen.offence != "":
+		return fmt.Sprintf("has to wait until the flood is over, %s at the latest, because %s: %s", until, pen.offence, full)
 	case waits:
 		return fmt.Sprintf("has to wait for some seconds, because its network %s has too many connections: %s", networkOf(sourceOf(a)), full)
-	case state.Share >= 1:
+	case state.AdmitShare >= 1:
 		return ""
 	}
-	return fmt.Sprintf("may have to wait: %s, and in each second %.0f%% of them are let in", full, 100*state.Share)
+	return fmt.Sprintf("may have to wait: %s, and in each second %.0f%% of them are let in", full, 100*state.AdmitShare)
 }
 
-// Plan describes limits.flood for check.
+// Describe explains the limits.flood setting for `mxshield-agent check`.
 func Plan(read func(string) ([]byte, error)) string {
-	words := "while the mail server is full of strangers, a part of them waits; known senders do not"
+	text := "while the mail server is full of strangers, a part of them waits; known senders do not"
 	const path = "/proc/sys/net/ipv4/tcp_syncookies"
 	if b, err := read(path); err == nil && strings.TrimSpace(string(b)) == "0" {
-		words += ". Set net.ipv4.tcp_syncookies = 1, or forged SYNs fill the mail server's queue"
+		text += ". Set net.ipv4.tcp_syncookies = 1, or forged SYNs fill the mail server's queue"
 	}
-	return words
+	return text
 }

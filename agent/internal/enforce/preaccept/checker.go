@@ -1,14 +1,15 @@
-// Package preaccept implements dns.before_accept. The kernel drops the first SYN of a source that it has not seen for a day, and
-// reports the source here. TCP sends the SYN again after a second. In this second the DNS lists are asked, and the source is
-// blocked or let in.
+// Package preaccept implements dns.before_accept, a DNSBL check before a connection is accepted. The BPF program drops
+// ("holds") the first SYN of a source that it has not seen for a day and reports the source to this package. TCP
+// retransmits the SYN after one second. Within that second the DNSBLs are queried, and the source is blocked or
+// admitted.
 //
-// A SYN can have a forged address. So it only leads to a question, and the answer only leads to a local block
-// (block.ApplyLocal). Such a block is not shared, not stored and no evidence for the score, and it ends when the listing ends.
+// The source address of a SYN can be spoofed. A listing therefore causes only a local block (block.ApplyLocal), which
+// is not replicated, not persisted and not counted as evidence, and which expires with the listing.
 //
-// The state file has how many SYNs were held today, so an agent that restarts often does not hold more.
+// The number of SYNs held today is persisted, so that frequent restarts do not raise the daily limit.
 //
-// If anything fails, connections are accepted. The kernel holds SYNs only while beat renews the permission, and beat does not
-// renew it when no DNS server answers.
+// The check fails open. The BPF program holds SYNs only while renewLease keeps renewing its lease, which it does not do
+// while no DNS server responds.
 package preaccept
 
 import (
@@ -36,235 +37,243 @@ import (
 )
 
 const (
-	holdBeat    = 500 * time.Millisecond
-	holdLease   = 2 * time.Second // the kernel stops holding SYNs this long after the last beat
-	holdRate    = 200             // how many first SYNs a second are held, if the lists may be asked that often
-	holdAtOnce  = 256             // how many sources are looked up at a time
-	holdMargin  = 20 * time.Millisecond
-	holdLeast   = 2 * time.Second  // the shortest block; a shorter one would end before the SYN comes again
-	holdSave    = 10 * time.Second // how often the state of the gate is stored, if it changes
-	knownEvery  = 6 * time.Hour
-	knownStep   = 4096 // how many sources of the scorer are read under one lock
-	holdAnswers = 8192 // how many answers are kept for `why`
+	leaseRenewInterval   = 500 * time.Millisecond
+	holdLease            = 2 * time.Second // the BPF program stops holding SYNs this long after the last renewal
+	maxHoldRate          = 200             // first SYNs held per second, if the DNSBL rate limits allow it
+	maxConcurrentLookups = 256             // sources that are looked up at the same time
+	lookupDeadlineMargin = 20 * time.Millisecond
+	minBlockDuration     = 2 * time.Second  // a shorter block would expire before the SYN is retransmitted
+	saveInterval         = 10 * time.Second // minimum time between two saves of the limiter's state
+	knownSyncInterval    = 6 * time.Hour
+	knownSyncBatchSize   = 4096 // sources read from the scorer per lock acquisition
+	maxRetainedResults   = 8192 // lookup results retained for `mxshieldctl why`
 )
 
-// Checker asks the DNS lists about new sources before their first connection is accepted. It is nil without
-// dns.before_accept.
+// Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
+// dns.before_accept is enabled.
 type Checker struct {
-	o        Options
-	log      *slog.Logger
-	alarms   *health.Warnings
-	shield   *bpf.Shield
-	resolver *resolve.Resolver
-	lists    *dnslist.Engine
-	names    *allowlist.Names
-	slots    chan struct{}
-	wake     wake.Bell // signals that the gate has closed, so that beat runs at once
+	opts        Options
+	log         *slog.Logger
+	warnings    *health.Warnings
+	shield      *bpf.Shield
+	resolver    *resolve.Resolver
+	lists       *dnslist.Engine
+	names       *allowlist.Names
+	lookupSlots chan struct{}
+	wake        wake.Bell // triggers renewLease when the limiter suspends holding
 
-	mu      sync.Mutex // guards the fields below
-	points  float64
-	gate    holdGate
-	kept    time.Time // when the state of the gate was last stored
-	ended   bool      // run has ended
-	deaf    bool      // the reports of the kernel cannot be read
-	asking  map[netip.Prefix]struct{}
-	answers map[netip.Prefix]*heldAnswer
-	order   []netip.Prefix // the keys of answers; a ring, in which next is the oldest
-	next    int
-	stats   control.Hold
+	mu         sync.Mutex // guards the fields below
+	threshold  float64
+	limiter    holdLimiter
+	lastSaved  time.Time // time at which the limiter's state was last saved
+	stopped    bool      // Run has returned
+	readFailed bool      // the BPF program's reports of first SYNs cannot be read
+	inFlight   map[netip.Prefix]struct{}
+	results    map[netip.Prefix]*lookupResult
+	resultKeys []netip.Prefix // ring buffer of the keys of results; the oldest is at index next
+	next       int
+	stats      control.Hold
 }
 
-// heldAnswer is the result of one lookup.
-type heldAnswer struct {
-	at    time.Time
-	took  time.Duration
-	words string
-	found dnslist.Finding
-	until time.Time // the end of the block; zero: there is none
+// lookupResult is the outcome of the pre-accept check of one source.
+type lookupResult struct {
+	startedAt   time.Time
+	duration    time.Duration
+	summary     string
+	finding     dnslist.Finding
+	blockExpiry time.Time // expiry of the resulting block; zero if the source was not blocked
 }
 
-// Options of New.
+// Options holds the dependencies and callbacks of a Checker.
 type Options struct {
-	Config      *config.Config
-	Shield      *bpf.Shield // nil in a dry run
-	Lists       *dnslist.Engine
-	Resolver    *resolve.Resolver
-	Names       *allowlist.Names
-	Table       *block.Table
-	State       *store.Writer
-	Warnings    *health.Warnings
-	Log         *slog.Logger
-	Off         func() bool                 // reports whether the shield is switched off
-	Spared      func(netip.Addr) bool       // reports whether nothing that the lists say could block a source
-	HoldsOwn    func(netip.Prefix) bool     // reports whether a prefix contains an own address or a gateway
-	Blocked     func(netip.Prefix)          // is told of each block
-	LookUpAgain func(netip.Addr)            // has the name of a blocked source looked up later, because it could not be found out
-	Score       func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
+	Config   *config.Config
+	Shield   *bpf.Shield // nil in a dry run
+	Lists    *dnslist.Engine
+	Resolver *resolve.Resolver
+	Names    *allowlist.Names
+	Table    *block.Table
+	State    *store.Writer
+	Warnings *health.Warnings
+	Log      *slog.Logger
+	// IsOff reports whether the shield is switched off.
+	Off func() bool
+	// IsExempt reports whether a source could not be blocked even if it were listed.
+	Spared func(netip.Addr) bool
+	// ContainsLocal reports whether a prefix contains an address of this host or a gateway.
+	HoldsOwn func(netip.Prefix) bool
+	// OnBlock is called for each new block.
+	Blocked func(netip.Prefix)
+	// RetryNameLookup schedules another hostname lookup for a blocked source after a temporary failure.
+	LookUpAgain func(netip.Addr)
+	// WithScorer calls its argument with the scorer locked.
+	Score func(func(s *score.Scorer))
 }
 
-// New continues with the number of SYNs that an earlier agent held today.
+// New returns a Checker, or nil if the check is disabled or in a dry run. It restores the number of SYNs that a
+// previous agent held today.
 func New(o Options) *Checker {
-	cfg, saved := o.Config, o.State.Saved(holdKey)
+	cfg, saved := o.Config, o.State.Saved(limiterKey)
 	if !cfg.DNS.BeforeAccept || o.Shield == nil {
 		return nil
 	}
-	h := &Checker{
-		o: o, log: o.Log, alarms: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
-		slots: make(chan struct{}, holdAtOnce), wake: wake.New(), points: cfg.DNS.BeforePoints(cfg.Block.Threshold),
-		gate: newHoldGate(HoldBudget(cfg.DNS.Lists), time.Now()), asking: map[netip.Prefix]struct{}{}, answers: map[netip.Prefix]*heldAnswer{},
+	c := &Checker{
+		opts: o, log: o.Log, warnings: o.Warnings, shield: o.Shield, resolver: o.Resolver, lists: o.Lists, names: o.Names,
+		lookupSlots: make(chan struct{}, maxConcurrentLookups), wake: wake.New(), threshold: cfg.DNS.BeforePoints(cfg.Block.Threshold),
+		limiter: newHoldLimiter(HoldBudget(cfg.DNS.Lists), time.Now()), inFlight: map[netip.Prefix]struct{}{}, results: map[netip.Prefix]*lookupResult{},
 	}
-	h.gate.load(saved, time.Now())
-	o.State.Register(holdKey, h.save)
-	return h
+	c.limiter.load(saved, time.Now())
+	o.State.Register(limiterKey, c.save)
+	return c
 }
 
-// HoldBudget returns how many first SYNs may be held each second. It is limited by how often the lists may be asked, because
-// other sources would wait in vain.
+// HoldBudget returns how many first SYNs may be held per second. It is capped by the query rate of the DNSBLs, because
+// any further sources would be delayed without being checked.
 func HoldBudget(lists []dnslist.List) int {
 	rate := 0.0
 	for _, l := range lists {
 		rate = max(rate, l.Rate)
 	}
-	return int(min(holdRate, max(1, rate)))
+	return int(min(maxHoldRate, max(1, rate)))
 }
 
-// holdKey is where the state file has the state of the gate.
-const holdKey = "hold"
+// limiterKey is the state file key under which the holdLimiter is stored.
+const limiterKey = "hold"
 
-// save returns the state of the gate for the state file. It returns false if the state has not changed or was stored a moment
-// ago.
-func (h *Checker) save() ([]byte, bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+// save returns the limiter's state for the state file. It returns false if the state is unchanged or was saved less
+// than saveInterval ago.
+func (c *Checker) save() ([]byte, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	now := time.Now()
-	if since := now.Sub(h.kept); !h.gate.news || !h.ended && since >= 0 && since < holdSave {
+	if since := now.Sub(c.lastSaved); !c.limiter.dirty || !c.stopped && since >= 0 && since < saveInterval {
 		return nil, false
 	}
-	b := h.gate.save()
-	h.kept = now
+	b := c.limiter.save()
+	c.lastSaved = now
 	return b, b != nil
 }
 
-// Retune applies the points and the query limits of a new config. Whether SYNs are held at all is fixed when the program is
-// loaded.
-func (h *Checker) Retune(cfg *config.Config) {
+// Reconfigure applies the block threshold and the query limits of a new config. Whether SYNs are held at all is fixed
+// when the BPF program is loaded.
+func (c *Checker) Retune(cfg *config.Config) {
 	budget := HoldBudget(cfg.DNS.Lists)
-	if err := h.shield.SetHoldBudget(budget); err != nil {
-		h.alarms.Warn("hold budget", "the new limit for held connections did not reach the kernel; the old one stays", err)
+	if err := c.shield.SetHoldBudget(budget); err != nil {
+		c.warnings.Warn("hold budget", "the new limit for held connections did not reach the kernel; the old one stays", err)
 		return
 	}
-	h.alarms.Clear("hold budget")
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.points = cfg.DNS.BeforePoints(cfg.Block.Threshold)
-	h.gate.setBudget(budget, time.Now())
+	c.warnings.Clear("hold budget")
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.threshold = cfg.DNS.BeforePoints(cfg.Block.Threshold)
+	c.limiter.setBudget(budget, time.Now())
 }
 
-// heldSource returns the prefix that the kernel treats as one source.
-func heldSource(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
+// sourceOf returns the prefix that the BPF program treats as one source.
+func sourceOf(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
-// Run asks about new sources until ctx ends. If it fails, no SYN is held, and the rest of the agent continues.
-func (h *Checker) Run(ctx context.Context) {
-	if h == nil {
+// Run checks new sources until ctx is canceled. If it fails, SYNs are no longer held, and the rest of the agent keeps
+// running.
+func (c *Checker) Run(ctx context.Context) {
+	if c == nil {
 		return
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	defer func() {
-		all.Wait()
-		h.mu.Lock()
-		h.ended = true
-		h.mu.Unlock()
+		wg.Wait()
+		c.mu.Lock()
+		c.stopped = true
+		c.mu.Unlock()
 	}()
-	h.tellKnown(ctx)
-	all.Go(func() {
-		err := h.shield.FirstSeen(ctx, func(f bpf.First) { h.takeSYN(ctx, &all, f) })
+	c.syncKnownSenders(ctx)
+	wg.Go(func() {
+		err := c.shield.FirstSeen(ctx, func(f bpf.First) { c.handleFirstSYN(ctx, &wg, f) })
 		if err != nil {
-			h.mu.Lock()
-			h.deaf = true
-			h.mu.Unlock()
-			h.alarms.Warn("hold", "dns.before_accept has stopped: new sources are accepted before the DNS lists have answered", err)
+			c.mu.Lock()
+			c.readFailed = true
+			c.mu.Unlock()
+			c.warnings.Warn("hold", "dns.before_accept has stopped: new sources are accepted before the DNS lists have answered", err)
 		}
 	})
-	beat, known := time.NewTicker(holdBeat), time.NewTicker(knownEvery)
+	beat, known := time.NewTicker(leaseRenewInterval), time.NewTicker(knownSyncInterval)
 	defer beat.Stop()
 	defer known.Stop()
 	for {
-		h.beat()
+		c.renewLease()
 		select {
 		case <-ctx.Done():
-			_ = h.shield.HoldAlive(time.Time{}, time.Time{}) // without this call it would end after holdLease
+			_ = c.shield.HoldAlive(time.Time{}, time.Time{}) // on failure, holding still stops after holdLease
 			return
 		case <-beat.C:
-		case <-h.wake:
+		case <-c.wake:
 		case <-known.C:
-			h.tellKnown(ctx)
+			c.syncKnownSenders(ctx)
 		}
 	}
 }
 
-// beat renews the time for which the kernel may hold SYNs. It also ends the blocks that are due to a list that has been
-// suspended since.
-func (h *Checker) beat() {
+// renewLease extends the time for which the BPF program may hold SYNs. It also lifts the blocks that were caused by a
+// DNSBL that has since been suspended.
+func (c *Checker) renewLease() {
 	now := time.Now()
-	v4, v6, why := h.open(now)
+	v4, v6, why := c.canHold(now)
 	until := func(open bool) time.Time {
 		if !open {
 			return time.Time{}
 		}
 		return now.Add(holdLease)
 	}
-	if err := h.shield.HoldAlive(until(v4), until(v6)); err != nil {
+	if err := c.shield.HoldAlive(until(v4), until(v6)); err != nil {
 		v4, v6, why = false, false, err.Error()
 	}
-	h.mu.Lock()
-	was := h.stats
-	h.stats.IPv4, h.stats.IPv6, h.stats.Why = v4, v6, why
-	var wrong []*heldAnswer
-	for _, a := range h.answers {
-		if now.Before(a.until) && !h.lists.Stands(&a.found) {
+	c.mu.Lock()
+	was := c.stats
+	c.stats.IPv4, c.stats.IPv6, c.stats.Why = v4, v6, why
+	var wrong []*lookupResult
+	for _, a := range c.results {
+		if now.Before(a.blockExpiry) && !c.lists.Stands(&a.finding) {
 			wrong = append(wrong, a)
-			a.until, a.words = time.Time{}, a.words+"; let go again: the list is suspended"
+			a.blockExpiry, a.summary = time.Time{}, a.summary+"; let go again: the list is suspended"
 		}
 	}
-	h.mu.Unlock()
+	c.mu.Unlock()
 	for _, a := range wrong {
-		h.endBlock(a.found.Source, now)
+		c.liftBlock(a.finding.Source, now)
 	}
 	on, wasOn := v4 || v6, was.IPv4 || was.IPv6
 	if on == wasOn && (on || was.Why != "") {
 		return
 	}
 	switch {
-	case on && h.alarms.Due("hold on", time.Minute, now):
-		h.log.Info("new sources are asked about before they are accepted", "ipv4", v4, "ipv6", v6)
-	case !on && h.alarms.Due("hold off", time.Minute, now):
-		h.log.Info("new sources are accepted unasked", "why", why)
+	case on && c.warnings.Due("hold on", time.Minute, now):
+		c.log.Info("new sources are asked about before they are accepted", "ipv4", v4, "ipv6", v6)
+	case !on && c.warnings.Due("hold off", time.Minute, now):
+		c.log.Info("new sources are accepted unasked", "why", why)
 	}
 }
 
-// open returns for which address families SYNs may be held now. If for none, why is the reason.
-func (h *Checker) open(now time.Time) (v4, v6 bool, why string) {
-	h.mu.Lock()
-	deaf, why, points := h.deaf, h.gate.open(now), h.points
-	h.mu.Unlock()
+// canHold reports for which address families SYNs may currently be held. If there are none, why is the reason.
+func (c *Checker) canHold(now time.Time) (v4, v6 bool, why string) {
+	c.mu.Lock()
+	readFailed, why, points := c.readFailed, c.limiter.suspendReason(now), c.threshold
+	c.mu.Unlock()
 	switch {
-	case deaf:
+	case readFailed:
 		return false, false, "the kernel's news cannot be read"
-	case h.o.Off():
+	case c.opts.Off():
 		return false, false, "the shield is off"
 	case why != "":
 		return false, false, why
-	case len(h.slots) == cap(h.slots):
+	case len(c.lookupSlots) == cap(c.lookupSlots):
 		return false, false, "too many wait for an answer"
-	case h.noResolver():
+	case c.allResolversDown():
 		return false, false, "no DNS server answers"
 	}
-	return h.lists.CanAsk(points)
+	return c.lists.CanAsk(points)
 }
 
-// noResolver reports whether no DNS server has answered lately.
-func (h *Checker) noResolver() bool {
-	for _, s := range h.resolver.Status().Servers {
+// allResolversDown reports whether all DNS servers are currently marked as down.
+func (c *Checker) allResolversDown() bool {
+	for _, s := range c.resolver.Status().Servers {
 		if !s.Down {
 			return false
 		}
@@ -272,234 +281,235 @@ func (h *Checker) noResolver() bool {
 	return true
 }
 
-// tellKnown passes the known senders to the kernel, so that it never holds them.
-func (h *Checker) tellKnown(ctx context.Context) {
+// syncKnownSenders passes the known senders to the BPF program, so that it never holds their SYNs.
+func (c *Checker) syncKnownSenders(ctx context.Context) {
 	n := 0
 	for from := 0; n < bpf.KnownSources && ctx.Err() == nil; {
 		var list []netip.Addr
-		h.o.Score(func(s *score.Scorer) {
-			from = s.EachKnown(from, knownStep, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
+		c.opts.Score(func(s *score.Scorer) {
+			from = s.EachKnown(from, knownSyncBatchSize, time.Now(), func(p netip.Prefix) { list = append(list, p.Addr()) })
 		})
 		if n += len(list); n > bpf.KnownSources {
 			list = list[:len(list)-(n-bpf.KnownSources)]
 		}
-		if err := h.shield.Known(list); err != nil {
-			h.alarms.Warn("hold known", "known senders may have to wait a second", err)
+		if err := c.shield.Known(list); err != nil {
+			c.warnings.Warn("hold known", "known senders may have to wait a second", err)
 			return
 		}
 		if from == 0 {
 			break
 		}
 	}
-	h.alarms.Clear("hold known")
-	h.mu.Lock()
-	h.stats.Known = min(n, bpf.KnownSources)
-	h.mu.Unlock()
+	c.warnings.Clear("hold known")
+	c.mu.Lock()
+	c.stats.Known = min(n, bpf.KnownSources)
+	c.mu.Unlock()
 }
 
-// takeSYN starts to look up the source of a first SYN. It does not wait for the result.
-func (h *Checker) takeSYN(ctx context.Context, all *sync.WaitGroup, f bpf.First) {
-	now, key := time.Now(), heldSource(f.Source)
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.stats.Held++
-	if h.gate.held(now) {
-		h.wake.Ring()
+// handleFirstSYN starts a lookup for the source of a held SYN. It does not wait for the result.
+func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, f bpf.First) {
+	now, key := time.Now(), sourceOf(f.Source)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stats.Held++
+	if c.limiter.recordHeld(now) {
+		c.wake.Ring()
 	}
-	if _, asked := h.asking[key]; asked {
+	if _, running := c.inFlight[key]; running {
 		return
 	}
 	select {
-	case h.slots <- struct{}{}:
+	case c.lookupSlots <- struct{}{}:
 	default:
-		h.stats.Busy++
+		c.stats.Busy++
 		return
 	}
-	h.asking[key] = struct{}{}
-	all.Go(func() {
-		h.askBefore(ctx, f)
-		h.mu.Lock()
-		delete(h.asking, key)
-		h.mu.Unlock()
-		<-h.slots
+	c.inFlight[key] = struct{}{}
+	wg.Go(func() {
+		c.checkSource(ctx, f)
+		c.mu.Lock()
+		delete(c.inFlight, key)
+		c.mu.Unlock()
+		<-c.lookupSlots
 	})
 }
 
-// askBefore looks up a held source, and blocks it or lets it in.
-func (h *Checker) askBefore(ctx context.Context, f bpf.First) {
-	began := time.Now()
-	ans := &heldAnswer{at: began, found: dnslist.Finding{Source: f.Source}}
-	if rule, ok := h.names.Allowed(f.Source); ok {
-		h.finish(ans, &h.stats.Spared, "it is allowed by "+rule)
+// checkSource looks up a held source in the DNSBLs and then blocks or admits it.
+func (c *Checker) checkSource(ctx context.Context, f bpf.First) {
+	start := time.Now()
+	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: f.Source}}
+	if rule, ok := c.names.Allowed(f.Source); ok {
+		c.finish(result, &c.stats.Spared, "it is allowed by "+rule)
 		return
 	}
-	if h.o.Spared(f.Source) {
-		h.finish(ans, &h.stats.Spared, "nothing the lists say could block it")
+	if c.opts.Spared(f.Source) {
+		c.finish(result, &c.stats.Spared, "nothing the lists say could block it")
 		return
 	}
-	until, unsure := f.Until.Add(-holdMargin), false
+	until, nameUnresolved := f.Until.Add(-lookupDeadlineMargin), false
 	var names chan resolve.Names
-	if h.names.ByName() { // an allow by domain may cover it
+	if c.names.ByName() { // a DNS-based allowlist entry may cover the source
 		names = make(chan resolve.Names, 1)
-		var asked sync.WaitGroup
-		defer asked.Wait()
-		asked.Go(func() {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
 			ctx, cancel := context.WithDeadline(ctx, until)
 			defer cancel()
-			names <- h.resolver.FCrDNS(ctx, f.Source)
+			names <- c.resolver.FCrDNS(ctx, f.Source)
 		})
 	}
-	h.mu.Lock()
-	points := h.points
-	h.mu.Unlock()
-	h.lists.Before(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
+	c.mu.Lock()
+	points := c.threshold
+	c.mu.Unlock()
+	c.lists.Before(ctx, f.Source, until, points, func(found dnslist.Finding, listed bool) {
 		if listed && names != nil {
 			n := <-names
-			if rule, _ := h.names.Learn(f.Source, &n); rule != "" {
-				h.finish(ans, &h.stats.Spared, "it is allowed by "+rule)
+			if rule, _ := c.names.Learn(f.Source, &n); rule != "" {
+				c.finish(result, &c.stats.Spared, "it is allowed by "+rule)
 				return
 			}
-			unsure = n.State == resolve.StateTemporary
+			nameUnresolved = n.State == resolve.StateTemporary
 		}
 		now := time.Now()
-		ans.found, ans.took = found, now.Sub(began)
+		result.finding, result.duration = found, now.Sub(start)
 		switch {
 		case !now.Before(f.Until):
-			// The source has been let in by now, and the log will show what it does.
-			h.finish(ans, &h.stats.Unanswered, "no answer in time")
+			// The source has already been admitted, so it will be scored from the log like any other.
+			c.finish(result, &c.stats.Unanswered, "no answer in time")
 		case !listed && len(found.Unknown) > 0:
-			h.finish(ans, &h.stats.Unanswered, "not enough is known: "+found.Unknown[0])
+			c.finish(result, &c.stats.Unanswered, "not enough is known: "+found.Unknown[0])
 		case !listed:
-			h.finish(ans, &h.stats.Clean, "not listed, or not enough")
+			c.finish(result, &c.stats.Clean, "not listed, or not enough")
 		default:
-			if err := h.blockBefore(ans, now); err != nil {
-				h.finish(ans, &h.stats.Spared, err.Error())
+			if err := c.blockListed(result, now); err != nil {
+				c.finish(result, &c.stats.Spared, err.Error())
 				return
 			}
-			if unsure { // as for a verdict, look the name up again later; it may end the block
-				h.o.LookUpAgain(f.Source)
+			if nameUnresolved { // a later hostname lookup may lift the block, as it does for a verdict
+				c.opts.LookUpAgain(f.Source)
 			}
-			h.finish(ans, &h.stats.Listed, found.Words())
+			c.finish(result, &c.stats.Listed, found.Words())
 		}
 	})
 }
 
-// blockBefore blocks a listed source.
-func (h *Checker) blockBefore(ans *heldAnswer, now time.Time) error {
-	f := &ans.found
-	e := block.Entry{Prefix: h.heldPrefix(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, holdLeast)), Hits: 1}
-	res, err := h.o.Table.ApplyLocal(e, now)
+// blockListed creates a local block for a listed source.
+func (c *Checker) blockListed(result *lookupResult, now time.Time) error {
+	f := &result.finding
+	e := block.Entry{Prefix: c.prefixToBlock(f.Source), Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now.Add(max(f.TTL, minBlockDuration)), Hits: 1}
+	res, err := c.opts.Table.ApplyLocal(e, now)
 	if err != nil {
 		return err
 	}
 	if res.Unenforced != "" {
 		return fmt.Errorf("the kernel did not take the block: %s", res.Unenforced)
 	}
-	ans.until = e.Until
-	h.alarms.LogBlock(res.Entry, "asked before it was accepted: "+f.Words(), "", now)
-	h.o.Blocked(e.Prefix)
+	result.blockExpiry = e.Until
+	c.warnings.LogBlock(res.Entry, "asked before it was accepted: "+f.Words(), "", now)
+	c.opts.Blocked(e.Prefix)
 	return nil
 }
 
-// heldPrefix returns the prefix to block: the whole source, or a single address if our own network is in the same source.
-func (h *Checker) heldPrefix(a netip.Addr) netip.Prefix {
-	p := block.SourceOf(a, h.o.Config.Block.IPv6Prefix)
-	if h.o.HoldsOwn(p) {
+// prefixToBlock returns the source prefix of address a, or only a itself if that prefix contains this host's own
+// network.
+func (c *Checker) prefixToBlock(a netip.Addr) netip.Prefix {
+	p := block.SourceOf(a, c.opts.Config.Block.IPv6Prefix)
+	if c.opts.HoldsOwn(p) {
 		return netip.PrefixFrom(a, a.BitLen())
 	}
 	return p
 }
 
-// endBlock ends a block that blockBefore made. If the table refuses this because of an unblock or a rule, the block has ended
-// already.
-func (h *Checker) endBlock(a netip.Addr, now time.Time) {
-	p := h.heldPrefix(a)
-	res, err := h.o.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
+// liftBlock ends a block that blockListed created. If the table rejects the change because of an unblock record or a
+// rule, the block is no longer in effect anyway.
+func (c *Checker) liftBlock(a netip.Addr, now time.Time) {
+	p := c.prefixToBlock(a)
+	res, err := c.opts.Table.ApplyLocal(block.Entry{Prefix: p, Kind: block.Block, Cause: block.DNSBL, Scope: block.DNSBL.Scope(), Until: now, Hits: 1}, now)
 	if err == nil && res.Unenforced != "" {
-		h.log.Error("a block by a suspended list cannot be ended early", "source", a, "error", res.Unenforced)
+		c.log.Error("a block by a suspended list cannot be ended early", "source", a, "error", res.Unenforced)
 	}
-	h.StopHolding(heldSource(a))
+	c.StopHolding(sourceOf(a))
 }
 
-// finish ends a lookup. It tells the kernel to let the source in, or to report it again after its block. It adds 1 to count,
-// and keeps the answer for `why`.
-func (h *Checker) finish(ans *heldAnswer, count *uint64, words string) {
-	ans.words = words
-	what := h.shield.Release
-	if !ans.until.IsZero() {
-		what = h.shield.Forget
+// finish completes a lookup. It instructs the BPF program to admit the source, or to report it again after its block
+// expires. It also increments count and retains the result for `mxshieldctl why`.
+func (c *Checker) finish(result *lookupResult, count *uint64, summary string) {
+	result.summary = summary
+	what := c.shield.Release
+	if !result.blockExpiry.IsZero() {
+		what = c.shield.Forget
 	}
-	err := what(ans.found.Source)
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	err := what(result.finding.Source)
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	*count++
-	if ms := float64(ans.took) / float64(time.Millisecond); ms > 0 {
-		if h.stats.Millis == 0 {
-			h.stats.Millis = ms
+	if ms := float64(result.duration) / float64(time.Millisecond); ms > 0 {
+		if c.stats.Millis == 0 {
+			c.stats.Millis = ms
 		}
-		h.stats.Millis += (ms - h.stats.Millis) / 16
+		c.stats.Millis += (ms - c.stats.Millis) / 16
 	}
 	if err != nil {
-		ans.words += "; the kernel was not told: " + err.Error()
+		result.summary += "; the kernel was not told: " + err.Error()
 	}
-	key := heldSource(ans.found.Source)
-	if _, known := h.answers[key]; !known {
-		if len(h.order) < holdAnswers {
-			h.order = append(h.order, key)
+	key := sourceOf(result.finding.Source)
+	if _, known := c.results[key]; !known {
+		if len(c.resultKeys) < maxRetainedResults {
+			c.resultKeys = append(c.resultKeys, key)
 		} else {
-			delete(h.answers, h.order[h.next])
-			h.order[h.next] = key
-			h.next = (h.next + 1) % holdAnswers
+			delete(c.results, c.resultKeys[c.next])
+			c.resultKeys[c.next] = key
+			c.next = (c.next + 1) % maxRetainedResults
 		}
 	}
-	h.answers[key] = ans
+	c.results[key] = result
 }
 
-// StopHolding tells the kernel not to hold a source that a person has unblocked.
-func (h *Checker) StopHolding(p netip.Prefix) {
-	if h == nil || !p.IsSingleIP() && p != heldSource(p.Addr()) {
+// StopHolding instructs the BPF program not to hold the SYNs of a source that an operator has unblocked.
+func (c *Checker) StopHolding(p netip.Prefix) {
+	if c == nil || !p.IsSingleIP() && p != sourceOf(p.Addr()) {
 		return
 	}
-	if err := h.shield.Known([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
-		h.log.Warn("an unblocked source may have to wait a second", "prefix", p, "error", err)
+	if err := c.shield.Known([]netip.Addr{p.Addr()}); err != nil && !errors.Is(err, context.Canceled) {
+		c.log.Warn("an unblocked source may have to wait a second", "prefix", p, "error", err)
 	}
 }
 
-// Why returns the answer that the lists gave before the first connection of a source.
-func (h *Checker) Why(p netip.Prefix) string {
-	if h == nil {
+// Explain describes the result of the pre-accept check of a source. It returns "" if no result is retained.
+func (c *Checker) Why(p netip.Prefix) string {
+	if c == nil {
 		return ""
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	a := h.answers[heldSource(p.Addr())]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	a := c.results[sourceOf(p.Addr())]
 	if a == nil {
 		return ""
 	}
-	s := fmt.Sprintf("the DNS lists were asked at %s, before its first connection was accepted", control.LocalTime(a.at))
-	if a.took > 0 {
-		s += fmt.Sprintf(" (%d ms)", a.took.Milliseconds())
+	s := fmt.Sprintf("the DNS lists were asked at %s, before its first connection was accepted", control.LocalTime(a.startedAt))
+	if a.duration > 0 {
+		s += fmt.Sprintf(" (%d ms)", a.duration.Milliseconds())
 	}
-	return s + ": " + a.words
+	return s + ": " + a.summary
 }
 
-// Status adds the held sources to the status.
-func (h *Checker) Status(to *control.Status, warnings map[string]string) {
-	if h == nil {
+// Status adds the statistics and warnings of the pre-accept check to the status.
+func (c *Checker) Status(to *control.Status, warnings map[string]string) {
+	if c == nil {
 		return
 	}
-	untold := h.shield.Untold()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	s := h.stats
-	s.Points, s.Budget, s.Untold = h.points, int(h.gate.budget), untold
+	unreported := c.shield.Untold()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.stats
+	s.Points, s.Budget, s.Untold = c.threshold, int(c.limiter.budget), unreported
 	to.Hold = &s
 	if s.Why != "" {
 		warnings["hold off"] = "new sources are accepted before the DNS lists have answered: " + s.Why
 	}
 }
 
-// Words describes dns.before_accept for `check`.
+// Describe explains the dns.before_accept setting for `mxshield-agent check`.
 func Words(points float64, lists []dnslist.List) string {
 	names := make([]string, 0, len(lists))
 	for _, l := range lists {

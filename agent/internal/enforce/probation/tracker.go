@@ -1,7 +1,10 @@
-// Package probation lets known senders prove that their block was a mistake. Whoever had mail accepted on two earlier days may open one connection each
-// 15 minutes, although he is blocked. If a message of it is accepted before anything is refused, the block ends, on all hosts of the cluster. If
-// something is refused first, the connection ends, and the next one may come 15 minutes later. An attacker who behaved for days gains
-// little: the pause doubles from his fourth block on, half of his points stay, and each further block lasts twice as long.
+// Package probation lets a blocked known sender prove that its block is a false positive. A source whose mail was
+// accepted on two earlier days may open one probe connection every 15 minutes despite its block. If a message on that
+// connection is accepted before anything is rejected, the block is lifted on all nodes. If something is rejected first,
+// the connection is closed and the next probe is allowed 15 minutes later.
+//
+// An attacker that behaves well for days gains little: the pause doubles from its fourth block on, it keeps half of its
+// score, and each further block lasts twice as long.
 package probation
 
 import (
@@ -20,24 +23,24 @@ import (
 )
 
 const (
-	firstPause = 15 * time.Minute
-	emptyWait  = time.Minute      // after a connection in which nothing happened
-	longest    = 5 * time.Minute  // a connection
-	grace      = 15 * time.Second // after its end: the queue may take in a message later, or a filter refuse it
-	free       = 3                // blocks after which the pause doubles, and an empty connection is a chance too
-	mostPause  = 24 * time.Hour
-	enough     = 2 // earlier days with accepted mail
+	basePause        = 15 * time.Minute
+	emptyProbePause  = time.Minute      // pause after a probe connection without any event
+	maxProbeDuration = 5 * time.Minute  // maximum duration of a probe connection
+	disconnectGrace  = 15 * time.Second // after a disconnect, a message may still be queued or rejected by a filter
+	backoffThreshold = 3                // beyond this many blocks, the pause doubles and also follows empty probes
+	maxPause         = 24 * time.Hour
+	minAcceptedDays  = 2 // earlier days with accepted mail that qualify a sender
 
-	beat  = time.Second
-	lease = 3 * time.Second // the kernel gives no chance this long after the last beat
+	stepInterval = time.Second
+	probeLease   = 3 * time.Second // the BPF program admits no probes this long after the last renewal
 
-	most = 10_000 // sources
+	maxSources = 10_000 // maximum number of sources on probation
 )
 
-// hurry is how many times faster than others the pauses are. A test of the whole program is linked with another value.
-var hurry = "1"
+// timeScale is the factor by which all pauses are shortened. End-to-end tests override it with the linker's -X flag.
+var timeScale = "1"
 
-// Kernel is what a [bpf.Shield] does for this package.
+// Kernel is the subset of [bpf.Shield] that admits and revokes probe connections.
 type Kernel interface {
 	Answering(until time.Time) error
 	Chance(source netip.Addr, d time.Duration) error
@@ -45,271 +48,286 @@ type Kernel interface {
 	Ignore(source netip.Addr, quiet time.Duration) error
 }
 
-// Options of New. The functions may take locks that the callers of Consider and Event hold, but for Days, Prove and End.
+// Options holds the dependencies and callbacks of a Tracker. Except for AcceptedDays, LiftBlock and CloseSessions, the
+// callbacks may take locks that the callers of Enroll and ObserveEvent hold.
 type Options struct {
-	Kernel  Kernel
-	Log     *slog.Logger
-	Blocked func(source netip.Prefix, now time.Time) (e *block.Entry, ok bool) // the entry that blocks a source
-	Days    func(source netip.Addr, now time.Time) int                         // on how many earlier days its mail was accepted
-	Blocks  func(source netip.Addr, now time.Time) int                         // how often it was blocked
-	Flooded func() bool                                                        // reports whether strangers wait: then nobody gets a chance
-	Prove   func(source netip.Prefix, now time.Time)                           // ends the block everywhere
-	End     func(source netip.Prefix)                                          // ends its connections
+	Kernel Kernel
+	Log    *slog.Logger
+	// LookupBlock returns the entry that blocks a source.
+	Blocked func(source netip.Prefix, now time.Time) (e *block.Entry, ok bool)
+	// AcceptedDays returns the number of earlier days on which mail from the source was accepted.
+	Days func(source netip.Addr, now time.Time) int
+	// BlockCount returns how many times the source has been blocked.
+	Blocks func(source netip.Addr, now time.Time) int
+	// IsFlooded reports whether a flood is in progress, in which case no probes are allowed.
+	Flooded func() bool
+	// LiftBlock ends the source's block on all nodes.
+	Prove func(source netip.Prefix, now time.Time)
+	// CloseSessions closes the source's open connections.
+	End func(source netip.Prefix)
 }
 
-// Tracker knows the blocked sources that may prove themselves. It is safe for concurrent use.
+// Tracker tracks the blocked sources that are on probation and schedules their probe connections. It is safe for
+// concurrent use.
 type Tracker struct {
-	o     Options
-	fast  time.Duration // see hurry
-	beats bool          // Step has told the kernel that somebody has a chance
-	first wake.Bell     // rings when somebody is on parole
-	open  atomic.Int32  // chances that are given now: most log lines come while there are none
+	opts        Options
+	speedup     time.Duration // parsed value of timeScale
+	leaseActive bool          // Step has enabled probe connections in the BPF program
+	enrolled    wake.Bell     // signals that a source was put on probation
+	openProbes  atomic.Int32  // probes currently allowed; lets most log events skip the lock
 
-	mu  sync.Mutex
-	all map[netip.Prefix]*known
+	mu      sync.Mutex
+	sources map[netip.Prefix]*sourceState
 }
 
-// known is a blocked source that is no stranger.
-type known struct {
-	days   int
-	blocks int
-	next   time.Time // of the next chance
-	given  bool      // it has one now
-	taken  time.Time // when its connection was noticed
-	over   time.Time // when it ended
-	came   int       // connections in which something was refused
+// sourceState is the probation state of one blocked known sender.
+type sourceState struct {
+	acceptedDays   int
+	blockCount     int
+	nextProbe      time.Time // time at which the next probe is allowed
+	probeAllowed   bool      // a probe is currently allowed
+	connectedAt    time.Time // time at which the probe connection was noticed
+	disconnectedAt time.Time // time at which the probe connection ended
+	failedProbes   int       // probe connections in which something was rejected
 }
 
-// New returns a Parole on which nobody is.
+// New returns a Tracker with no sources on probation.
 func New(o Options) *Tracker {
-	fast, err := strconv.Atoi(hurry)
-	if err != nil || fast < 1 {
-		fast = 1
+	speedup, err := strconv.Atoi(timeScale)
+	if err != nil || speedup < 1 {
+		speedup = 1
 	}
-	return &Tracker{o: o, fast: time.Duration(fast), first: wake.New(), all: map[netip.Prefix]*known{}}
+	return &Tracker{opts: o, speedup: time.Duration(speedup), enrolled: wake.New(), sources: map[netip.Prefix]*sourceState{}}
 }
 
-// may reports whether a block can be a mistake that mail proves. Who guesses passwords would free himself with the first one that he has guessed.
-func may(e *block.Entry) bool {
+// isEligible reports whether accepted mail can prove block e to be a false positive. Brute-force blocks are excluded,
+// because the attacker could lift its block with the first password that it guessed.
+func isEligible(e *block.Entry) bool {
 	return e.Kind == block.Block && e.Cause != block.Manual && e.Cause != block.Trap && e.Cause != block.Feed && e.Scope == block.ScopeMX && e.List == 0
 }
 
-// Consider takes in a new block.
-func (p *Tracker) Consider(e *block.Entry, now time.Time) {
-	if p == nil || !may(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
+// Enroll puts the source of a new block on probation if it qualifies.
+func (t *Tracker) Consider(e *block.Entry, now time.Time) {
+	if t == nil || !isEligible(e) || !e.Prefix.IsSingleIP() && e.Prefix.Bits() != 64 {
 		return
 	}
-	days := p.o.Days(e.Prefix.Addr(), now)
-	if days < enough {
+	days := t.opts.Days(e.Prefix.Addr(), now)
+	if days < minAcceptedDays {
 		return
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if k := p.all[e.Prefix]; k != nil && !k.given {
-		k.next = time.Time{} // blocked once more
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if st := t.sources[e.Prefix]; st != nil && !st.probeAllowed {
+		st.nextProbe = time.Time{} // the source was blocked again, so recompute its pause
 		return
-	} else if k != nil || len(p.all) == most {
+	} else if st != nil || len(t.sources) == maxSources {
 		return
 	}
-	p.all[e.Prefix] = &known{days: days}
-	p.first.Ring()
-	if err := p.o.Kernel.Ignore(e.Prefix.Addr(), firstPause); err != nil { // with tell_blocked it gets a chance in place of an answer
-		p.o.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
+	t.sources[e.Prefix] = &sourceState{acceptedDays: days}
+	t.enrolled.Ring()
+	// With tell_blocked, the source must get a probe connection instead of a reply from the responder.
+	if err := t.opts.Kernel.Ignore(e.Prefix.Addr(), basePause); err != nil {
+		t.opts.Log.Warn("a known sender hears why he is blocked, although he may prove himself", "source", e.Prefix, "error", err)
 	}
 }
 
-// Run gives chances until ctx ends.
-func (p *Tracker) Run(ctx context.Context) {
-	if p == nil {
+// Run schedules probe connections until ctx is canceled.
+func (t *Tracker) Run(ctx context.Context) {
+	if t == nil {
 		return
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-p.first: // most of the time nobody is on parole
+		case <-t.enrolled: // most of the time, no source is on probation
 		}
-		for p.Step(time.Now()) {
+		for t.Step(time.Now()) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(beat):
+			case <-time.After(stepInterval):
 			}
 		}
 	}
 }
 
-// Step does what is due now. It returns false if nobody is on parole.
-func (p *Tracker) Step(now time.Time) bool {
-	p.mu.Lock()
-	list := make([]netip.Prefix, 0, len(p.all))
-	for source := range p.all {
+// Step grants and revokes the probes that are due at now. It reports whether any source is on probation.
+func (t *Tracker) Step(now time.Time) bool {
+	t.mu.Lock()
+	list := make([]netip.Prefix, 0, len(t.sources))
+	for source := range t.sources {
 		list = append(list, source)
 	}
-	p.mu.Unlock()
-	flooded := len(list) > 0 && p.o.Flooded()
+	t.mu.Unlock()
+	flooded := len(list) > 0 && t.opts.Flooded()
 	for _, source := range list {
-		p.look(source, flooded, now)
+		t.stepSource(source, flooded, now)
 	}
-	if open := p.open.Load() > 0; open || p.beats {
-		until := time.Time{} // a dropped packet costs more while somebody has a chance
-		if p.beats = open; open {
-			until = now.Add(lease)
+	if open := t.openProbes.Load() > 0; open || t.leaseActive {
+		until := time.Time{} // disable when unused, because probes make each drop more expensive
+		if t.leaseActive = open; open {
+			until = now.Add(probeLease)
 		}
-		if err := p.o.Kernel.Answering(until); err != nil {
-			p.o.Log.Warn("a known sender cannot prove himself", "error", err)
+		if err := t.opts.Kernel.Answering(until); err != nil {
+			t.opts.Log.Warn("a known sender cannot prove himself", "error", err)
 		}
 	}
 	return len(list) > 0
 }
 
-// look does what is due for one source.
-func (p *Tracker) look(source netip.Prefix, flooded bool, now time.Time) {
-	p.mu.Lock()
-	k := p.all[source]
-	waits, isNew := k == nil || !k.given && now.Before(k.next), k != nil && k.next.IsZero()
-	p.mu.Unlock()
+// stepSource grants or revokes the probe of one source if that is due.
+func (t *Tracker) stepSource(source netip.Prefix, flooded bool, now time.Time) {
+	t.mu.Lock()
+	st := t.sources[source]
+	waits, isNew := st == nil || !st.probeAllowed && now.Before(st.nextProbe), st != nil && st.nextProbe.IsZero()
+	t.mu.Unlock()
 	if waits {
 		return
 	}
-	e, blocked := p.o.Blocked(source, now)
+	e, blocked := t.opts.Blocked(source, now)
 	blocks := 0
 	if isNew {
-		blocks = p.o.Blocks(source.Addr(), now)
+		blocks = t.opts.Blocks(source.Addr(), now)
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	switch k = p.all[source]; {
-	case k == nil:
-	case !blocked || !may(e):
-		p.takeLocked(source, k, 0)
-		delete(p.all, source)
-	case k.next.IsZero():
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch st = t.sources[source]; {
+	case st == nil:
+	case !blocked || !isEligible(e):
+		t.revokeProbeLocked(source, st, 0)
+		delete(t.sources, source)
+	case st.nextProbe.IsZero():
 		if isNew {
-			k.blocks = blocks
-			k.next = now.Add(p.pause(k))
+			st.blockCount = blocks
+			st.nextProbe = now.Add(t.pauseFor(st))
 		}
-	case k.given && (!k.taken.IsZero() && now.Sub(k.taken) > longest || !k.over.IsZero() && now.Sub(k.over) > grace):
-		p.emptyLocked(source, k, now)
-	case k.given && k.taken.IsZero():
-		if yes, err := p.o.Kernel.Taken(source.Addr()); yes && err == nil {
-			k.taken = now
-		} else if flooded || now.After(k.next.Add(firstPause)) { // the kernel's chance has an end, so it is given anew
-			p.takeLocked(source, k, 0)
-			k.next = now
+	case st.probeAllowed && (!st.connectedAt.IsZero() && now.Sub(st.connectedAt) > maxProbeDuration || !st.disconnectedAt.IsZero() && now.Sub(st.disconnectedAt) > disconnectGrace):
+		t.finishEmptyProbeLocked(source, st, now)
+	case st.probeAllowed && st.connectedAt.IsZero():
+		if yes, err := t.opts.Kernel.Taken(source.Addr()); yes && err == nil {
+			st.connectedAt = now
+		} else if flooded || now.After(st.nextProbe.Add(basePause)) { // the permission in the BPF map expires, so grant it again
+			t.revokeProbeLocked(source, st, 0)
+			st.nextProbe = now
 		}
-	case !k.given && !flooded && !now.Before(k.next):
-		if err := p.o.Kernel.Chance(source.Addr(), firstPause+longest); err != nil {
-			p.o.Log.Warn("a known sender cannot prove himself", "source", source, "error", err)
-			k.next = now.Add(firstPause)
+	case !st.probeAllowed && !flooded && !now.Before(st.nextProbe):
+		if err := t.opts.Kernel.Chance(source.Addr(), basePause+maxProbeDuration); err != nil {
+			t.opts.Log.Warn("a known sender cannot prove himself", "source", source, "error", err)
+			st.nextProbe = now.Add(basePause)
 			return
 		}
-		k.given, k.taken, k.over, k.next = true, time.Time{}, time.Time{}, now
-		p.open.Add(1)
+		st.probeAllowed, st.connectedAt, st.disconnectedAt, st.nextProbe = true, time.Time{}, time.Time{}, now
+		t.openProbes.Add(1)
 	}
 }
 
-// pause is how long a source waits for its next chance.
-func (p *Tracker) pause(k *known) time.Duration {
-	d := firstPause
-	for n := free; n < k.blocks && d < mostPause; n++ {
+// pauseFor returns how long a source must wait for its next probe connection.
+func (t *Tracker) pauseFor(st *sourceState) time.Duration {
+	d := basePause
+	for n := backoffThreshold; n < st.blockCount && d < maxPause; n++ {
 		d *= 2
 	}
-	return min(d, mostPause) / p.fast
+	return min(d, maxPause) / t.speedup
 }
 
-// takeLocked takes a chance away. The source hears nothing for quiet.
-func (p *Tracker) takeLocked(source netip.Prefix, k *known, quiet time.Duration) {
-	if !k.given {
+// revokeProbeLocked withdraws the source's permission to open a probe connection. The source gets no response for the
+// duration quiet.
+func (t *Tracker) revokeProbeLocked(source netip.Prefix, st *sourceState, quiet time.Duration) {
+	if !st.probeAllowed {
 		return
 	}
-	k.given = false
-	p.open.Add(-1)
-	if err := p.o.Kernel.Ignore(source.Addr(), quiet); err != nil {
-		p.o.Log.Warn("the chance of a blocked sender lasts some minutes longer", "source", source, "error", err)
+	st.probeAllowed = false
+	t.openProbes.Add(-1)
+	if err := t.opts.Kernel.Ignore(source.Addr(), quiet); err != nil {
+		t.opts.Log.Warn("the chance of a blocked sender lasts some minutes longer", "source", source, "error", err)
 	}
 }
 
-// emptyLocked ends a connection in which nothing happened.
-func (p *Tracker) emptyLocked(source netip.Prefix, k *known, now time.Time) {
-	wait := emptyWait / p.fast
-	if k.blocks > free {
-		wait = p.pause(k)
+// finishEmptyProbeLocked ends a probe connection that produced no event and schedules the next one.
+func (t *Tracker) finishEmptyProbeLocked(source netip.Prefix, st *sourceState, now time.Time) {
+	wait := emptyProbePause / t.speedup
+	if st.blockCount > backoffThreshold {
+		wait = t.pauseFor(st)
 	}
-	p.takeLocked(source, k, wait)
-	k.next = now.Add(wait)
+	t.revokeProbeLocked(source, st, wait)
+	st.nextProbe = now.Add(wait)
 }
 
-// Event takes in what the log says of a source. weighs says that it counts against it.
-func (p *Tracker) Event(e *maillog.Event, weighs bool, now time.Time) {
-	if p == nil || p.open.Load() == 0 || !weighs && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
+// ObserveEvent processes a log event that may belong to a probe connection. isOffence reports whether the event raises
+// the source's score.
+func (t *Tracker) Event(e *maillog.Event, isOffence bool, now time.Time) {
+	if t == nil || t.openProbes.Load() == 0 || !isOffence && e.Kind != maillog.Delivered && e.Kind != maillog.Disconnect {
 		return
 	}
-	source := p.sourceOf(e.Source)
-	proven, offended := p.event(e, weighs, source, now)
+	source := t.sourceOf(e.Source)
+	proven, offended := t.applyEvent(e, isOffence, source, now)
 	switch {
 	case proven:
-		p.o.Prove(source, now)
+		t.opts.Prove(source, now)
 	case offended:
-		p.o.End(source)
+		t.opts.End(source)
 	}
 }
 
-// sourceOf returns the prefix under which an address is blocked: its /64, unless it is on probation alone.
-func (p *Tracker) sourceOf(a netip.Addr) netip.Prefix {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if single := block.SourceOf(a, 128); p.all[single] != nil {
+// sourceOf returns the prefix under which an address is tracked: the address itself if it is on probation alone, and
+// otherwise its /64.
+func (t *Tracker) sourceOf(a netip.Addr) netip.Prefix {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if single := block.SourceOf(a, 128); t.sources[single] != nil {
 		return single
 	}
 	return block.SourceOf(a, 64)
 }
 
-func (p *Tracker) event(e *maillog.Event, weighs bool, source netip.Prefix, now time.Time) (proven, offended bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	k := p.all[source]
-	if k == nil || !k.given || e.Submission || !e.Time.IsZero() && e.Time.Before(k.next.Add(-time.Second)) { // an old line
+func (t *Tracker) applyEvent(e *maillog.Event, isOffence bool, source netip.Prefix, now time.Time) (proven, offended bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	st := t.sources[source]
+	// Ignore submission events and log lines that predate the probe.
+	if st == nil || !st.probeAllowed || e.Submission || !e.Time.IsZero() && e.Time.Before(st.nextProbe.Add(-time.Second)) {
 		return false, false
 	}
 	switch {
-	case weighs && !e.Undone:
-		k.came++
-		p.takeLocked(source, k, p.pause(k))
-		k.next = now.Add(p.pause(k))
+	case isOffence && !e.Undone:
+		st.failedProbes++
+		t.revokeProbeLocked(source, st, t.pauseFor(st))
+		st.nextProbe = now.Add(t.pauseFor(st))
 		return false, true
 	case e.Kind == maillog.Delivered:
-		p.takeLocked(source, k, 0)
-		delete(p.all, source)
+		t.revokeProbeLocked(source, st, 0)
+		delete(t.sources, source)
 		return true, false
-	case e.Kind == maillog.Disconnect && k.over.IsZero():
-		k.over = now
+	case e.Kind == maillog.Disconnect && st.disconnectedAt.IsZero():
+		st.disconnectedAt = now
 	}
 	return false, false
 }
 
-// Words says how a blocked source may prove itself, "" if it may not.
-func (p *Tracker) Words(source netip.Prefix, now time.Time) string {
-	if p == nil {
+// Explain describes how a blocked source can end its block through probation. It returns "" if the source is not on
+// probation.
+func (t *Tracker) Words(source netip.Prefix, now time.Time) string {
+	if t == nil {
 		return ""
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	k := p.all[source]
-	if k == nil {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	st := t.sources[source]
+	if st == nil {
 		return ""
 	}
-	s := fmt.Sprintf("its mail was accepted on %d days before, so one connection each %s may prove that the block is a mistake", k.days, short(p.pause(k)))
-	if k.came > 0 {
-		s += fmt.Sprintf("; %d came, and something was refused in each", k.came)
+	s := fmt.Sprintf("its mail was accepted on %d days before, so one connection each %s may prove that the block is a mistake", st.acceptedDays, formatPause(t.pauseFor(st)))
+	if st.failedProbes > 0 {
+		s += fmt.Sprintf("; %d came, and something was refused in each", st.failedProbes)
 	}
-	if k.given || k.next.IsZero() { // it has one, or has just been blocked
-		return s + map[bool]string{true: "; the next one passes"}[k.given]
+	if st.probeAllowed || st.nextProbe.IsZero() { // a probe is allowed now, or the source has just been blocked
+		return s + map[bool]string{true: "; the next one passes"}[st.probeAllowed]
 	}
-	return s + fmt.Sprintf("; the next one from %s on", k.next.Local().Format("15:04"))
+	return s + fmt.Sprintf("; the next one from %s on", st.nextProbe.Local().Format("15:04"))
 }
 
-func short(d time.Duration) string {
+func formatPause(d time.Duration) string {
 	if d < 2*time.Hour {
 		return fmt.Sprintf("%d minutes", int(d.Minutes()))
 	}

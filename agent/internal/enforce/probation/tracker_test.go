@@ -12,162 +12,163 @@ import (
 )
 
 var (
-	partner = netip.MustParsePrefix("198.51.100.7/32")
-	t0      = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+	knownSender = netip.MustParsePrefix("198.51.100.7/32")
+	t0          = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
 )
 
-// gate is a kernel and an agent in which one source is blocked.
-type gate struct {
+// fixture fakes the BPF program and the agent's callbacks for a Tracker with one blocked source.
+type fixture struct {
 	*Tracker
-	now      time.Time
-	entry    block.Entry
-	blocked  bool
-	days     int
-	blocks   int
-	flood    bool
-	open     bool // it has a chance
-	taken    bool
-	chances  int
-	proven   int
-	ended    int
-	answered time.Time
+	now          time.Time
+	entry        block.Entry
+	blocked      bool
+	days         int
+	blocks       int
+	flood        bool
+	probeAllowed bool // a probe connection is currently allowed
+	probeUsed    bool
+	probeCount   int
+	liftCount    int
+	closeCount   int
+	leaseExpiry  time.Time
 }
 
-func newGate() *gate {
-	g := &gate{now: t0, blocked: true, days: 9, blocks: 1}
-	g.entry = block.Entry{Prefix: partner, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX}
+func newFixture() *fixture {
+	g := &fixture{now: t0, blocked: true, days: 9, blocks: 1}
+	g.entry = block.Entry{Prefix: knownSender, Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX}
 	g.Tracker = New(Options{
 		Kernel: g, Log: slog.New(slog.DiscardHandler), Flooded: func() bool { return g.flood },
 		Blocked: func(netip.Prefix, time.Time) (*block.Entry, bool) { return &g.entry, g.blocked },
 		Days:    func(netip.Addr, time.Time) int { return g.days },
 		Blocks:  func(netip.Addr, time.Time) int { return g.blocks },
-		Prove:   func(netip.Prefix, time.Time) { g.proven++; g.blocked = false },
-		End:     func(netip.Prefix) { g.ended++ },
+		Prove:   func(netip.Prefix, time.Time) { g.liftCount++; g.blocked = false },
+		End:     func(netip.Prefix) { g.closeCount++ },
 	})
 	return g
 }
 
-func (g *gate) Answering(until time.Time) error { g.answered = until; return nil }
-func (g *gate) Chance(netip.Addr, time.Duration) error {
-	g.open, g.taken = true, false
-	g.chances++
+func (fx *fixture) Answering(until time.Time) error { fx.leaseExpiry = until; return nil }
+func (fx *fixture) Chance(netip.Addr, time.Duration) error {
+	fx.probeAllowed, fx.probeUsed = true, false
+	fx.probeCount++
 	return nil
 }
-func (g *gate) Taken(netip.Addr) (bool, error)         { return g.taken, nil }
-func (g *gate) Ignore(netip.Addr, time.Duration) error { g.open = false; return nil }
+func (fx *fixture) Taken(netip.Addr) (bool, error)         { return fx.probeUsed, nil }
+func (fx *fixture) Ignore(netip.Addr, time.Duration) error { fx.probeAllowed = false; return nil }
 
-func (g *gate) wait(d time.Duration) {
-	for end := g.now.Add(d); g.now.Before(end); g.now = g.now.Add(time.Second) {
-		g.Step(g.now)
+func (fx *fixture) advance(d time.Duration) {
+	for end := fx.now.Add(d); fx.now.Before(end); fx.now = fx.now.Add(time.Second) {
+		fx.Step(fx.now)
 	}
 }
 
-func (g *gate) see(k maillog.Kind) {
-	g.taken = true
-	g.Event(&maillog.Event{Kind: k, Source: partner.Addr(), Time: g.now, Count: 1}, k == maillog.UnknownRecipient, g.now)
+func (fx *fixture) emitProbeEvent(st maillog.Kind) {
+	fx.probeUsed = true
+	fx.Event(&maillog.Event{Kind: st, Source: knownSender.Addr(), Time: fx.now, Count: 1}, st == maillog.UnknownRecipient, fx.now)
 }
 
-// TestProves: a partner has his first chance after 15 minutes. An offence ends it, and 15 minutes later good mail ends the block.
-func TestProves(t *testing.T) {
-	g := newGate()
+// A known sender gets its first probe after 15 minutes. An offence ends that probe, and accepted mail in the next one,
+// 15 minutes later, lifts the block.
+func TestAcceptedMailInProbeLiftsBlock(t *testing.T) {
+	g := newFixture()
 	g.Consider(&g.entry, g.now)
-	g.wait(14 * time.Minute)
-	if g.open {
-		t.Error("a chance at once")
+	g.advance(14 * time.Minute)
+	if g.probeAllowed {
+		t.Error("a probe was allowed before the pause ended")
 	}
-	g.wait(2 * time.Minute)
-	if !g.open || g.answered.Before(g.now) {
-		t.Fatal("no chance after 16 minutes")
+	g.advance(2 * time.Minute)
+	if !g.probeAllowed || g.leaseExpiry.Before(g.now) {
+		t.Fatal("no probe was allowed after 16 minutes")
 	}
-	g.see(maillog.UnknownRecipient)
-	if g.open || g.ended != 1 || g.proven > 0 {
-		t.Error("an offence does not end the chance")
+	g.emitProbeEvent(maillog.UnknownRecipient)
+	if g.probeAllowed || g.closeCount != 1 || g.liftCount > 0 {
+		t.Error("an offence did not end the probe")
 	}
-	g.see(maillog.Delivered) // the rest of a connection that is over
-	if g.proven > 0 {
-		t.Error("mail after the offence ends the block")
+	g.emitProbeEvent(maillog.Delivered) // a late event from the closed connection
+	if g.liftCount > 0 {
+		t.Error("mail after the offence lifted the block")
 	}
-	if w := g.Words(partner, g.now); !strings.Contains(w, "on 9 days before, so one connection each 15 minutes may prove") || !strings.Contains(w, "1 came") {
+	if w := g.Words(knownSender, g.now); !strings.Contains(w, "on 9 days before, so one connection each 15 minutes may prove") || !strings.Contains(w, "1 came") {
 		t.Error(w)
 	}
-	g.wait(16 * time.Minute)
-	g.see(maillog.Delivered)
-	if g.proven != 1 || g.open || g.Words(partner, g.now) != "" {
-		t.Error("good mail does not end the block")
+	g.advance(16 * time.Minute)
+	g.emitProbeEvent(maillog.Delivered)
+	if g.liftCount != 1 || g.probeAllowed || g.Words(knownSender, g.now) != "" {
+		t.Error("accepted mail did not lift the block")
 	}
-	g.wait(time.Hour)
-	if g.chances != 2 {
-		t.Errorf("%d chances", g.chances)
+	g.advance(time.Hour)
+	if g.probeCount != 2 {
+		t.Errorf("%d probes, want 2", g.probeCount)
 	}
 }
 
-// TestEmpty: a connection without anything costs an honest sender a minute, and one who was blocked four times the whole pause, which doubles.
-func TestEmpty(t *testing.T) {
+// After an empty probe, a sender waits one minute. From its fourth block on it waits for the full pause, which doubles
+// with each block.
+func TestPauseAfterEmptyProbeGrowsWithBlockCount(t *testing.T) {
 	for _, c := range []struct {
 		blocks int
-		day    int // chances, if each is empty
+		day    int // expected probes per day if all are empty
 	}{{1, 1100}, {3, 1100}, {4, 47}, {6, 11}} {
-		g := newGate()
+		g := newFixture()
 		g.blocks = c.blocks
 		g.Consider(&g.entry, g.now)
 		for end := g.now.Add(24 * time.Hour); g.now.Before(end); {
-			if g.wait(time.Second); g.open {
-				g.see(maillog.Disconnect)
+			if g.advance(time.Second); g.probeAllowed {
+				g.emitProbeEvent(maillog.Disconnect)
 			}
 		}
-		if g.chances < c.day*9/10 || g.chances > c.day*11/10 {
-			t.Errorf("after %d blocks %d chances a day, want about %d", c.blocks, g.chances, c.day)
+		if g.probeCount < c.day*9/10 || g.probeCount > c.day*11/10 {
+			t.Errorf("after %d blocks: %d probes per day, want about %d", c.blocks, g.probeCount, c.day)
 		}
 	}
 }
 
-// TestNever: who has no chance.
-func TestNever(t *testing.T) {
-	for what, change := range map[string]func(*gate){
-		"a stranger":          func(g *gate) { g.days = 1 },
-		"blocked by a person": func(g *gate) { g.entry.Cause = block.Manual },
-		"wrote to a trap":     func(g *gate) { g.entry.Cause = block.Trap },
-		"of a feed":           func(g *gate) { g.entry.Cause = block.Feed },
-		"by a DNS list":       func(g *gate) { g.entry.List = 3 },
-		"guesses passwords":   func(g *gate) { g.entry.Scope = block.ScopeAll },
-		"a network":           func(g *gate) { g.entry.Prefix = netip.MustParsePrefix("198.51.100.0/24") },
-		"in a flood":          func(g *gate) { g.flood = true },
-		"no longer blocked":   func(g *gate) { g.blocked = false },
+func TestIneligibleSourcesGetNoProbe(t *testing.T) {
+	for what, change := range map[string]func(*fixture){
+		"a stranger":          func(g *fixture) { g.days = 1 },
+		"blocked by a person": func(g *fixture) { g.entry.Cause = block.Manual },
+		"wrote to a trap":     func(g *fixture) { g.entry.Cause = block.Trap },
+		"of a feed":           func(g *fixture) { g.entry.Cause = block.Feed },
+		"by a DNS list":       func(g *fixture) { g.entry.List = 3 },
+		"guesses passwords":   func(g *fixture) { g.entry.Scope = block.ScopeAll },
+		"a network":           func(g *fixture) { g.entry.Prefix = netip.MustParsePrefix("198.51.100.0/24") },
+		"in a flood":          func(g *fixture) { g.flood = true },
+		"no longer blocked":   func(g *fixture) { g.blocked = false },
 	} {
-		g := newGate()
+		g := newFixture()
 		change(g)
 		g.Consider(&g.entry, g.now)
-		if g.wait(time.Hour); g.chances > 0 {
-			t.Errorf("%s: %d chances", what, g.chances)
+		if g.advance(time.Hour); g.probeCount > 0 {
+			t.Errorf("%s: %d probes, want none", what, g.probeCount)
 		}
 	}
-	g := newGate()
+	g := newFixture()
 	g.Consider(&g.entry, g.now)
-	g.wait(16 * time.Minute)
-	if g.flood = true; !g.open {
-		t.Fatal("no chance")
+	g.advance(16 * time.Minute)
+	if g.flood = true; !g.probeAllowed {
+		t.Fatal("no probe was allowed")
 	}
-	if g.wait(time.Second); g.open {
-		t.Error("a chance stays open in a flood")
+	if g.advance(time.Second); g.probeAllowed {
+		t.Error("the probe is still allowed during a flood")
 	}
 	g.flood = false
-	if g.wait(2 * time.Second); !g.open {
-		t.Error("no chance after the flood")
+	if g.advance(2 * time.Second); !g.probeAllowed {
+		t.Error("no probe was allowed after the flood")
 	}
 }
 
-func TestSingleIPv6AddressOnProbation(t *testing.T) {
-	g := newGate()
+func TestProbationOfIPv6AddressIgnoresItsNeighbours(t *testing.T) {
+	g := newFixture()
 	g.entry.Prefix = netip.MustParsePrefix("2001:db8::25/128")
 	g.Consider(&g.entry, g.now)
-	g.wait(16 * time.Minute)
+	g.advance(16 * time.Minute)
 	for _, c := range []struct {
 		sender string
 		proven int
 	}{{"2001:db8::26", 0}, {"2001:db8::25", 1}} {
 		g.Event(&maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr(c.sender), Time: g.now, Count: 1}, false, g.now)
-		if g.proven != c.proven {
-			t.Errorf("after mail from %s, %d blocks have ended, want %d", c.sender, g.proven, c.proven)
+		if g.liftCount != c.proven {
+			t.Errorf("after mail from %s, %d blocks have ended, want %d", c.sender, g.liftCount, c.proven)
 		}
 	}
 }

@@ -11,27 +11,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestClients: a host that connects is a client. It has spoken if it sent data, and a FIN is not data.
-func TestClients(t *testing.T) {
+// Every connected host is listed as a client. A FIN does not count as sent data.
+func TestClientsReportsWhetherDataWasSent(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t)
+	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.listen("tcp6", "["+host6+"]:587")
 	p.listen("tcp4", "192.0.2.25:2525")
-	count := func() (all, spoke int) {
+	count := func() (all, sentData int) {
 		t.Helper()
 		list, err := Clients(ports)
 		must(t, err)
 		for _, c := range list {
-			if all++; c.Spoke {
-				spoke++
+			if all++; c.SentData {
+				sentData++
 			}
 		}
-		return all, spoke
+		return all, sentData
 	}
-	want := func(what string, all, spoke int) {
+	want := func(what string, all, sentData int) {
 		t.Helper()
-		eventually(t, what, func() bool { a, s := count(); return a == all && s == spoke })
+		eventually(t, what, func() bool { a, s := count(); return a == all && s == sentData })
 	}
 	want("nobody is there", 0, 0)
 	silent, other := p.dial("198.18.0.1", "192.0.2.25:25"), p.dial("198.18.0.1", "192.0.2.25:2525")
@@ -46,24 +46,24 @@ func TestClients(t *testing.T) {
 	want("one is left", 1, 1)
 }
 
-func TestAttribute(t *testing.T) {
+func TestFindAttributeRejectsTruncatedInput(t *testing.T) {
 	b := []byte{5, 0, 8, 0, 1, 0, 0, 0, 8, 0, 2, 0, 1, 2, 3, 4}
-	if got := attribute(b, 2); string(got) != "\x01\x02\x03\x04" {
+	if got := findAttribute(b, 2); string(got) != "\x01\x02\x03\x04" {
 		t.Errorf("%v", got)
 	}
 	for n := range len(b) {
-		if got := attribute(b[:n], 2); got != nil {
-			t.Errorf("cut to %d bytes: %v", n, got)
+		if got := findAttribute(b[:n], 2); got != nil {
+			t.Errorf("truncated to %d bytes: %v", n, got)
 		}
 	}
-	if attribute([]byte{0, 0, 2, 0}, 2) != nil {
-		t.Error("an attribute without a length")
+	if findAttribute([]byte{0, 0, 2, 0}, 2) != nil {
+		t.Error("an attribute with length 0 was accepted")
 	}
 }
 
-// TestForwarded: of the connections that the kernel tracks, only those count that are passed on to a mail server elsewhere.
-func TestForwarded(t *testing.T) {
-	newPlace(t)
+// Forwarded must return only the established connections to the given ports whose destination address is translated.
+func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
+	newTestNet(t)
 	if _, err := os.Stat("/proc/sys/net/netfilter/nf_conntrack_count"); err != nil {
 		t.Skip("skipped: this kernel has no connection tracking:", err)
 	}
@@ -90,7 +90,7 @@ func TestForwarded(t *testing.T) {
 	track("2001:db8:bad::1", "fd00::2", 587, tcpEstablished)
 	track("198.18.0.2", "172.17.0.2", 25, synSent)
 	track("198.18.0.3", "172.17.0.2", 443, tcpEstablished)
-	track("198.18.0.4", host4, 25, tcpEstablished) // to a server in this namespace
+	track("198.18.0.4", host4, 25, tcpEstablished) // not translated: the server is in this namespace
 	list, err := Forwarded(ports)
 	must(t, err)
 	want := []Client{{25, netip.MustParseAddrPort("198.18.0.1:1025"), true}, {587, netip.MustParseAddrPort("[2001:db8:bad::1]:1025"), true}}

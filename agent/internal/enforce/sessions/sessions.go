@@ -1,13 +1,13 @@
-// Package sessions closes the open TCP sessions of a source that has just been blocked. The shield drops its packets from now on, so
-// the mail server would keep a process for each session until a timeout.
+// Package sessions closes the open TCP sessions of newly blocked sources. Their packets are dropped from then on, so
+// the mail server would otherwise keep a process for each session until it times out.
 //
-// The caller names the blocked prefixes (Fresh) and decides for each connection whether it ends (Options.Ends). The package reads the
-// kernel's list of sockets with sock_diag(7), at most once in Options.Every and for all new prefixes together, and closes
-// connections with SOCK_DESTROY.
+// The caller reports blocked prefixes with Closer.AddPrefix and decides for each connection whether to close it
+// (Options.ShouldClose). The package lists the kernel's sockets with sock_diag(7), at most once per Options.Interval
+// and for all new prefixes together, and closes connections with SOCK_DESTROY.
 //
-// Only connections to the protected local ports are closed, never those that the mail server opens itself. Only the network
-// namespace of the calling thread is searched. If the mail server runs in another one (a container), its sessions stay open
-// until their timeout; Listeners tells whether that may be so.
+// Only connections to the protected local ports are closed, never the mail server's outgoing connections. Only the
+// network namespace of the calling thread is searched. If the mail server runs in another one, as in a container, its
+// sessions stay open until they time out; Listeners helps to detect that case.
 package sessions
 
 import (
@@ -25,193 +25,197 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Options of an Ender.
+// Options configures a Closer.
 type Options struct {
 	// Ports are the protected local ports.
 	Ports []uint16
-	// Ends says whether a connection from peer to local is to end now. Addresses are never IPv4-mapped. It is called
-	// without locks, on the goroutine of Run.
-	Ends func(local netip.AddrPort, peer netip.Addr) bool
-	// Every bounds how often the sockets are walked. 0: once a second.
-	Every time.Duration
-	Log   *slog.Logger
+	// ShouldClose reports whether the connection from peer to local must be closed. The addresses are never
+	// IPv4-mapped. It is called on the goroutine of Run with no locks held.
+	ShouldClose func(local netip.AddrPort, peer netip.Addr) bool
+	// Interval is the minimum time between two socket scans. The default is one second.
+	Interval time.Duration
+	Log      *slog.Logger
 }
 
 const (
-	// maxFresh is how many prefixes are remembered until the next walk. If there are more, the walk checks every source.
-	maxFresh = 1 << 16
-	// looks is how often a prefix is checked again while it has sessions. A packet that was on its way may just have finished a
-	// handshake, and a walk over a busy table may miss a socket.
-	looks = 3
+	// maxPendingPrefixes limits the prefixes that are remembered until the next scan. If there are more, the scan
+	// checks every source.
+	maxPendingPrefixes = 1 << 16
+	// maxScans is how many times a prefix is checked while it still has sessions. A packet in flight may just have
+	// completed a handshake, and a scan of a busy socket table may miss a socket.
+	maxScans = 3
 )
 
-// An Ender ends sessions. Fresh, All and Status may be called from any goroutine.
-type Ender struct {
-	o    Options
-	kick chan struct{}
+// A Closer closes the sessions of blocked sources. AddPrefix, ScanAll and Status are safe for concurrent use.
+type Closer struct {
+	opts   Options
+	wakeup chan struct{}
 
-	mu      sync.Mutex
-	fresh   map[netip.Prefix]int // how often each prefix will still be checked
-	all     int                  // how often every source will still be checked
-	ended   uint64
-	problem error // the error of the last walk
-	never   bool  // this host cannot end sessions at all
+	mu            sync.Mutex
+	pending       map[netip.Prefix]int // remaining scans for each newly blocked prefix
+	fullScansLeft int                  // remaining scans that check every source
+	closedCount   uint64
+	lastErr       error // error of the last scan
+	unsupported   bool  // this host cannot close sessions at all
 }
 
-// New returns an Ender. It does nothing until Run is called.
-func New(o Options) *Ender {
-	if o.Every == 0 {
-		o.Every = time.Second
+// New returns a Closer. It does nothing until Run is called.
+func New(o Options) *Closer {
+	if o.Interval == 0 {
+		o.Interval = time.Second
 	}
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Ender{o: o, kick: make(chan struct{}, 1), fresh: map[netip.Prefix]int{}}
+	return &Closer{opts: o, wakeup: make(chan struct{}, 1), pending: map[netip.Prefix]int{}}
 }
 
-// Fresh tells Run that p has just been blocked. It returns at once.
-func (e *Ender) Fresh(p netip.Prefix) {
-	e.mu.Lock()
-	if len(e.fresh) < maxFresh {
-		e.fresh[p] = looks
+// AddPrefix schedules a scan for the sessions of the newly blocked prefix p. It does not block.
+func (cl *Closer) AddPrefix(p netip.Prefix) {
+	cl.mu.Lock()
+	if len(cl.pending) < maxPendingPrefixes {
+		cl.pending[p] = maxScans
 	} else {
-		e.all = looks
+		cl.fullScansLeft = maxScans
 	}
-	e.mu.Unlock()
-	e.wake()
+	cl.mu.Unlock()
+	cl.wake()
 }
 
-// All makes Run check every source. It is for sources that were blocked while the shield did not drop packets.
-func (e *Ender) All() {
-	e.mu.Lock()
-	e.all = looks
-	e.mu.Unlock()
-	e.wake()
+// ScanAll schedules a scan that checks every source. It covers sources that were blocked while the shield was not
+// dropping packets.
+func (cl *Closer) ScanAll() {
+	cl.mu.Lock()
+	cl.fullScansLeft = maxScans
+	cl.mu.Unlock()
+	cl.wake()
 }
 
-func (e *Ender) wake() {
+func (cl *Closer) wake() {
 	select {
-	case e.kick <- struct{}{}:
+	case cl.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// Status is what an Ender has done.
+// Status holds the statistics of a Closer.
 type Status struct {
-	Ended   uint64 // sessions
-	Problem error  // why the last attempt failed, or nil; it has a hint if somebody can do something about it
+	Closed uint64 // number of sessions closed
+	Err    error  // error of the last scan, with a hint if the operator can fix it
 }
 
-// Status returns what the Ender has done so far.
-func (e *Ender) Status() Status {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return Status{e.ended, e.problem}
+// Status returns the number of closed sessions and the last error.
+func (cl *Closer) Status() Status {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	return Status{cl.closedCount, cl.lastErr}
 }
 
-// Run ends sessions until ctx ends. It first checks when a prefix is blocked, and then at most once in Options.Every.
-func (e *Ender) Run(ctx context.Context) error {
+// Run closes sessions until ctx is canceled. It scans as soon as a prefix is blocked, but at most once per
+// Options.Interval.
+func (cl *Closer) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-e.kick:
+		case <-cl.wakeup:
 		}
-		began := time.Now()
-		if e.walk() {
-			e.wake()
+		start := time.Now()
+		if cl.scan() {
+			cl.wake()
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(e.o.Every - time.Since(began)):
+		case <-time.After(cl.opts.Interval - time.Since(start)):
 		}
 	}
 }
 
-// walk checks all sockets once. It reports whether it must be called again.
-func (e *Ender) walk() (again bool) {
-	e.mu.Lock()
-	fresh, all, never := e.fresh, e.all, e.never
-	e.fresh, e.all = map[netip.Prefix]int{}, 0
-	e.mu.Unlock()
-	if never || len(fresh) == 0 && all == 0 {
+// scan checks all sockets once and reports whether another scan is needed.
+func (cl *Closer) scan() (again bool) {
+	cl.mu.Lock()
+	pending, all, permanent := cl.pending, cl.fullScansLeft, cl.unsupported
+	cl.pending, cl.fullScansLeft = map[netip.Prefix]int{}, 0
+	cl.mu.Unlock()
+	if permanent || len(pending) == 0 && all == 0 {
 		return false
 	}
-	ended, found, err := e.end(newSet(fresh), all > 0)
+	ended, found, err := cl.closeMatching(newPrefixSet(pending), all > 0)
 
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.ended += uint64(ended)
-	old := e.problem
-	e.problem, e.never = explain(err)
-	if e.problem != nil && (old == nil || old.Error() != e.problem.Error()) {
-		e.o.Log.Warn("live sessions of blocked sources are not ended; their packets are dropped all the same", "error", e.problem)
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	cl.closedCount += uint64(ended)
+	old := cl.lastErr
+	cl.lastErr, cl.unsupported = classifyError(err)
+	if cl.lastErr != nil && (old == nil || old.Error() != cl.lastErr.Error()) {
+		cl.opts.Log.Warn("live sessions of blocked sources are not ended; their packets are dropped all the same", "error", cl.lastErr)
 	}
-	if e.never {
+	if cl.unsupported {
 		return false
 	}
-	for p, left := range fresh {
-		if _, newer := e.fresh[p]; !newer && left > 1 && (err != nil || found[p]) {
-			e.fresh[p] = left - 1
+	for p, left := range pending {
+		if _, newer := cl.pending[p]; !newer && left > 1 && (err != nil || found[p]) {
+			cl.pending[p] = left - 1
 			again = true
 		}
 	}
-	if all > 1 && e.all == 0 && (err != nil || found[netip.Prefix{}]) {
-		e.all = all - 1
+	if all > 1 && cl.fullScansLeft == 0 && (err != nil || found[netip.Prefix{}]) {
+		cl.fullScansLeft = all - 1
 		again = true
 	}
 	return again
 }
 
-// end checks all sockets, and ends the sessions that must end. found has the prefixes with such a session. The zero prefix
-// stands for those that were only found because of all.
-func (e *Ender) end(fresh *set, all bool) (ended int, found map[netip.Prefix]bool, err error) {
-	c, err := dial()
+// closeMatching closes the sessions in the pending prefixes, or of any source if all is set, that ShouldClose selects.
+// found contains the prefixes that had such a session. The zero prefix stands for sessions that matched only because of
+// all.
+func (cl *Closer) closeMatching(pending *prefixSet, all bool) (ended int, found map[netip.Prefix]bool, err error) {
+	c, err := dialDiag()
 	if err != nil {
 		return 0, nil, err
 	}
 	defer c.close()
 	found = map[netip.Prefix]bool{}
 	var list []socket
-	err = c.dump(established|synRecv|closeWait, e.o.Ports, func(s *socket) {
-		p, ok := fresh.around(s.remote.Addr())
-		if (ok || all) && e.o.Ends(s.local, s.remote.Addr()) {
+	err = c.dump(stateEstablished|stateSynRecv|stateCloseWait, cl.opts.Ports, func(s *socket) {
+		p, ok := pending.findContaining(s.remote.Addr())
+		if (ok || all) && cl.opts.ShouldClose(s.local, s.remote.Addr()) {
 			list = append(list, *s)
 			found[p] = true
 		}
 	})
-	// If the walk fails in the middle, the sockets that it found are still valid.
+	// If the dump fails partway, the sockets found so far are still valid.
 	errs := []error{err}
 	for i := range list {
 		switch err := c.destroy(&list[i]); {
 		case err == nil:
 			ended++
-		case errors.Is(err, unix.ENOENT): // it has ended by itself
+		case errors.Is(err, unix.ENOENT): // the session has already ended
 		default:
 			errs = append(errs, fmt.Errorf("end a session: %w", err))
-			if _, never := explain(err); never {
+			if _, permanent := classifyError(err); permanent {
 				return ended, found, errors.Join(errs...)
 			}
 		}
 		if len(errs) > 10 {
-			break // there will be more errors like these
+			break // the remaining sockets would fail in the same way
 		}
 	}
 	if ended > 0 {
-		e.o.Log.Debug("ended live sessions of blocked sources", "sessions", ended)
+		cl.opts.Log.Debug("ended live sessions of blocked sources", "sessions", ended)
 	}
 	return ended, found, errors.Join(errs...)
 }
 
 // Listeners returns the ports on which a process listens, in the network namespace of the calling thread.
 func Listeners(ports []uint16) (found []uint16, err error) {
-	c, err := dial()
+	c, err := dialDiag()
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
-	err = c.dump(listening, ports, func(s *socket) {
+	err = c.dump(stateListen, ports, func(s *socket) {
 		if p := s.local.Port(); !slices.Contains(found, p) {
 			found = append(found, p)
 		}
@@ -219,8 +223,8 @@ func Listeners(ports []uint16) (found []uint16, err error) {
 	return found, err
 }
 
-// explain adds a hint to an error of the kernel's socket diagnosis. It also reports whether it is useless to try again.
-func explain(err error) (error, bool) {
+// classifyError adds a hint to a sock_diag error and reports whether the error is permanent.
+func classifyError(err error) (error, bool) {
 	switch {
 	case err == nil:
 		return nil, false
@@ -236,15 +240,15 @@ func explain(err error) (error, bool) {
 	return err, false
 }
 
-// set is a set of prefixes that can be searched by address.
-type set struct {
+// prefixSet is a set of prefixes that can be searched by address.
+type prefixSet struct {
 	prefixes map[netip.Prefix]int
 	lengths4 []int
 	lengths6 []int
 }
 
-func newSet(prefixes map[netip.Prefix]int) *set {
-	s := &set{prefixes: prefixes}
+func newPrefixSet(prefixes map[netip.Prefix]int) *prefixSet {
+	s := &prefixSet{prefixes: prefixes}
 	var seen [2][129]bool
 	for p := range prefixes {
 		family, list := 0, &s.lengths4
@@ -259,8 +263,8 @@ func newSet(prefixes map[netip.Prefix]int) *set {
 	return s
 }
 
-// around returns one of the prefixes that contain a.
-func (s *set) around(a netip.Addr) (netip.Prefix, bool) {
+// findContaining returns one of the prefixes that contain a.
+func (s *prefixSet) findContaining(a netip.Addr) (netip.Prefix, bool) {
 	lengths := s.lengths4
 	if a.Is6() {
 		lengths = s.lengths6

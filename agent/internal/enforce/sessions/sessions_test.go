@@ -34,35 +34,35 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// patience is how long a test waits for something that must happen.
-const patience = time.Minute
+// testTimeout is how long a test waits for an expected event.
+const testTimeout = time.Minute
 
 func eventually(t *testing.T, what string, f func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !f(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); !f(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%s: not within %s", what, patience)
+			t.Fatalf("%s: not within %s", what, testTimeout)
 		}
 	}
 }
 
-// place has a mail host and a client, in two namespaces that a veth connects. The test's goroutine is locked to a thread in the
-// namespace of the mail host. The thread and the namespaces end with the test.
-type place struct {
-	t           *testing.T
-	host, world netns.NsHandle
+// testNet has a mail host and a client in two network namespaces that are connected by a veth pair. The test's
+// goroutine is locked to a thread in the mail host's namespace. The thread and the namespaces end with the test.
+type testNet struct {
+	t            *testing.T
+	host, client netns.NsHandle
 }
 
 const host4, host6 = "192.0.2.25", "2001:db8:25::25"
 
-func newPlace(t *testing.T) *place {
+func newTestNet(t *testing.T) *testNet {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("skipped: network namespaces need root")
 	}
 	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
-	p := &place{t: t}
-	for _, ns := range []*netns.NsHandle{&p.world, &p.host} {
+	p := &testNet{t: t}
+	for _, ns := range []*netns.NsHandle{&p.client, &p.host} {
 		h, err := netns.New()
 		if err != nil {
 			t.Skip("skipped: cannot make a network namespace:", err)
@@ -88,10 +88,10 @@ func newPlace(t *testing.T) *place {
 		_, ip, _ := net.ParseCIDR(dst)
 		must(t, netlink.RouteAdd(&netlink.Route{Dst: ip, Gw: net.ParseIP(via)}))
 	}
-	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(p.world)}))
+	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(p.client)}))
 	up("lo")
 	up("eth0", host4+"/24", host6+"/64")
-	p.in(p.world, func() {
+	p.inNamespace(p.client, func() {
 		up("lo")
 		up("eth0", "192.0.2.1/24", "2001:db8:25::1/64")
 		lo, err := netlink.LinkByName("lo")
@@ -107,21 +107,21 @@ func newPlace(t *testing.T) *place {
 	return p
 }
 
-func (p *place) in(ns netns.NsHandle, f func()) {
-	p.t.Helper()
-	must(p.t, netns.Set(ns))
-	defer func() { must(p.t, netns.Set(p.host)) }()
+func (tn *testNet) inNamespace(ns netns.NsHandle, f func()) {
+	tn.t.Helper()
+	must(tn.t, netns.Set(ns))
+	defer func() { must(tn.t, netns.Set(tn.host)) }()
 	f()
 }
 
 // listen starts an echo server on the mail host.
-func (p *place) listen(network, addr string) {
-	p.t.Helper()
+func (tn *testNet) listen(network, addr string) {
+	tn.t.Helper()
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)
-	l, err := lc.Listen(p.t.Context(), network, addr)
-	must(p.t, err)
-	p.t.Cleanup(func() { l.Close() })
+	l, err := lc.Listen(tn.t.Context(), network, addr)
+	must(tn.t, err)
+	tn.t.Cleanup(func() { l.Close() })
 	go echo(l)
 }
 
@@ -147,26 +147,26 @@ func echo(l net.Listener) {
 }
 
 // dial opens a session from the client, and checks that it works.
-func (p *place) dial(from, to string) net.Conn {
-	p.t.Helper()
+func (tn *testNet) dial(from, to string) net.Conn {
+	tn.t.Helper()
 	var c net.Conn
-	p.in(p.world, func() {
+	tn.inNamespace(tn.client, func() {
 		d := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, KeepAlive: -1}
 		d.SetMultipathTCP(false)
 		var err error
 		c, err = d.Dial("tcp", to)
-		must(p.t, err)
+		must(tn.t, err)
 	})
-	p.t.Cleanup(func() { c.Close() })
-	if !lives(c) {
-		p.t.Fatalf("%s -> %s: no session", from, to)
+	tn.t.Cleanup(func() { c.Close() })
+	if !isAlive(c) {
+		tn.t.Fatalf("%s -> %s: no session", from, to)
 	}
 	return c
 }
 
-// lives reports whether a session still answers.
-func lives(c net.Conn) bool {
-	_ = c.SetDeadline(time.Now().Add(patience))
+// isAlive reports whether the server still echoes data on connection c.
+func isAlive(c net.Conn) bool {
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	if _, err := c.Write([]byte{'x'}); err != nil {
 		return false
 	}
@@ -174,46 +174,45 @@ func lives(c net.Conn) bool {
 	return err == nil
 }
 
-// reset waits until the other side has ended the session.
-func reset(c net.Conn) bool {
-	_ = c.SetDeadline(time.Now().Add(patience))
+// awaitReset waits for connection c to end and reports whether the peer reset it.
+func awaitReset(c net.Conn) bool {
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	_, err := c.Read(make([]byte, 1))
 	return errors.Is(err, syscall.ECONNRESET)
 }
 
-// run runs an Ender in the namespace of the mail host.
-func (p *place) run(e *Ender) {
+// startCloser runs a Closer in the namespace of the mail host until the test ends.
+func (tn *testNet) startCloser(e *Closer) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		runtime.LockOSThread()
-		if err := netns.Set(p.host); err != nil {
-			p.t.Error(err)
+		if err := netns.Set(tn.host); err != nil {
+			tn.t.Error(err)
 			return
 		}
 		_ = e.Run(ctx)
 	}()
-	p.t.Cleanup(func() { cancel(); <-done })
+	tn.t.Cleanup(func() { cancel(); <-done })
 }
 
 var ports = []uint16{25, 587}
 
 func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
-// TestEnds: the sessions of fresh prefixes end, over IPv4, over IPv6, and over IPv4 on an IPv6 socket. Sessions that the
-// decision spares stay open. So do those on other ports, those of other sources, and connections that the mail host made to a
-// blocked source.
-func TestEnds(t *testing.T) {
+// The sessions of newly blocked prefixes are closed for IPv4, IPv6 and IPv4-mapped addresses. Sessions that ShouldClose
+// exempts stay open, as do those on other ports, those of other sources, and outgoing connections to a blocked source.
+func TestCloserClosesOnlySessionsOfBlockedPrefixes(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t)
+	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.listen("tcp6", "[::]:587") // also accepts IPv4, as IPv4-mapped addresses, unless the kernel is set otherwise
 	p.listen("tcp6", "["+host6+"]:25")
 	p.listen("tcp4", "192.0.2.25:2525")
 
 	var l net.Listener
-	p.in(p.world, func() {
+	p.inNamespace(p.client, func() {
 		var lc net.ListenConfig
 		lc.SetMultipathTCP(false)
 		var err error
@@ -228,8 +227,8 @@ func TestEnds(t *testing.T) {
 	must(t, err)
 	defer outgoing.Close()
 
-	// Go's tcp6 listener does not accept IPv4, so this socket is made by hand.
-	p.mapped(588)
+	// Go's tcp6 listener does not accept IPv4, so create a dual-stack socket explicitly.
+	p.listenDualStack(588)
 
 	type session struct {
 		what string
@@ -250,8 +249,8 @@ func TestEnds(t *testing.T) {
 		{"made by the mail host", outgoing},
 	}
 	var log bytes.Buffer
-	var everybody atomic.Bool
-	e := New(Options{Ports: append(ports, 588), Log: slog.New(slog.NewTextHandler(&log, nil)), Ends: func(local netip.AddrPort, peer netip.Addr) bool {
+	var fullScan atomic.Bool
+	e := New(Options{Ports: append(ports, 588), Log: slog.New(slog.NewTextHandler(&log, nil)), ShouldClose: func(local netip.AddrPort, peer netip.Addr) bool {
 		if local.Addr().Is4In6() || peer.Is4In6() {
 			t.Errorf("mapped: %s %s", local, peer)
 		}
@@ -261,49 +260,49 @@ func TestEnds(t *testing.T) {
 		case "198.18.0.99":
 			return local.Port() == 25
 		case "198.18.0.67", "2001:db8:bad:2::7":
-			if !everybody.Load() {
-				t.Errorf("asked about %s, which is not fresh", peer)
+			if !fullScan.Load() {
+				t.Errorf("ShouldClose was called for %s, which is not newly blocked", peer)
 			}
 			return false
 		}
 		return true
 	}})
 	for _, f := range []string{"198.18.0.66/32", "2001:db8:bad:1::/64", "198.18.7.0/24", "198.18.0.99/32", "198.18.200.1/32"} {
-		e.Fresh(prefix(f))
+		e.AddPrefix(prefix(f))
 	}
-	p.run(e)
+	p.startCloser(e)
 	for _, s := range end {
-		if !reset(s.c) {
-			t.Errorf("goes on: %s", s.what)
+		if !awaitReset(s.c) {
+			t.Errorf("still open: %s", s.what)
 		}
 	}
-	eventually(t, "all are counted", func() bool { return e.Status().Ended == uint64(len(end)) })
+	eventually(t, "all are counted", func() bool { return e.Status().Closed == uint64(len(end)) })
 	for _, s := range stay {
-		if !lives(s.c) {
-			t.Errorf("ended: %s", s.what)
+		if !isAlive(s.c) {
+			t.Errorf("closed unexpectedly: %s", s.what)
 		}
 	}
 
-	// All sources: some were blocked while nothing was dropped.
-	everybody.Store(true)
-	e.All()
+	// A full scan also finds the sources that were blocked while no packets were dropped.
+	fullScan.Store(true)
+	e.ScanAll()
 	for _, s := range stay {
 		if strings.HasPrefix(s.what, "blocked long ago") {
-			if !reset(s.c) {
-				t.Errorf("goes on: %s", s.what)
+			if !awaitReset(s.c) {
+				t.Errorf("still open: %s", s.what)
 			}
-		} else if !lives(s.c) {
-			t.Errorf("ended: %s", s.what)
+		} else if !isAlive(s.c) {
+			t.Errorf("closed unexpectedly: %s", s.what)
 		}
 	}
-	if err := e.Status().Problem; err != nil {
+	if err := e.Status().Err; err != nil {
 		t.Error(err)
 	}
 }
 
-// mapped listens on an IPv6 socket that also accepts IPv4.
-func (p *place) mapped(port int) {
-	t := p.t
+// listenDualStack listens on an IPv6 socket that also accepts IPv4.
+func (tn *testNet) listenDualStack(port int) {
+	t := tn.t
 	t.Helper()
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
@@ -317,17 +316,16 @@ func (p *place) mapped(port int) {
 	go echo(l)
 }
 
-// TestEndsUnaccepted: a connection that no process has accepted yet ends too, and so does one whose peer has closed it.
-func TestEndsUnaccepted(t *testing.T) {
+func TestCloserClosesQueuedAndHalfClosedConnections(t *testing.T) {
 	t.Parallel()
-	p := newPlace(t)
+	p := newTestNet(t)
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)
 	l, err := lc.Listen(t.Context(), "tcp4", "192.0.2.25:25")
 	must(t, err)
 	defer l.Close()
 	var waiting, half net.Conn
-	p.in(p.world, func() {
+	p.inNamespace(p.client, func() {
 		for _, c := range []*net.Conn{&waiting, &half} {
 			d := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP("198.18.0.66")}}
 			d.SetMultipathTCP(false)
@@ -339,113 +337,112 @@ func TestEndsUnaccepted(t *testing.T) {
 	defer half.Close()
 	must(t, half.(*net.TCPConn).CloseWrite())
 	count := func() (n int) {
-		c, err := dial()
+		c, err := dialDiag()
 		must(t, err)
 		defer c.close()
-		must(t, c.dump(established|synRecv|closeWait, ports, func(*socket) { n++ }))
+		must(t, c.dump(stateEstablished|stateSynRecv|stateCloseWait, ports, func(*socket) { n++ }))
 		return n
 	}
-	eventually(t, "both are there", func() bool { return count() == 2 })
-	e := New(Options{Ports: ports, Ends: func(netip.AddrPort, netip.Addr) bool { return true }})
-	e.Fresh(prefix("198.18.0.66/32"))
-	p.run(e)
-	if !reset(waiting) || !reset(half) {
-		t.Error("they go on")
+	eventually(t, "both connections exist", func() bool { return count() == 2 })
+	e := New(Options{Ports: ports, ShouldClose: func(netip.AddrPort, netip.Addr) bool { return true }})
+	e.AddPrefix(prefix("198.18.0.66/32"))
+	p.startCloser(e)
+	if !awaitReset(waiting) || !awaitReset(half) {
+		t.Error("the connections are still open")
 	}
-	eventually(t, "none is left", func() bool { return count() == 0 && e.Status().Ended == 2 })
+	eventually(t, "both connections are closed", func() bool { return count() == 0 && e.Status().Closed == 2 })
 }
 
-// TestOncePerInterval: the sockets are walked only once in Every, however many blocks there are. Blocks that are made in
-// between are not forgotten.
-func TestOncePerInterval(t *testing.T) {
-	p := newPlace(t)
+// The sockets are scanned at most once per interval, however many prefixes are blocked. Prefixes that are added between
+// scans are not lost.
+func TestCloserScansAtMostOncePerInterval(t *testing.T) {
+	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	p.dial("198.18.0.1", host4+":25")
 	late := p.dial("198.18.0.2", host4+":25")
 	var mu sync.Mutex
-	var asked []time.Time
-	const every = 200 * time.Millisecond
-	e := New(Options{Ports: ports, Every: every, Ends: func(_ netip.AddrPort, peer netip.Addr) bool {
-		if peer.String() == "198.18.0.1" { // it is spared, so that each walk asks about it
+	var calls []time.Time
+	const interval = 200 * time.Millisecond
+	e := New(Options{Ports: ports, Interval: interval, ShouldClose: func(_ netip.AddrPort, peer netip.Addr) bool {
+		if peer.String() == "198.18.0.1" { // this session stays open, so every scan checks it
 			mu.Lock()
-			asked = append(asked, time.Now())
+			calls = append(calls, time.Now())
 			mu.Unlock()
 			return false
 		}
 		return true
 	}})
-	p.run(e)
-	began := time.Now()
-	eventually(t, "a few walks", func() bool {
-		e.Fresh(prefix("198.18.0.1/32"))
+	p.startCloser(e)
+	start := time.Now()
+	eventually(t, "four scans have run", func() bool {
+		e.AddPrefix(prefix("198.18.0.1/32"))
 		mu.Lock()
 		defer mu.Unlock()
-		return len(asked) >= 4
+		return len(calls) >= 4
 	})
-	e.Fresh(prefix("198.18.0.2/32"))
-	if !reset(late) {
-		t.Error("the last one goes on")
+	e.AddPrefix(prefix("198.18.0.2/32"))
+	if !awaitReset(late) {
+		t.Error("the session of the last prefix is still open")
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	// Compare with the start, and not with the walk before: the question can come at any time during a walk.
-	for i, at := range asked {
-		if d := at.Sub(began); d < time.Duration(i)*every {
-			t.Errorf("walk %d came after %s", i, d)
+	// Compare with the start time and not with the previous scan, because the callback can run at any point of a scan.
+	for i, at := range calls {
+		if d := at.Sub(start); d < time.Duration(i)*interval {
+			t.Errorf("scan %d ran after only %s", i, d)
 		}
 	}
 }
 
-// TestLooksAgain: while a prefix has sessions it is checked again, a few times, because a handshake may just have been
-// finishing.
-func TestLooksAgain(t *testing.T) {
-	p := newPlace(t)
+// A prefix is rescanned a few times while it has sessions, because a handshake may have been in progress.
+func TestCloserRescansPrefixWithOpenSessions(t *testing.T) {
+	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	var found, probed atomic.Int64
-	walking, dialed := make(chan bool), make(chan bool)
-	e := New(Options{Ports: ports, Every: 100 * time.Millisecond, Ends: func(_ netip.AddrPort, peer netip.Addr) bool {
-		if peer.String() == "198.18.0.2" { // this session is spared
+	scanning, dialed := make(chan bool), make(chan bool)
+	e := New(Options{Ports: ports, Interval: 100 * time.Millisecond, ShouldClose: func(_ netip.AddrPort, peer netip.Addr) bool {
+		if peer.String() == "198.18.0.2" { // this session stays open
 			probed.Add(1)
 			return false
 		}
-		if found.Add(1) == 1 { // opens the next session before the first walk is over
-			walking <- true
+		if found.Add(1) == 1 { // lets the test open another session during the first scan
+			scanning <- true
 			<-dialed
 		}
 		return true
 	}})
 	first := p.dial("198.18.0.1", host4+":25")
 	p.dial("198.18.0.2", host4+":25")
-	e.Fresh(prefix("198.18.0.1/32"))
-	p.run(e)
-	<-walking
-	second := p.dial("198.18.0.1", host4+":25") // there is no shield here that would prevent it
+	e.AddPrefix(prefix("198.18.0.1/32"))
+	p.startCloser(e)
+	<-scanning
+	second := p.dial("198.18.0.1", host4+":25") // no BPF program drops the SYN in this test
 	dialed <- true
-	if !reset(first) || !reset(second) {
-		t.Fatal("one goes on")
+	if !awaitReset(first) || !awaitReset(second) {
+		t.Fatal("a session is still open")
 	}
-	eventually(t, "it is enough", func() bool { // the third and last check is over when these walks are
-		e.Fresh(prefix("198.18.0.2/32"))
+	eventually(t, "three more scans have run", func() bool { // the prefix's last rescan is over by then
+		e.AddPrefix(prefix("198.18.0.2/32"))
 		return probed.Load() >= 3
 	})
-	if third := p.dial("198.18.0.1", host4+":25"); found.Load() != 2 || !lives(third) {
-		t.Errorf("found something %d times", found.Load())
+	if third := p.dial("198.18.0.1", host4+":25"); found.Load() != 2 || !isAlive(third) {
+		t.Errorf("ShouldClose matched %d sessions, want 2", found.Load())
 	}
 }
 
-// TestNotPermitted: without CAP_NET_ADMIN, it warns once and does not try for ever.
-func TestNotPermitted(t *testing.T) {
-	p := newPlace(t)
+// Without CAP_NET_ADMIN, the Closer logs one warning and stops trying.
+func TestCloserWarnsOnceWithoutCapNetAdmin(t *testing.T) {
+	p := newTestNet(t)
 	p.listen("tcp4", "192.0.2.25:25")
 	c := p.dial("198.18.0.1", host4+":25")
 	var log bytes.Buffer
-	var asked int
-	e := New(Options{Ports: ports, Every: time.Millisecond, Log: slog.New(slog.NewTextHandler(&log, nil)),
-		Ends: func(netip.AddrPort, netip.Addr) bool { asked++; return true }})
+	var calls int
+	e := New(Options{Ports: ports, Interval: time.Millisecond, Log: slog.New(slog.NewTextHandler(&log, nil)),
+		ShouldClose: func(netip.AddrPort, netip.Addr) bool { calls++; return true }})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // capabilities belong to the thread
+		runtime.LockOSThread() // capabilities are per thread
 		if err := netns.Set(p.host); err != nil {
 			t.Error(err)
 			return
@@ -457,57 +454,57 @@ func TestNotPermitted(t *testing.T) {
 			return
 		}
 		for range 5 {
-			e.Fresh(prefix("198.18.0.1/32"))
-			e.walk()
+			e.AddPrefix(prefix("198.18.0.1/32"))
+			e.scan()
 		}
 	}()
 	<-done
 	st := e.Status()
-	if st.Problem == nil || !strings.Contains(hint.Of(st.Problem), "CAP_NET_ADMIN") || st.Ended != 0 {
+	if st.Err == nil || !strings.Contains(hint.Of(st.Err), "CAP_NET_ADMIN") || st.Closed != 0 {
 		t.Errorf("%+v", st)
 	}
-	if n := strings.Count(log.String(), "level=WARN"); n != 1 || asked != 1 {
-		t.Errorf("asked %d times; %d warnings: %s", asked, n, log.String())
+	if n := strings.Count(log.String(), "level=WARN"); n != 1 || calls != 1 {
+		t.Errorf("ShouldClose was called %d times; %d warnings: %s", calls, n, log.String())
 	}
-	if !lives(c) {
-		t.Error("and yet it ended")
+	if !isAlive(c) {
+		t.Error("the session was closed without permission")
 	}
 }
 
-// TestExplain: a kernel may lack SOCK_DESTROY, or the diagnosis of TCP.
-func TestExplain(t *testing.T) {
+// Missing permission and missing kernel support for SOCK_DESTROY or TCP sock_diag are permanent errors with a hint.
+func TestClassifyErrorDetectsPermanentErrors(t *testing.T) {
 	for _, err := range []error{unix.EOPNOTSUPP, unix.ENOENT, unix.EPROTONOSUPPORT, unix.EPERM} {
-		got, never := explain(fmt.Errorf("end a session: %w", err))
-		if !never || hint.Of(got) == "" || !errors.Is(got, err) {
-			t.Errorf("%v: %v, %v", err, got, never)
+		got, permanent := classifyError(fmt.Errorf("end a session: %w", err))
+		if !permanent || hint.Of(got) == "" || !errors.Is(got, err) {
+			t.Errorf("%v: %v, %v", err, got, permanent)
 		}
 	}
 	for _, err := range []error{nil, unix.ENOBUFS, unix.EAGAIN} {
-		if got, never := explain(err); never || got != err {
-			t.Errorf("%v: %v, %v", err, got, never)
+		if got, permanent := classifyError(err); permanent || got != err {
+			t.Errorf("%v: %v, %v", err, got, permanent)
 		}
 	}
 }
 
-func TestListeners(t *testing.T) {
-	p := newPlace(t)
+func TestListenersFindsOnlyGivenPorts(t *testing.T) {
+	p := newTestNet(t)
 	listening := func() bool { t.Helper(); on, err := Listeners(ports); must(t, err); return len(on) > 0 }
 	if listening() {
-		t.Error("in an empty namespace")
+		t.Error("found a listener in an empty namespace")
 	}
 	p.listen("tcp4", "192.0.2.25:2525")
 	if listening() {
-		t.Error("on another port")
+		t.Error("found a listener on another port")
 	}
 	p.listen("tcp6", "["+host6+"]:587")
 	if !listening() {
-		t.Error("not on port 587")
+		t.Error("did not find the listener on port 587")
 	}
 }
 
-// accepts runs a filter as the kernel does (inet_diag_bc_run). It also checks the filter as the kernel does
-// (inet_diag_bc_audit).
-func accepts(t *testing.T, code []byte, port uint16) bool {
+// runFilter interprets inet_diag bytecode as the kernel's inet_diag_bc_run does and reports whether it accepts the
+// port. It fails the test on an invalid instruction.
+func runFilter(t *testing.T, code []byte, port uint16) bool {
 	t.Helper()
 	no := func(at int) int { return int(binary.NativeEndian.Uint16(code[at+2:])) }
 	at := 0
@@ -532,7 +529,7 @@ func accepts(t *testing.T, code []byte, port uint16) bool {
 	return at == len(code)
 }
 
-func TestPortFilter(t *testing.T) {
+func TestPortFilterAcceptsExactlyGivenPorts(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -543,14 +540,14 @@ func TestPortFilter(t *testing.T) {
 		}
 		code := portFilter(list)
 		for port := range 1 << 16 {
-			if got := accepts(t, code, uint16(port)); got != slices.Contains(list, uint16(port)) {
+			if got := runFilter(t, code, uint16(port)); got != slices.Contains(list, uint16(port)) {
 				t.Fatalf("%v: port %d: %v", list, port, got)
 			}
 		}
-		// The kernel of this host accepts the filter too.
-		c, err := dial()
+		// The running kernel must accept the filter too.
+		c, err := dialDiag()
 		must(t, err)
-		if err := c.dump(listening, list, func(*socket) {}); err != nil {
+		if err := c.dump(stateListen, list, func(*socket) {}); err != nil {
 			t.Errorf("%d ports: %v", n, err)
 		}
 		c.close()
@@ -568,15 +565,15 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// BenchmarkWalk measures a walk that finds no session to end, which is the price of a block on a busy mail host.
+// BenchmarkWalk measures a scan that finds no session to close, which is the cost of a block on a busy mail host.
 func BenchmarkWalk(b *testing.B) {
-	fresh := map[netip.Prefix]int{}
+	pending := map[netip.Prefix]int{}
 	for i := range 1000 {
-		fresh[netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)] = 1
+		pending[netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)] = 1
 	}
-	e := New(Options{Ports: ports, Ends: func(netip.AddrPort, netip.Addr) bool { return false }})
+	e := New(Options{Ports: ports, ShouldClose: func(netip.AddrPort, netip.Addr) bool { return false }})
 	for b.Loop() {
-		if _, _, err := e.end(newSet(fresh), false); err != nil {
+		if _, _, err := e.closeMatching(newPrefixSet(pending), false); err != nil {
 			b.Fatal(err)
 		}
 	}

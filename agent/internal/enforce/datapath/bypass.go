@@ -1,0 +1,127 @@
+package datapath
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// This file detects that attackers reach the mail server although the shield is on. It compares the kernel counters,
+// the logs and the block table, and turns each inconsistency into one warning with a hint.
+//
+// The agent passes in its observations with their time and gets warnings back. An attack cannot be detected on a host
+// that sees neither packets nor log lines.
+
+// These thresholds are chosen so that a quiet, correctly configured host raises no warning.
+const (
+	// inFlightGrace is the time after a block in which a new session is assumed to have been in flight already.
+	inFlightGrace = 10 * time.Second
+	// minBypassSources is the number of blocked sources that must get through to raise a warning.
+	minBypassSources = 3
+	// bypassWindow is the period over which blocked sources that got through are counted.
+	bypassWindow = time.Hour
+	// maxUnparsedLines is the number of lines without any event after which a log is assumed to belong to another
+	// program or to have an unknown format.
+	maxUnparsedLines = 300
+	// minStallPackets is the number of packets that an interface must receive in a minute, unseen by the program, to
+	// count as stalled.
+	minStallPackets = 100
+	// stallRepeatWindow is the time after a reattach in which another stall counts as the same problem.
+	stallRepeatWindow = 10 * time.Minute
+)
+
+// BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
+// concurrent use. The zero value is ready to use.
+type BypassDetector struct {
+	bypasses []bypass
+	inputs   map[string]inputStats
+	silence  silentLogState
+	stallDetector
+}
+
+type bypass struct {
+	source netip.Addr
+	at     time.Time
+	path   string
+}
+
+type inputStats struct{ lines, events uint64 }
+
+// ObserveSession records a session of a blocked source that started at the log timestamp at. The kernel has been
+// dropping the source's packets from the time since. describePath explains how its packets appear to arrive.
+// ObserveSession reports whether the block should have prevented the session.
+func (d *BypassDetector) ObserveSession(source netip.Addr, at, since time.Time, describePath func() string) bool {
+	if at.Sub(since) < inFlightGrace {
+		return false
+	}
+	d.expireBypasses(at)
+	if i := slices.IndexFunc(d.bypasses, func(p bypass) bool { return p.source == source }); i >= 0 {
+		d.bypasses[i].at = at
+		return true
+	}
+	if len(d.bypasses) < 100 { // more sources would not change the warning
+		d.bypasses = append(d.bypasses, bypass{source, at, describePath()})
+	}
+	return true
+}
+
+func (d *BypassDetector) expireBypasses(now time.Time) {
+	d.bypasses = slices.DeleteFunc(d.bypasses, func(p bypass) bool { return now.Sub(p.at) > bypassWindow })
+}
+
+// CountLines records that the log input id delivered some lines, and how many of them were parsed as events.
+func (d *BypassDetector) CountLines(id string, lines, events int) {
+	if d.inputs == nil {
+		d.inputs = map[string]inputStats{}
+	}
+	i := d.inputs[id]
+	if events > 0 {
+		i = inputStats{events: 1} // the format of this input is recognized
+	} else {
+		i.lines += uint64(lines)
+	}
+	d.inputs[id] = i
+}
+
+// Warnings returns the current warnings by key. A warning keeps its key while the problem lasts, and its text changes
+// only when there is something new to log.
+func (d *BypassDetector) Warnings(now time.Time) map[string]string {
+	all := map[string]string{}
+	if text := d.stallDetector.stallWarning(); text != "" {
+		all["still"] = text
+		d.bypasses = nil // the stall explains why blocked sources got through
+	}
+	if d.expireBypasses(now); len(d.bypasses) >= minBypassSources {
+		all["passed"] = d.bypassWarning()
+	}
+	for id, i := range d.inputs {
+		if i.events == 0 && i.lines >= maxUnparsedLines {
+			all["unread "+id] = id + ": this log brought hundreds of lines, and none of them tells what a client of a mail server did: name the mail server's own log under `logs` (`mxshield-agent check` shows what there is)"
+		}
+	}
+	if d.silence.confirmed {
+		all["silent"] = "clients talk to the mail server, and for minutes no log has told of any: nobody will be blocked. Name its log under `logs` (`mxshield-agent check` shows what there is), see whether what writes it still runs, or say `logs: none` if that is meant"
+	}
+	return all
+}
+
+// bypassWarning returns the warning about blocked sources that got through. It names the path that most of them took.
+func (d *BypassDetector) bypassWarning() string {
+	paths := map[string]int{}
+	for _, p := range d.bypasses {
+		paths[p.path]++
+	}
+	var list []string
+	for path := range paths {
+		list = append(list, path)
+	}
+	slices.SortFunc(list, func(a, b string) int { return cmp.Or(paths[b]-paths[a], strings.Compare(a, b)) })
+	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
+	return fmt.Sprintf("%s started sessions all the same within an hour, the last one %s at %s: %s",
+		hint.Count(len(d.bypasses), "blocked source", "blocked sources"), last.source, last.at.Local().Format("15:04:05"), list[0])
+}

@@ -1,0 +1,235 @@
+package datapath
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+var t0 = time.Date(2026, 12, 18, 12, 0, 0, 0, time.UTC)
+
+func checkWarning(t *testing.T, w *BypassDetector, now time.Time, key, text string) {
+	t.Helper()
+	all := w.Warnings(now)
+	if text == "" && all[key] != "" || !strings.Contains(all[key], text) {
+		t.Errorf("%s: %q, want %q", key, all[key], text)
+	}
+}
+
+// One blocked source that gets through may be an old session or clock skew. Three indicate a real bypass.
+func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
+	var w BypassDetector
+	describePath := func() string { return "eth1 is not shielded" }
+	session := func(host byte, after time.Duration) bool {
+		return w.ObserveSession(netip.AddrFrom4([4]byte{198, 18, 0, host}), t0.Add(after), t0, describePath)
+	}
+	if session(1, 9*time.Second) {
+		t.Error("a session that was already in flight counts as a bypass")
+	}
+	for range 5 {
+		session(1, time.Minute)
+	}
+	session(2, 2*time.Minute)
+	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "")
+	session(3, 3*time.Minute)
+	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "3 blocked sources")
+	checkWarning(t, &w, t0.Add(3*time.Minute), "passed", "eth1 is not shielded")
+	checkWarning(t, &w, t0.Add(2*time.Hour), "passed", "")
+}
+
+// A log that has yielded at least one event raises no warning, however many unparsed lines follow.
+func TestWarnsAboutLogWithoutParsedEvents(t *testing.T) {
+	var w BypassDetector
+	w.CountLines("file:/var/log/mail.log", 10_000, 1)
+	w.CountLines("file:/var/log/mail.log", 10_000, 0)
+	w.CountLines("file:/var/log/syslog", maxUnparsedLines-1, 0)
+	checkWarning(t, &w, t0, "unread file:/var/log/syslog", "")
+	w.CountLines("file:/var/log/syslog", 1, 0)
+	checkWarning(t, &w, t0, "unread file:/var/log/syslog", "hundreds of lines")
+	checkWarning(t, &w, t0, "unread file:/var/log/mail.log", "")
+	w.CountLines("file:/var/log/syslog", 1, 1)
+	checkWarning(t, &w, t0, "unread file:/var/log/syslog", "")
+}
+
+// simHost is a simulated mail host that the detector checks every ten seconds.
+type simHost struct {
+	BypassDetector
+	now       time.Time
+	events    uint64
+	clients   []Client
+	scanCount int
+}
+
+func (h *simHost) advance(d time.Duration) {
+	for end := h.now.Add(d); h.now.Before(end); h.now = h.now.Add(10 * time.Second) {
+		if h.NeedsClientScan(h.events) {
+			h.scanCount++
+			h.ObserveClients(h.now, h.clients)
+		}
+	}
+}
+
+// connect adds a client that has sent data.
+func (h *simHost) connect(source byte) {
+	h.clients = append(h.clients, Client{25, netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 18, 0, source}), uint16(1000+len(h.clients))), true})
+}
+
+func TestWarnsWhenClientsAreNotLogged(t *testing.T) {
+	const warning = "no log has told of any"
+	for _, c := range []struct {
+		name string
+		do   func(h *simHost)
+		want string
+	}{
+		{"nobody comes", func(h *simHost) { h.advance(time.Hour) }, ""},
+		{"an attack", func(h *simHost) {
+			for i := range 30 {
+				h.connect(byte(i))
+				h.advance(10 * time.Second)
+			}
+			checkWarning(t, &h.BypassDetector, h.now, "silent", "")
+			h.advance(time.Minute)
+		}, warning},
+		{"an attack at night is still told of in the morning", func(h *simHost) {
+			for i := range 40 {
+				h.connect(byte(i))
+				h.advance(10 * time.Second)
+			}
+			h.clients = nil
+			h.advance(8 * time.Hour)
+		}, warning},
+		{"until a line comes", func(h *simHost) {
+			for i := range 40 {
+				h.connect(byte(i))
+				h.advance(10 * time.Second)
+			}
+			h.events++
+			h.advance(time.Hour) // all clients are still connected
+		}, ""},
+		{"one who comes again and again, as monitors do", func(h *simHost) {
+			for range 60 {
+				h.connect(1)
+				h.advance(time.Minute)
+			}
+		}, ""},
+		{"scanners who only greet, of whom Exim writes nothing", func(h *simHost) {
+			for i := range 100 {
+				h.connect(byte(i))
+				h.advance(10 * time.Minute)
+			}
+		}, ""},
+		{"mailboxes that stay open, each after its line", func(h *simHost) {
+			for i := range 20 {
+				h.connect(byte(i))
+				h.events++
+				h.advance(10 * time.Second)
+			}
+			h.advance(8 * time.Hour)
+		}, ""},
+		{"who says nothing", func(h *simHost) {
+			for i := range 30 {
+				h.connect(byte(i))
+				h.clients[i].SentData = false
+				h.advance(time.Minute)
+			}
+		}, ""},
+	} {
+		h := &simHost{now: t0}
+		h.advance(time.Minute)
+		c.do(h)
+		if checkWarning(t, &h.BypassDetector, h.now, "silent", c.want); t.Failed() {
+			t.Fatal(c.name)
+		}
+	}
+	h := &simHost{now: t0}
+	for range 100 {
+		h.events++
+		h.advance(10 * time.Second)
+	}
+	if h.scanCount > 0 {
+		t.Errorf("the clients of a busy host were listed %d times", h.scanCount)
+	}
+}
+
+// The test simulates a driver that has lost the program without the kernel noticing.
+func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
+	var w BypassDetector
+	now, counted, eth0, eth1 := t0, uint64(1000), uint64(1000), uint64(1000)
+	minute := func(seen, more0, more1 uint64) Remedy {
+		now, counted, eth0, eth1 = now.Add(time.Minute), counted+seen, eth0+more0, eth1+more1
+		remedy, interfaces := w.ObserveCounters(now, PacketCounts{Received: map[string]uint64{"eth0": eth0, "eth1": eth1}, Processed: counted})
+		if remedy != NoRemedy && !slices.Equal(interfaces, []string{"eth0"}) {
+			t.Errorf("%v on %v", remedy, interfaces)
+		}
+		return remedy
+	}
+	want := func(what string, got, remedy Remedy) {
+		t.Helper()
+		if got != remedy {
+			t.Errorf("%s: %v, want %v", what, got, remedy)
+		}
+	}
+	want("at first", minute(0, 5000, 0), NoRemedy)
+	want("few packets", minute(10, 500, 0), NoRemedy)
+	want("hardly any", minute(0, minStallPackets-1, minStallPackets-1), NoRemedy)
+	want("it stands still", minute(0, minStallPackets+1, 3), Reattach)
+	checkWarning(t, &w, now, "still", "eth0: packets arrive")
+	want("it runs", minute(100, 100, 0), NoRemedy)
+	checkWarning(t, &w, now, "still", "")
+	for range 7 {
+		want("it runs", minute(100, 100, 0), NoRemedy)
+	}
+	want("a card may tell late of what was counted", minute(0, 500, 0), NoRemedy)
+	want("again within ten minutes", minute(0, 500, 0), SwitchAttachMode)
+	checkWarning(t, &w, now, "still", "tcx or clsact")
+	w.ObserveCounters(now, PacketCounts{}) // the counters were reset
+	checkWarning(t, &w, now, "still", "")
+	now = now.Add(time.Hour)
+	want("after a restart of what counts", minute(0, 500, 0), NoRemedy)
+	want("the minute after", minute(0, 500, 0), NoRemedy)
+	want("much later", minute(0, 500, 0), Reattach)
+	want("that did not help", minute(0, 500, 0), SwitchAttachMode)
+	for range stallRepeatWindow / time.Minute {
+		want("nothing has helped", minute(0, 500, 0), NoRemedy)
+		checkWarning(t, &w, now, "still", "`attach: auto`")
+	}
+	want("it may help by now", minute(0, 500, 0), SwitchAttachMode)
+	want("it helped", minute(100, 500, 0), NoRemedy)
+	want("for a moment", minute(0, 500, 0), NoRemedy)
+	want("and not for long", minute(0, 500, 0), SwitchAttachMode)
+
+	// The stall explains the blocked sources that got through, so they raise no separate warning.
+	for i := range byte(minBypassSources) {
+		w.ObserveSession(netip.AddrFrom4([4]byte{198, 18, 0, i}), now, now.Add(-time.Hour), func() string { return "a proxy" })
+	}
+	checkWarning(t, &w, now, "passed", "")
+	minute(100, 500, 0)
+	checkWarning(t, &w, now, "passed", "")
+}
+
+// Packets on a quiet interface must not mask the stall of a busy interface with native XDP.
+func TestQuietInterfaceDoesNotMaskStall(t *testing.T) {
+	for _, native := range [][]string{{"eth0", "wg0"}, nil} {
+		var w BypassDetector
+		now, c := t0, PacketCounts{NativeInterfaces: native}
+		minute := func(more0, more1, seen uint64) (Remedy, []string) {
+			now, c.Processed = now.Add(time.Minute), c.Processed+seen
+			c.Received = map[string]uint64{"eth0": c.Received["eth0"] + more0, "wg0": c.Received["wg0"] + more1}
+			return w.ObserveCounters(now, c)
+		}
+		for range 3 {
+			if remedy, interfaces := minute(5000, 50, 5050); remedy != NoRemedy {
+				t.Errorf("no stall: got remedy %v on %s", remedy, interfaces)
+			}
+		}
+		if remedy, interfaces := minute(5000, 50, 50); remedy != NoRemedy {
+			t.Errorf("NIC counters may lag, but got remedy %v on %s", remedy, interfaces)
+		}
+		remedy, interfaces := minute(5000, 50, 50)
+		if native != nil && (remedy != Reattach || !slices.Equal(interfaces, []string{"eth0"})) || native == nil && remedy != NoRemedy {
+			t.Errorf("native %s: %v on %s", native, remedy, interfaces)
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package datapath
+
+import (
+	"log/slog"
+	"net/netip"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// OpenShield loads the BPF programs into the kernel. In a dry run it returns nil.
+func OpenShield(cfg *config.Config, holdBudget int, log *slog.Logger, warnings *health.Warnings) (*bpf.Shield, error) {
+	if cfg.DryRun {
+		// Detach the programs of a previous agent, because they would keep dropping packets. The programs of an agent
+		// that is still running must stay attached.
+		if err := bpf.InUse(cfg.Pins); err != nil {
+			return nil, err
+		}
+		was, err := bpf.Off(cfg.Pins, false)
+		if len(was) > 0 {
+			log.Warn("dry run: detached what an earlier run had attached", "interfaces", len(was))
+		}
+		if err != nil {
+			warnings.Warn("dry_run", "a program of an earlier run may still drop packets", err)
+		}
+		return nil, nil
+	}
+	return OpenWithFallback(bpf.Open, bpf.Options{
+		Pins: cfg.Pins, Interfaces: cfg.Interfaces, Attach: bpf.Mode(cfg.Attach),
+		MXPorts: cfg.MXPorts, SubmissionPorts: cfg.SubmissionPorts, Exempt: cfg.Exempt, Log: log,
+		SYNPerSource: cfg.Limits.SYNPerSource, SYNTotal: cfg.Limits.SYNTotal, Flood: cfg.Limits.Flood, Answers: cfg.TellBlocked.On, Chances: true,
+		Hold: cfg.DNS.BeforeAccept, HoldBudget: holdBudget,
+	}, warnings)
+}
+
+// OpenWithFallback loads the BPF program by calling open. If the kernel rejects it, OpenWithFallback retries without
+// flood control and raises a warning.
+func OpenWithFallback(open func(bpf.Options) (*bpf.Shield, error), o bpf.Options, warnings *health.Warnings) (*bpf.Shield, error) {
+	shield, err := open(o)
+	if err == nil || !o.Flood {
+		return shield, err
+	}
+	o.Flood = false
+	shield, again := open(o)
+	if again != nil {
+		return nil, err
+	}
+	warnings.Warn("flood program", "floods of strangers are not noticed: the kernel refuses that part of the program", err)
+	return shield, nil
+}
+
+// DropCount returns the number of packets that were dropped because of prefix p. It returns 0 in a dry run or if the
+// lookup fails, because the number is used only for display and statistics.
+func DropsOf(shield *bpf.Shield, p netip.Prefix) uint64 {
+	if shield == nil {
+		return 0
+	}
+	r, _, err := shield.Lookup(p)
+	if err != nil {
+		return 0
+	}
+	return r.Drops
+}

@@ -1,0 +1,258 @@
+package datapath_test
+
+import (
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/link"
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Clients use the mail server for minutes while the log gets no new line, which must raise a warning. One log line
+// clears it, and there is no warning if log reading is disabled. The connections are real, but the clock is simulated.
+func TestWarnsWhenLogStops(t *testing.T) {
+	agenttest.NewNetns(t)
+	l, err := net.Listen("tcp4", "127.0.0.1:25")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	var all []net.Conn
+	connect := func(text string) {
+		t.Helper()
+		for i := range 3 {
+			d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(i))}, Timeout: 10 * time.Second}
+			c, err := d.Dial("tcp4", l.Addr().String())
+			if err == nil {
+				_, err = fmt.Fprint(c, text)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			all = append(all, c)
+		}
+	}
+	defer func() {
+		for _, c := range all {
+			c.Close()
+		}
+	}()
+
+	now := time.Now()
+	const checkInterval = 5 * time.Second // the interval that the daemon uses
+	d := agenttest.New(t)
+	minutes := func(n int, want bool) {
+		t.Helper()
+		for range n * int(time.Minute/checkInterval) {
+			now = now.Add(checkInterval)
+			d.SelfCheck.Tell(now)
+		}
+		if got := strings.Contains(d.Warnings.All()["blind silent"], "`logs`"); got != want {
+			t.Errorf("warned: %v, want %v: %q", got, want, d.Warnings.All())
+		}
+	}
+	connect("EHLO x\r\n")
+	minutes(20, false) // these clients predate the first scan, so they may have been logged
+	connect("")
+	minutes(20, false) // these clients send no data
+	connect("EHLO x\r\n")
+	minutes(4, false)
+	minutes(2, true)
+	d.SMTPD("connect from unknown[198.18.0.1]")
+	minutes(1, false)
+	d = agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs, c.NoLogs = nil, true }))
+	minutes(1, false)
+	connect("EHLO x\r\n")
+	minutes(20, false)
+}
+
+// Packets arrive, but the kernel does not pass them to the BPF program. The agent must detect this from the counters
+// and recover, both the first time and when it recurs.
+func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		kind   string // interface type
+		attach bpf.Mode
+		native []bool // whether native XDP is in use after each stall
+		note   string
+	}{
+		{"tcx", "veth", bpf.Auto, []bool{false, false}, ""},
+		{"native", "tap", bpf.Auto, []bool{true, false}, "given up: packets came, and the driver did not show them to the program (`attach: "},
+		{"native as the config wants it", "tap", bpf.Native, []bool{true, true}, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := newStallFixture(t, c.kind, c.attach)
+			other := s.attachment("eth1")
+			s.runMinute()
+			for i, text := range []string{"it is attached anew", "With `attach: auto` tcx or clsact is tried now"} {
+				simulateLostProgram(t, s.pin)
+				if s.runMinute(); s.d.Warnings.All()["blind still"] != "" {
+					t.Errorf("after a minute: %q", s.d.Warnings.All())
+				}
+				if s.runMinute(); !strings.Contains(s.d.Warnings.All()["blind still"], text) {
+					t.Errorf("warnings: %q, want %q", s.d.Warnings.All(), text)
+				}
+				before := s.processedPackets()
+				if s.runMinute(); s.d.Warnings.All()["blind still"] != "" || s.processedPackets() < before+packetsPerMinute {
+					t.Errorf("%s: the program still sees no packets: %q", text, s.d.Warnings.All())
+				}
+				on := s.attachment("eth0")
+				if (on.Mode == bpf.Native) != c.native[i] {
+					t.Errorf("after stall %d: %+v; want native: %v", i+1, on, c.native[i])
+				}
+				if i == 1 && (!strings.Contains(on.Note, c.note) || (on.Note == "") != (c.note == "")) {
+					t.Errorf("the note is %q, want %q", on.Note, c.note)
+				}
+			}
+			if on := s.attachment("eth1"); on != other {
+				t.Errorf("the program was detached from a working interface: %+v, before: %+v", on, other)
+			}
+
+			// If an operator switches the shield off just before the reattach, it must stay off.
+			if err := s.d.Shield.Detach(); err != nil {
+				t.Fatal(err)
+			}
+			s.d.Attachment.SwitchOff("root", "")
+			s.d.Attachment.Reattach([]string{"eth0"})
+			if on := s.attachment("eth0"); on.Mode != "" {
+				t.Errorf("the program is attached although the shield is off: %+v", on)
+			}
+		})
+	}
+}
+
+// packetsPerMinute is the number of packets that the test sends to the busy interface in each simulated minute.
+const packetsPerMinute = 200
+
+// stallFixture is an agent with a busy interface, eth0, and a quiet one, eth1. The test sends packets to both.
+type stallFixture struct {
+	t           *testing.T
+	d           *agenttest.Agent
+	pin         string // bpffs path of the pinned link of eth0
+	busy, quiet func(frame []byte) error
+}
+
+func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
+	t.Helper()
+	agenttest.NewNetns(t)
+	dir := agenttest.MountBPFFS(t)
+	// Disable IPv6 so that the kernel sends no packets of its own. The file is missing if the kernel has no IPv6.
+	if err := os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0); err != nil && !os.IsNotExist(err) {
+		t.Fatal(err)
+	}
+	s := &stallFixture{t: t, pin: dir + "/pins/link-eth0"}
+	if kind == "tap" { // attach mode auto uses native XDP on a tap device
+		s.busy, s.quiet = newTapDevice(t, "eth0"), newTapDevice(t, "eth1")
+	} else {
+		// Send nothing to eth1, because its packets would mask the stall of eth0.
+		s.busy, s.quiet = agenttest.Veth(t, "eth0"), func([]byte) error { return nil }
+		newTapDevice(t, "eth1")
+	}
+	agenttest.LinkUp(t, "eth0")
+	agenttest.LinkUp(t, "eth1")
+	log := slog.New(slog.DiscardHandler)
+	shield, err := bpf.Open(bpf.Options{Pins: dir + "/pins", Interfaces: []string{"eth0", "eth1"}, Attach: attach, MaxExact: 1024, MaxCIDRs: 1024, Log: log})
+	if err != nil {
+		t.Skip("skipped:", err)
+	}
+	t.Cleanup(shield.Close)
+	if err := shield.Attach(); err != nil {
+		t.Fatal(err)
+	}
+	s.d = agenttest.New(t, func(o *wiring.Options) { o.Shield, o.Config.Attach = shield, string(attach) })
+	return s
+}
+
+// runMinute sends one minute's worth of packets and then runs the agent's self-check.
+func (s *stallFixture) runMinute() {
+	s.t.Helper()
+	frame := make([]byte, 60)
+	frame[12], frame[13] = 0x88, 0xb5 // IEEE 802 experimental EtherType
+	for range packetsPerMinute {
+		if err := s.busy(frame); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	if err := s.quiet(frame); err != nil {
+		s.t.Fatal(err)
+	}
+	s.d.SelfCheck.Compare()
+	s.d.SelfCheck.Tell(time.Now())
+}
+
+func (s *stallFixture) processedPackets() uint64 {
+	s.t.Helper()
+	c, err := s.d.Shield.Counters()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return c.Packets()
+}
+
+// attachment returns how the program is attached to the named interface.
+func (s *stallFixture) attachment(name string) bpf.Attachment {
+	s.t.Helper()
+	all, err := s.d.Shield.Attachments()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	for _, a := range all {
+		if a.Interface == name {
+			return a
+		}
+	}
+	return bpf.Attachment{}
+}
+
+func newTapDevice(t *testing.T, name string) (send func([]byte) error) {
+	t.Helper()
+	dev := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1}
+	if err := netlink.LinkAdd(dev); err != nil {
+		t.Skip("skipped: cannot make a tap device:", err)
+	}
+	t.Cleanup(func() { dev.Fds[0].Close() })
+	return func(frame []byte) error {
+		_, err := dev.Fds[0].Write(frame)
+		return err
+	}
+}
+
+// simulateLostProgram replaces the attached program with one of the same name that passes all packets. This simulates a
+// driver that has lost the program while the kernel still reports it as attached.
+func simulateLostProgram(t *testing.T, pin string) {
+	t.Helper()
+	l, err := link.LoadPinnedLink(pin, nil)
+	if err != nil {
+		t.Skip("skipped: not attached by a link:", err)
+	}
+	defer l.Close()
+	info, err := l.Info()
+	if err != nil {
+		t.Fatal(err)
+	}
+	spec, pass := &ebpf.ProgramSpec{Name: "mxshield_tc", Type: ebpf.SchedCLS, License: "GPL"}, int64(-1) // TCX_NEXT
+	if info.XDP() != nil {
+		spec.Name, spec.Type, spec.AttachType, pass = "mxshield_xdp", ebpf.XDP, ebpf.AttachXDP, 2 // XDP_PASS
+	}
+	spec.Instructions = asm.Instructions{asm.LoadImm(asm.R0, pass, asm.DWord), asm.Return()}
+	prog, err := ebpf.NewProgram(spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer prog.Close()
+	if err := l.Update(prog); err != nil {
+		t.Fatal(err)
+	}
+}

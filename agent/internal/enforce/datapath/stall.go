@@ -1,0 +1,89 @@
+package datapath
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file detects a stall: packets arrive on an interface, but the BPF program sees none of them. Some drivers lose a
+// native XDP program while the kernel still reports it as attached.
+
+// PacketCounts holds cumulative packet counters. Only their increase matters.
+type PacketCounts struct {
+	Received         map[string]uint64 // packets received, by protected interface
+	Processed        uint64            // packets that the program saw on all interfaces
+	NativeInterfaces []string          // interfaces with native XDP, which runs first and sees every packet
+}
+
+// Remedy is the action that the agent should take when the BPF program sees no packets.
+type Remedy int
+
+// The remedies are listed in the order in which they are tried.
+const (
+	NoRemedy         Remedy = iota
+	Reattach                // attach again in the same mode
+	SwitchAttachMode        // attach in another mode on the stalled interfaces
+)
+
+// stallRatio is the factor by which the packets received on an interface must exceed those that the program sees on all
+// interfaces. The packets that it does see are then attributed to other interfaces.
+const stallRatio = 10
+
+type stallDetector struct {
+	lastCounts    PacketCounts
+	lastProcessed uint64   // packets that the program saw in the last minute
+	stalled       []string // names of the currently stalled interfaces
+	lastRemedy    Remedy
+	lastRemedyAt  time.Time // time at which lastRemedy was applied
+	recovered     bool      // the program has seen packets since the last remedy
+}
+
+// ObserveCounters must be called once a minute with the current counters. It returns the remedy to apply and the
+// stalled interfaces. After all remedies have failed, it returns NoRemedy until stallRepeatWindow has passed.
+func (d *stallDetector) ObserveCounters(now time.Time, c PacketCounts) (Remedy, []string) {
+	was := d.lastCounts
+	if c.Processed < was.Processed {
+		was = PacketCounts{} // the counters were reset
+	}
+	seen := c.Processed - was.Processed
+	recent := d.lastProcessed + seen // a NIC may update its counters a second late
+	d.lastCounts, d.lastProcessed, d.stalled = c, seen, nil
+	for name, n := range c.Received {
+		if recent > 0 && !slices.Contains(c.NativeInterfaces, name) {
+			// Without native XDP, packets are coalesced before the program sees them, and another XDP program may be
+			// dropping a flood.
+			continue
+		}
+		if before, known := was.Received[name]; known && n >= before+minStallPackets+stallRatio*recent {
+			d.stalled = append(d.stalled, name)
+		}
+	}
+	slices.Sort(d.stalled)
+	if d.stalled == nil {
+		d.recovered = d.recovered || seen > 0
+		return NoRemedy, nil
+	}
+	isRepeat := now.Sub(d.lastRemedyAt) <= stallRepeatWindow
+	switch {
+	case isRepeat && d.lastRemedy == SwitchAttachMode && !d.recovered:
+		return NoRemedy, d.stalled
+	case d.lastRemedy == NoRemedy || !isRepeat && d.recovered:
+		d.lastRemedy = Reattach
+	default:
+		d.lastRemedy = SwitchAttachMode
+	}
+	d.lastRemedyAt, d.recovered = now, false
+	return d.lastRemedy, d.stalled
+}
+
+func (d *stallDetector) stallWarning() string {
+	if d.stalled == nil {
+		return ""
+	}
+	text := strings.Join(d.stalled, ", ") + ": packets arrive, and the program in the kernel sees none of them: nothing is dropped there"
+	if d.lastRemedy == SwitchAttachMode {
+		return text + ", again. With `attach: auto` tcx or clsact is tried now: if this stays, `bpftool net` names other programs, which may take the packets before it, and `dmesg` what the driver says"
+	}
+	return text + "; it is attached anew"
+}

@@ -1,0 +1,47 @@
+package flood
+
+import (
+	"fmt"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+// UndetectableReason explains why a flood on these ports would not be detected and how to fix that. It returns "" if a
+// flood would be detected. The kernel lists the sockets of another network namespace only to a process that enters it,
+// which requires CAP_SYS_ADMIN. The agent's systemd unit deliberately withholds that capability.
+func Unseen(ports []uint16, limit mtaconf.Room) string {
+	forwarded, _ := sessions.Forwarded(ports) // a missing listener does not imply a container; the MTA may be down
+	setting, unlimited := limitSettings[limit.Server]
+	switch {
+	case len(forwarded) > 0:
+		return fmt.Sprintf("a flood at ports %v is not noticed, because the mail server is in another network namespace, as in a container. A container with network_mode: host is in the agent's", ports)
+	case unlimited && limit.Limit == 0:
+		return fmt.Sprintf("a flood at ports %v is not noticed, because %s serves any number of clients. Set %s to what this host can serve", ports, limit.Server, setting)
+	}
+	return ""
+}
+
+// limitSettings maps each mail server that can run without a connection limit to the setting that defines one.
+var limitSettings = map[string]string{
+	"Exim": "smtp_accept_max", "Sendmail": "MaxDaemonChildren (confMAX_DAEMON_CHILDREN)", "postscreen": "postscreen_pre_queue_limit",
+}
+
+// checkDetectability determines whether a flood would be detected and saves the result for the status.
+func (ctl *controller) checkDetectability() {
+	why := Unseen(ctl.group.ports, ctl.limit)
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.undetectableReason = why
+}
+
+// addDetectabilityNote adds the reason why floods would not be detected to the status. It is a note and not a warning,
+// because the host may never see a flood.
+func (ctl *controller) addDetectabilityNote(to *control.Status) {
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	if ctl.undetectableReason != "" {
+		to.Notes = append(to.Notes, ctl.undetectableReason)
+	}
+}

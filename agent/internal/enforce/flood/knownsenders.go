@@ -1,0 +1,113 @@
+package flood
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+)
+
+// clientClass determines how a source is treated during a flood.
+type clientClass uint8
+
+const (
+	unknownClient clientClass = iota // may be delayed and gets few sessions
+	knownSender                      // is not delayed and gets a share of the processes
+	exemptClient                     // is exempt from blocking and has no session limit
+)
+
+// syncKnownSenders updates the BPF map of known senders with the changes from package known. Sources that are exempt
+// from automatic blocks count as known too. Allowlisted sources are in a separate BPF map.
+func (ctl *controller) syncKnownSenders(context.Context) {
+	now, senders := ctl.opts.Table.Steady(time.Now()), ctl.opts.Known
+	ctl.forgetRemoteSenders()
+	exempt := ctl.exemptSources(now)
+	known, removed := senders.Changes(now, false)
+	for p := range ctl.classes { // no lock needed: only syncKnownSenders changes the map
+		if exempt[p] != exemptClient && !senders.Of(p.Addr(), now).Known() {
+			removed = append(removed, p.Addr())
+		}
+	}
+	err := ctl.shield.ChangeKnownSenders(removed, appendExempt(known, exempt))
+	if err != nil { // the BPF map is full or does not exist yet
+		known, _ = senders.Changes(now, true)
+		err = ctl.shield.SetKnownSenders(appendExempt(known, exempt))
+	}
+	if err != nil {
+		ctl.warnings.Warn("flood known", "known senders may have to wait in a flood", err)
+	} else {
+		ctl.warnings.Clear("flood known")
+	}
+	if n := senders.Left(); n > 0 {
+		ctl.warnings.Warn("flood room", fmt.Sprintf("there is no room for all known senders: %d were forgotten today, and may have to wait in a flood", n), nil)
+	} else {
+		ctl.warnings.Clear("flood room")
+	}
+	ctl.mu.Lock()
+	defer ctl.mu.Unlock()
+	ctl.classes, ctl.stats.Known = exempt, senders.Told()
+}
+
+// exemptSources returns the sources that are too important to be blocked automatically.
+func (ctl *controller) exemptSources(now time.Time) map[netip.Prefix]clientClass {
+	all := map[netip.Prefix]clientClass{}
+	ctl.opts.Score(func(score *score.Scorer) {
+		for _, s := range score.Spared(now) {
+			if !s.Logins {
+				all[sourceOf(s.Prefix.Addr())] = exemptClient
+			}
+		}
+	})
+	return all
+}
+
+func appendExempt(list []netip.Addr, exempt map[netip.Prefix]clientClass) []netip.Addr {
+	for p := range exempt {
+		list = append(list, p.Addr())
+	}
+	return list
+}
+
+// classify returns the class of an address. It takes an address because an allowlist entry may cover only part of an
+// IPv6 source. A sender that is known only to peers gets no more sessions than an unknown client, because a peer may
+// report false data.
+func (ctl *controller) classify(a netip.Addr) clientClass {
+	a = a.Unmap()
+	now := time.Now()
+	switch ctl.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Rule {
+	case block.RuleNever, block.RuleConfig, block.RuleManualAllow, block.RuleSender:
+		return exemptClient
+	}
+	ctl.mu.Lock()
+	kind := ctl.classes[sourceOf(a)]
+	ctl.mu.Unlock()
+	if kind == unknownClient && ctl.opts.Known.Of(a, ctl.opts.Table.Steady(now)).Here() {
+		return knownSender
+	}
+	return kind
+}
+
+// explainKnown returns the reason why a source is never delayed during a flood, or "" if it may be delayed.
+func (ctl *controller) explainKnown(a netip.Addr) string {
+	if ctl == nil {
+		return ""
+	}
+	if why := ctl.opts.Known.Of(a, ctl.opts.Table.Steady(time.Now())); why.Known() {
+		return "known, so it does not wait: " + why.String()
+	}
+	return ""
+}
+
+// forgetRemoteSenders discards the known senders learned from peers when a peer has been newly suspended. The remaining
+// peers send theirs again within an hour.
+func (ctl *controller) forgetRemoteSenders() {
+	now := ctl.opts.Table.Suspended()
+	if slices.ContainsFunc(now, func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }) {
+		ctl.opts.Known.ForgetHeard()
+	}
+	ctl.suspendedNodes = now
+}

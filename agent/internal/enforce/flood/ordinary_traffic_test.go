@@ -1,0 +1,133 @@
+package flood
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"testing"
+)
+
+// daySim simulates an ordinary Monday on a mail host, starting at midnight. It includes every legitimate pattern that
+// has been mistaken for a flood.
+type daySim struct {
+	*simulation
+	scale      float64 // traffic scale; 1 suits a server with 100 processes
+	knownCount int
+}
+
+const (
+	minute = 60
+	hour   = 60 * minute
+)
+
+func newDaySim(processLimit int, size float64) *daySim {
+	return &daySim{simulation: newSimulation(processLimit, 0.05), scale: size}
+}
+
+func (d *daySim) within(from, seconds float64) bool { return d.now >= from && d.now < from+seconds }
+
+// addTraffic adds one tick of clients that arrive at perSecond, multiplied by the traffic scale.
+func (d *daySim) addTraffic(perSecond, unknown, work float64) {
+	for n := perSecond * d.scale * d.tick; n > 0 && d.r.Float64() < n; n-- {
+		// Most sessions are short, but some clients are slow.
+		c := connAttempt{simSession: simSession{d.r.Float64() < unknown, work, min(math.Exp(d.r.NormFloat64()*1.2-1), 60)}, at: d.now, startedAt: d.now}
+		if !c.unknown {
+			d.knownCount++
+			c.id = d.knownCount
+		}
+		d.attempts = append(d.attempts, c)
+	}
+}
+
+func (d *daySim) step() {
+	usual := 2 + 3*math.Sin(math.Pi*min(max(d.now/hour-7, 0), 12)/12)
+	if d.within(8*hour, hour) { // Monday morning peak
+		usual = 15
+	}
+	d.addTraffic(usual, 0.7, 0.01)
+	if d.within(6*hour, 10*minute) || d.within(10*hour, 10*minute) { // newsletters from known senders
+		d.addTraffic(30, 0, 0.01)
+	}
+	if d.within(14*hour, 5*minute) { // a large new sender with 50 addresses
+		d.addTraffic(25, 1, 0.01)
+	}
+	if d.within(11*hour, 10) || d.within(3.1*hour, 10) { // sender verification callouts from a mailing list's recipients
+		d.addTraffic(40, 1, 0.01)
+	}
+
+	// A nightly backup and a daytime build leave the mail server little CPU time, so that it forks slowly.
+	d.forkRate, d.cores = 100*max(1, d.scale), 2*max(1, d.scale)
+	if d.within(3*hour, hour) || d.within(12*hour, hour) {
+		d.forkRate, d.cores = 5*max(1, d.scale), 0.3*max(1, d.scale)
+	}
+	d.stalled = d.within(9.2*hour, 30) || d.within(12.5*hour, 30) || d.within(16*hour, 30)
+	for _, at := range []float64{8.7 * hour, 12.7 * hour, 18 * hour} {
+		if d.within(at, d.tick) { // a reload keeps only the processes that have a session
+			d.processes = float64(len(d.served))
+		}
+	}
+	// A restart ends all sessions, and new connections queue for three seconds.
+	if d.down = d.within(8.5*hour, 3) || d.within(12.2*hour, 3); d.down {
+		d.served, d.processes = nil, 0
+	}
+	d.simulation.step()
+}
+
+// An ordinary day triggers no flood. A server with too few processes triggers one only when they are exhausted, and
+// known senders then benefit from it.
+func TestOrdinaryTrafficIsNotDetectedAsFlood(t *testing.T) {
+	for _, c := range []struct {
+		processLimit int
+		size         float64
+		floods       bool
+	}{{10, 0.1, false}, {30, 0.3, false}, {100, 1, false}, {1000, 2, false}, {10, 0.4, true}, {40, 1.6, true}} {
+		for _, limit := range []int{c.processLimit, 0} {
+			t.Run(fmt.Sprintf("%d processes, traffic %g, limit %d", c.processLimit, c.size, limit), func(t *testing.T) {
+				t.Parallel()
+				d := newDaySim(c.processLimit, c.size)
+				d.detector.ProcessLimit = limit
+				if floods := d.run(t); (floods > 0) != c.floods {
+					t.Errorf("%d floods", floods)
+				}
+				if !c.floods {
+					return
+				}
+				same := newDaySim(c.processLimit, c.size)
+				same.disabled = true
+				same.run(t)
+				sooner, later, gained := 0, 0, 0.
+				for number, took := range d.latency {
+					without := same.latency[number]
+					gained += without - took
+					switch {
+					case took > without+1:
+						later++
+					case took < without-1:
+						sooner++
+					}
+				}
+				t.Logf("%d known senders were done sooner than without limits.flood, %d later; they gained %.0f s in all", sooner, later, gained)
+				if sooner < later || gained < 0 {
+					t.Error("admission control made known senders slower")
+				}
+			})
+		}
+	}
+}
+
+// run simulates the whole day and returns the number of floods.
+func (d *daySim) run(t *testing.T) (floods int) {
+	for was := false; d.now < 24*hour; was = d.state.Active() {
+		d.step()
+		if !d.state.Active() || was {
+			continue
+		}
+		if floods++; len(d.served)+len(d.waiting) < d.processLimit*3/4 {
+			t.Errorf("a flood at %s: %d are served, %d wait", d.time().Format("15:04:05"), len(d.served), len(d.waiting))
+		}
+	}
+	slowest := slices.Max(slices.Collect(maps.Values(d.latency)))
+	t.Logf("%d floods; the slowest of %d known senders took %.1f s; %d unknown clients had to retry", floods, d.knownCount, slowest, d.evictedCount)
+	return floods
+}

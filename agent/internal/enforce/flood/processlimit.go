@@ -1,0 +1,95 @@
+package flood
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+// This file handles mail servers that accept every connection immediately and reject clients when they are full: Exim,
+// Sendmail and postscreen. A known sender cannot wait in their accept queue. These servers therefore count as full
+// shortly before they are, and sessions of unknown clients above the quota are closed immediately.
+
+const nearlyFullFraction = 0.9 // fraction of the process limit at which the server counts as full
+
+// loadProcessLimit reads from the mail server's configuration how many clients it serves at once.
+func (ctl *controller) loadProcessLimit(ctx context.Context) {
+	r, err := mtaconf.RoomAt(ctx, ctl.group.ports, mtaconf.DiscoverOptions{})
+	if err != nil {
+		ctl.log.Info("the mail server did not tell how many clients it serves; that is learnt", "error", err)
+	}
+	if r.Limit == 0 {
+		r.Refuses = false // a server without a limit is never full
+	}
+	ctl.limit, ctl.detector.ProcessLimit = r, r.Limit
+}
+
+// sessionSnapshot holds the number of sessions of a server that rejects excess clients, and the kernel's count of
+// incoming connections at that time.
+type sessionSnapshot struct {
+	sessions     int
+	passiveOpens uint64
+}
+
+// mayBeFull reports whether a server that rejects excess clients could be full. It avoids listing the sessions, which
+// takes milliseconds: the server cannot have gained more sessions than clients have opened connections since the last
+// sample.
+func (ctl *controller) mayBeFull() bool {
+	if !ctl.limit.Refuses {
+		return false
+	}
+	opened, err := sessions.PassiveOpens()
+	return err != nil || float64(ctl.lastSnapshot.sessions)+float64(opened-ctl.lastSnapshot.passiveOpens) >= nearlyFullFraction*float64(ctl.limit.Limit)
+}
+
+// listSessions returns the sessions on the group's ports. If the process limit is shared with other ports, it subtracts
+// their sessions from the Detector's limit.
+func (ctl *controller) listSessions() ([]sessions.Session, error) {
+	if !ctl.limit.Refuses {
+		return sessions.List(ctl.group.ports)
+	}
+	opened, _ := sessions.PassiveOpens() // read before listing the sessions, so that none is missed
+	ports := ctl.group.ports
+	if ctl.limit.Shared {
+		ports = slices.Concat(ctl.opts.Config.MXPorts, ctl.opts.Config.SubmissionPorts)
+	}
+	all, err := sessions.List(ports)
+	if err != nil {
+		return nil, err
+	}
+	ctl.lastSnapshot = sessionSnapshot{len(all), opened}
+	here := slices.DeleteFunc(slices.Clone(all), func(s sessions.Session) bool { return !slices.Contains(ctl.group.ports, s.Port) })
+	ctl.detector.ProcessLimit = max(1, ctl.limit.Limit-(len(all)-len(here)))
+	return here, nil
+}
+
+// isFull reports whether the mail server is rejecting clients for lack of capacity, or soon will.
+func (ctl *controller) isFull(served int) bool {
+	return ctl.limit.Refuses && float64(served) >= nearlyFullFraction*float64(ctl.detector.ProcessLimit)
+}
+
+// evictOverQuota appends to evicted the sessions by which unknown clients exceed their quota, the longest idle ones
+// first.
+func evictOverQuota(bySource map[netip.Prefix]*sourceSessions, state State, evicted []sessions.Session) []sessions.Session {
+	isEvicted := map[sessions.ID]bool{}
+	for i := range evicted {
+		isEvicted[evicted[i].ID] = true
+	}
+	var remaining []sessions.Session
+	for _, g := range bySource {
+		if g.class != unknownClient {
+			continue
+		}
+		for _, s := range g.sessions {
+			if !isEvicted[s.ID] {
+				remaining = append(remaining, s)
+			}
+		}
+	}
+	slices.SortFunc(remaining, func(a, b sessions.Session) int { return cmp.Compare(b.IdleTime, a.IdleTime) })
+	return append(evicted, remaining[:max(0, len(remaining)-state.HardLimit())]...)
+}

@@ -1,0 +1,162 @@
+package sessions
+
+import (
+	"context"
+	"encoding/binary"
+	"net"
+	"net/netip"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+// Connections that no process has accepted are reported as queued. Close closes only the sessions that it is given.
+func TestQueuedSessionsAreListedAndCanBeClosed(t *testing.T) {
+	p := newTestNet(t)
+	p.listen("tcp4", "192.0.2.25:25")
+	l, err := net.Listen("tcp4", "192.0.2.25:587") // this listener never accepts
+	must(t, err)
+	defer l.Close()
+	served := p.dial("198.18.0.1", "192.0.2.25:25")
+	var waits [2]net.Conn
+	p.inNamespace(p.client, func() {
+		for i, from := range []string{"198.18.0.2", "198.18.0.3"} {
+			d := net.Dialer{Timeout: testTimeout, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+			waits[i], err = d.Dial("tcp", "192.0.2.25:587")
+			must(t, err)
+			t.Cleanup(func() { waits[i].Close() })
+		}
+	})
+	listSessions := func() (waiting int, list []Session) {
+		waiting, err := AcceptQueueLen(ports)
+		must(t, err)
+		list, err = List(ports)
+		must(t, err)
+		return waiting, list
+	}
+	var list []Session
+	eventually(t, "two sessions are queued and one is accepted", func() bool {
+		waiting, all := listSessions()
+		accepted := 0
+		for _, s := range all {
+			if s.Accepted {
+				accepted++
+			}
+		}
+		list = all
+		return waiting == 2 && len(all) == 3 && accepted == 1
+	})
+	eventually(t, "sending data does not reset the queue time", func() bool {
+		_, err := waits[0].Write([]byte("x"))
+		must(t, err)
+		_, list := listSessions()
+		return !slices.ContainsFunc(list, func(s Session) bool { return !s.Accepted && s.QueueTime < 300*time.Millisecond })
+	})
+	for _, s := range list {
+		if s.Accepted != (s.Peer.Addr().String() == "198.18.0.1") {
+			t.Errorf("%+v", s)
+		}
+		if s.Peer.Addr().String() == "198.18.0.3" {
+			n, err := Close([]Session{s, s})
+			if n != 1 || err != nil {
+				t.Errorf("closed %d sessions: %v", n, err)
+			}
+		}
+	}
+	if !awaitReset(waits[1]) {
+		t.Error("the third session is still open")
+	}
+	if !isAlive(served) {
+		t.Error("the accepted session was closed too")
+	}
+}
+
+// A client counts as idle only if the mail server was the last to send data.
+func TestClientIsIdleOnlyAfterServerReply(t *testing.T) {
+	var i unix.TCPInfo
+	info := make([]byte, unsafe.Sizeof(i))
+	for _, c := range []struct {
+		sent, received       uint32
+		timesSent, timesRecv uint32
+		want                 time.Duration
+	}{
+		{0, 0, 0, 0, 0},
+		{10_000, 20_000, 3, 2, 10 * time.Second},
+		{20_000, 10_000, 3, 3, 0},
+		{500, 501, 1, 0, 500 * time.Millisecond},
+		{7000, 7000, 0, 0, 0},               // the server has not sent its greeting yet
+		{7000, 7000, 1, 0, 7 * time.Second}, // the server sent its greeting immediately
+		{7000, 7000, 1, 1, 0},               // the client responded to the greeting immediately
+		{7000, 7000, 5, 4, 7 * time.Second},
+	} {
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Last_data_sent):], c.sent)
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Last_data_recv):], c.received)
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_out):], c.timesSent)
+		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(i.Data_segs_in):], c.timesRecv)
+		if sent, got := parseIdleTimes(info); got != c.want || sent != time.Duration(c.sent)*time.Millisecond {
+			t.Errorf("sent %d, received %d ms ago: got sent %s ago, idle for %s, want %s", c.sent, c.received, sent, got, c.want)
+		}
+	}
+	if sent, silent := parseIdleTimes(info[:40]); sent != 0 || silent != 0 {
+		t.Error("the short tcp_info of an old kernel was misread")
+	}
+}
+
+// WatchEnded reports each connection on the given ports exactly once, and none on other ports.
+func TestWatchEndedReportsEachConnectionOnce(t *testing.T) {
+	t.Parallel()
+	p := newTestNet(t)
+	p.listen("tcp4", "192.0.2.25:25")
+	p.listen("tcp6", "["+host6+"]:587")
+	p.listen("tcp4", "192.0.2.25:2525")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	ended, done := make(chan netip.Addr, 1000), make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		if err := netns.Set(p.host); err != nil {
+			done <- err
+			return
+		}
+		done <- WatchEnded(ctx, ports, func(_ ID, a netip.Addr) { ended <- a })
+	}()
+	// Notifications are lost until WatchEnded has subscribed, so retry until one arrives.
+	eventually(t, "an ended connection is reported", func() bool {
+		must(t, p.dial("198.18.0.9", "192.0.2.25:25").Close())
+		select {
+		case <-ended:
+			return true
+		case <-time.After(20 * time.Millisecond):
+			return false
+		}
+	})
+	must(t, p.dial("198.18.0.1", "192.0.2.25:2525").Close())
+	must(t, p.dial("2001:db8:bad::1", "["+host6+"]:587").Close())
+	want := map[string]bool{"2001:db8:bad::1": true}
+	for range 50 {
+		must(t, p.dial("198.18.0.1", "192.0.2.25:25").Close())
+	}
+	for n := 0; n < 50; {
+		switch a := (<-ended).String(); {
+		case a == "198.18.0.1":
+			n++
+		case want[a]:
+			delete(want, a)
+		case a != "198.18.0.9":
+			t.Errorf("unexpected report for %s", a)
+		}
+	}
+	if len(want) > 0 {
+		t.Errorf("not reported: %v", want)
+	}
+	cancel()
+	must(t, <-done)
+	if len(ended) > 0 {
+		t.Errorf("%d extra connections were reported", len(ended))
+	}
+}

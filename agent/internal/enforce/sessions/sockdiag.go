@@ -1,0 +1,226 @@
+package sessions
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// These constants come from linux/sock_diag.h and linux/inet_diag.h. They are part of the kernel's stable ABI.
+const (
+	tcpDiagGetSock = 18 // the older request type, and the only one that covers both address families
+	sockDestroy    = 21
+
+	sizeofSockID   = 48 // struct inet_diag_sockid
+	sizeofReq      = 60 // struct inet_diag_req
+	sizeofReqV2    = 56 // struct inet_diag_req_v2
+	sizeofDiagMsg  = 72 // struct inet_diag_msg
+	attrBytecode   = 1  // INET_DIAG_REQ_BYTECODE
+	sizeofBytecode = 4  // struct inet_diag_bc_op
+	opJump         = 1  // INET_DIAG_BC_JMP
+	opSourceGE     = 2  // INET_DIAG_BC_S_GE
+	opSourceLE     = 3  // INET_DIAG_BC_S_LE
+)
+
+// These bit masks select the TCP states in which a local process has, or will have, a live connection. FIN_WAIT is
+// omitted: an orphaned connection occupies no process, and kernels before 6.12 may keep it forever if it is destroyed.
+const (
+	stateEstablished = 1 << 1
+	stateSynRecv     = 1<<3 | 1<<12 // TCP_SYN_RECV, as reported, and TCP_NEW_SYN_RECV, as stored
+	stateCloseWait   = 1 << 8
+	stateListen      = 1 << 10
+)
+
+// socket describes one TCP socket in a sock_diag dump.
+type socket struct {
+	family         uint8
+	state          uint8
+	local, remote  netip.AddrPort // IPv4-mapped addresses are converted to IPv4
+	id             ID
+	acceptQueueLen uint32 // length of the accept queue, for a listening socket
+	inode          uint32 // inode of the socket's file; 0 until a process accepts it
+}
+
+// diagConn is a sock_diag netlink socket in the network namespace of the thread that opened it.
+type diagConn struct {
+	fd  int
+	seq uint32
+}
+
+func dialDiag() (*diagConn, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
+	if err != nil {
+		return nil, fmt.Errorf("open a sock_diag socket: %w", err)
+	}
+	// The kernel normally replies immediately. The timeout guards against one that does not.
+	tv := unix.NsecToTimeval(int64(5 * time.Second))
+	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &tv); err != nil {
+		unix.Close(fd)
+		return nil, err
+	}
+	return &diagConn{fd: fd}, nil
+}
+
+func (c *diagConn) close() { unix.Close(c.fd) }
+
+// sendRequest sends one netlink request with the next sequence number.
+func (c *diagConn) sendRequest(typ, flags uint16, body []byte) error {
+	c.seq++
+	ne := binary.NativeEndian
+	b := make([]byte, 0, unix.SizeofNlMsghdr+len(body))
+	b = ne.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
+	b = ne.AppendUint16(b, typ)
+	b = ne.AppendUint16(b, flags|unix.NLM_F_REQUEST)
+	b = ne.AppendUint32(b, c.seq)
+	b = ne.AppendUint32(b, 0)
+	b = append(b, body...)
+	return unix.Sendto(c.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+}
+
+var errMalformedResponse = errors.New("the kernel's answer cannot be read")
+
+// receive calls each for every message that responds to the last request, until the dump ends or an acknowledgement
+// arrives.
+func (c *diagConn) receive(each func([]byte)) error {
+	ne := binary.NativeEndian
+	buf := make([]byte, 64<<10)
+	for {
+		n, _, err := unix.Recvfrom(c.fd, buf, 0)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		for b := buf[:n]; len(b) > 0; {
+			if len(b) < unix.SizeofNlMsghdr {
+				return errMalformedResponse
+			}
+			size, typ, seq := int(ne.Uint32(b)), ne.Uint16(b[4:]), ne.Uint32(b[8:])
+			if size < unix.SizeofNlMsghdr || size > len(b) {
+				return errMalformedResponse
+			}
+			body := b[unix.SizeofNlMsghdr:size]
+			b = b[min((size+3)&^3, len(b)):]
+			if seq != c.seq {
+				continue // a late response to an abandoned request
+			}
+			switch typ {
+			case unix.NLMSG_DONE:
+				return nil
+			case unix.NLMSG_ERROR:
+				if len(body) < 4 {
+					return errMalformedResponse
+				}
+				if e := int32(ne.Uint32(body)); e != 0 {
+					return unix.Errno(-e)
+				}
+				return nil
+			default:
+				each(body)
+			}
+		}
+	}
+}
+
+// dump calls each for every TCP socket that is in one of the states and has one of the local ports. The kernel filters
+// by port and covers both address families in one pass over its socket table.
+func (c *diagConn) dump(states uint32, ports []uint16, each func(*socket)) error {
+	return c.dumpExt(0, states, ports, func(s *socket, _ []byte) { each(s) })
+}
+
+// dumpExt is like dump, but also requests the extensions in ext and passes their raw netlink attributes to each.
+func (c *diagConn) dumpExt(ext uint8, states uint32, ports []uint16, each func(s *socket, attributes []byte)) error {
+	body := make([]byte, sizeofReq)
+	// struct inet_diag_req: family, src_len, dst_len, ext, id, states, dbs. This request ignores the family.
+	body[3] = ext
+	binary.NativeEndian.PutUint32(body[4+sizeofSockID:], states)
+	code := portFilter(ports)
+	body = binary.NativeEndian.AppendUint16(body, uint16(4+len(code)))
+	body = binary.NativeEndian.AppendUint16(body, attrBytecode)
+	body = append(body, code...)
+	if err := c.sendRequest(tcpDiagGetSock, unix.NLM_F_DUMP, body); err != nil {
+		return err
+	}
+	var s socket
+	bad := false
+	err := c.receive(func(b []byte) {
+		if !s.parse(b) {
+			bad = true
+			return
+		}
+		each(&s, b[sizeofDiagMsg:])
+	})
+	if err == nil && bad {
+		err = errMalformedResponse
+	}
+	return err
+}
+
+// portFilter returns inet_diag bytecode that accepts a socket if its local port is one of ports. Each port p compiles
+// to:
+//
+//	port >= p, else continue with the next port
+//	port <= p, else continue with the next port
+//	jump to the end, which accepts
+//
+// The last instruction jumps past the end, which rejects. The operand of a comparison is stored in the "no" field of a
+// second, otherwise empty instruction. Two comparisons are needed because only newer kernels have one for equality.
+func portFilter(ports []uint16) []byte {
+	const perPort = 5 * sizeofBytecode // two comparisons with operands, one jump
+	total := len(ports)*perPort + sizeofBytecode
+	var b []byte
+	op := func(code byte, yes int, no uint16) {
+		b = append(b, code, byte(yes))
+		b = binary.NativeEndian.AppendUint16(b, no)
+	}
+	for _, p := range ports {
+		op(opSourceGE, 2*sizeofBytecode, perPort)
+		op(0, 0, p)
+		op(opSourceLE, 2*sizeofBytecode, perPort-2*sizeofBytecode)
+		op(0, 0, p)
+		// A jump always uses its "no" offset. Jumping to the end of the program accepts the socket.
+		op(opJump, sizeofBytecode, uint16(total-len(b)))
+	}
+	op(opJump, sizeofBytecode, 2*sizeofBytecode) // jumping 4 bytes past the end rejects the socket
+	return b
+}
+
+// parse reads a struct inet_diag_msg: family, state, timer, retrans, id { sport, dport, src, dst, if, cookie },
+// expires, rqueue, wqueue, uid, inode.
+func (s *socket) parse(b []byte) bool {
+	if len(b) < sizeofDiagMsg {
+		return false
+	}
+	s.family, s.state = b[0], b[1]
+	copy(s.id[:], b[4:])
+	s.acceptQueueLen, s.inode = binary.NativeEndian.Uint32(b[56:]), binary.NativeEndian.Uint32(b[68:])
+	be := binary.BigEndian
+	addr := func(b []byte) netip.Addr {
+		if s.family == unix.AF_INET {
+			return netip.AddrFrom4([4]byte(b[:4]))
+		}
+		return netip.AddrFrom16([16]byte(b[:16])).Unmap()
+	}
+	s.local = netip.AddrPortFrom(addr(s.id[4:]), be.Uint16(s.id[0:]))
+	s.remote = netip.AddrPortFrom(addr(s.id[20:]), be.Uint16(s.id[2:]))
+	return s.family == unix.AF_INET || s.family == unix.AF_INET6
+}
+
+// destroy closes one connection: its process gets an error and its peer a TCP reset. The cookie in the socket ID
+// ensures that this affects the dumped socket and not a later one with the same addresses.
+func (c *diagConn) destroy(s *socket) error {
+	// struct inet_diag_req_v2: family, protocol, ext, pad, states, id.
+	body := make([]byte, 8, sizeofReqV2)
+	body[0], body[1] = s.family, unix.IPPROTO_TCP
+	binary.NativeEndian.PutUint32(body[4:], ^uint32(0))
+	body = append(body, s.id[:]...)
+	if err := c.sendRequest(sockDestroy, unix.NLM_F_ACK, body); err != nil {
+		return err
+	}
+	return c.receive(func([]byte) {})
+}

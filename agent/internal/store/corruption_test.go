@@ -1,0 +1,260 @@
+package store
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/scripts/seeds"
+)
+
+// makePopulatedFile creates a realistic state file with two-level trees, values longer than a page, and free pages. It
+// returns the file's bytes and its records.
+func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "state.db")
+	s := mustOpen(t, path)
+	for from := 0; from < entries; from += 100 {
+		b := Batch{Scores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}, Marks: map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)}}
+		b.Extra = map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)}
+		for i := from; i < min(from+100, entries); i++ {
+			e := testEntry(i)
+			b.Entries = append(b.Entries, e)
+			b.Scores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
+			b.Evidence[e.Prefix] = []byte(`{"counts":{"unknown_recipient":10}}`)
+			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: e.Prefix})
+		}
+		if err := s.Commit(&b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := loadAll(t, s)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	file, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return file, c
+}
+
+// openAndExercise opens a state file with the given bytes, then loads, writes and compacts it.
+func openAndExercise(t *testing.T, file []byte) (s *Store, c fileContents, quarantined string) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "state.db")
+	if err := os.WriteFile(path, file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s, quarantined, err := Open(path, t0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	if _, err := s.SetNode("mx1"); err != nil {
+		t.Fatal(err)
+	}
+	c = loadAll(t, s)
+	if _, err := s.History(netip.Prefix{}, 1<<30); err != nil {
+		t.Fatal(err)
+	}
+	e := testEntry(60_000)
+	if err := s.Commit(&Batch{Entries: []block.Entry{e}, Scores: map[string][]byte{"new": {1}}, Audit: []Audit{{Time: t0, Who: "root"}}}); err != nil {
+		t.Fatal(err)
+	}
+	s.obsoleteCount.Store(100_000)
+	if _, err := s.Compact(0, func(*block.Entry) bool { return true }, func(netip.Prefix) bool { return true }); err != nil {
+		t.Fatal(err)
+	}
+	if got := loadAll(t, s); !slices.ContainsFunc(got.entries, func(o block.Entry) bool { return o.Prefix == e.Prefix }) {
+		t.Fatal("the committed entry is missing")
+	}
+	return s, c, quarantined
+}
+
+// After one to three random bit flips, the file must still open and lose only a few records.
+func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
+	rounds := 100
+	if testing.Short() {
+		rounds = 30
+	}
+	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+		rounds = 10_000
+	}
+	r := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	file, want := makePopulatedFile(t, 1500)
+	repaired := 0
+	for i := range rounds {
+		damaged := slices.Clone(file)
+		var where []int
+		for range 1 + r.IntN(3) {
+			bit := r.IntN(8 * len(file))
+			damaged[bit/8] ^= 1 << (bit % 8)
+			where = append(where, bit)
+		}
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			s, got, quarantined := openAndExercise(t, damaged)
+			if quarantined != "" {
+				repaired++
+				if s.LossSummary() == "" {
+					t.Error("the loss summary is empty after a repair")
+				}
+			}
+			// At most one page or the last transaction may be lost.
+			if n := len(want.entries) - len(got.entries); n > 100 {
+				t.Errorf("bits %v: %d of %d entries were lost (%s)", where, n, len(want.entries), s.LossSummary())
+			}
+			if len(got.scores) < len(want.scores)-100 || len(got.checkpoints) == 0 {
+				t.Errorf("bits %v: %d of %d scores, %d checkpoints (%s)", where, len(got.scores), len(want.scores), len(got.checkpoints), s.LossSummary())
+			}
+		})
+	}
+	if repaired == 0 {
+		t.Error("no file needed repair, so the bit flips had no effect")
+	}
+	t.Logf("%d of %d files were repaired", repaired, rounds)
+}
+
+// findPage returns the ID of a bucket's root page or, if below is set, of the root's first child.
+func findPage(t *testing.T, file []byte, bucket string, below bool) uint64 {
+	t.Helper()
+	list, err := readSnapshots(bytes.NewReader(file))
+	if err != nil || len(list) == 0 {
+		t.Fatal("no valid meta page in the file: ", err)
+	}
+	page := func(id uint64) []byte { return file[int64(id)*list[0].pageSize:][:list[0].pageSize] }
+	top := page(list[0].root)
+	for i := range int(nativeEndian.Uint16(top[10:])) {
+		e, ok := elementAt(top, i, true)
+		if !ok || string(e.key) != bucket {
+			continue
+		}
+		root := nativeEndian.Uint64(e.value)
+		if !below {
+			return root
+		}
+		child, ok := elementAt(page(root), 0, false)
+		if !ok || nativeEndian.Uint16(page(root)[8:]) != branchPage {
+			t.Fatalf("bucket %s has one page only", bucket)
+		}
+		return child.page
+	}
+	t.Fatalf("no bucket %s", bucket)
+	return 0
+}
+
+// A destroyed leaf page loses only its own records, and a destroyed branch page loses none.
+func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
+	file, want := makePopulatedFile(t, 6000)
+	const size = 4096
+	fill := func(b []byte) []byte { // overwrites a page with garbage
+		for i := range b {
+			b[i] = 0xa5
+		}
+		return b
+	}
+	for _, test := range []struct {
+		name    string
+		damage  func([]byte) []byte
+		maxLost int // maximum number of lost entries
+	}{
+		{"the page above all entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", false)*size:][:size]); return b }, 0},
+		{"a page with entries", func(b []byte) []byte { fill(b[findPage(t, b, "entries", true)*size:][:size]); return b }, size / 40},
+		{"the page above all buckets", func(b []byte) []byte {
+			list, _ := readSnapshots(bytes.NewReader(b))
+			fill(b[list[0].root*size:][:size])
+			return b
+		}, 100}, // the entries of the last transaction may be lost
+		{"a page that leads to itself", func(b []byte) []byte {
+			id := findPage(t, b, "entries", false)
+			nativeEndian.PutUint64(b[id*size+pageHeaderSize+8:], id)
+			return b
+		}, 0},
+		{"the newest state's beginning", func(b []byte) []byte {
+			list, _ := readSnapshots(bytes.NewReader(b))
+			fill(b[list[0].txid%2*size:][:size])
+			return b
+		}, 100},
+		{"both beginnings", func(b []byte) []byte { fill(b[:2*size]); return b }, len(want.entries)},
+		{"the second half cut off", func(b []byte) []byte { return b[:len(b)/2] }, len(want.entries)},
+		{"cut in the first page", func(b []byte) []byte { return b[:100] }, len(want.entries)},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s, got, quarantined := openAndExercise(t, test.damage(slices.Clone(file)))
+			t.Logf("%d of %d entries; lost: %s", len(got.entries), len(want.entries), s.LossSummary())
+			if lost := len(want.entries) - len(got.entries); lost > test.maxLost {
+				t.Errorf("%d entries were lost", lost)
+			}
+			// A partial write of the newest meta page is normal after a power loss and does not count as damage.
+			if quarantined == "" && test.name != "the newest state's beginning" {
+				t.Error("the file was not quarantined")
+			}
+		})
+	}
+}
+
+// Reading a truncated part of the mapped file must return an error instead of crashing the agent.
+func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
+	file, _ := makePopulatedFile(t, 3000)
+	path := filepath.Join(t.TempDir(), "state.db")
+	if err := os.WriteFile(path, file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s := mustOpen(t, path)
+	if err := os.Truncate(path, 8192); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.Evidence(testEntry(1).Prefix); err == nil {
+		t.Error("Evidence succeeded on a truncated file")
+	}
+	if _, err := s.History(netip.Prefix{}, 10); err == nil {
+		t.Error("History succeeded on a truncated file")
+	}
+	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); !errors.Is(err, ErrDamaged) {
+		t.Errorf("Commit on a truncated file returned %v, want ErrDamaged", err)
+	}
+	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined == "" || err != nil {
+		t.Fatalf("repaired: %v, quarantined: %q, error: %v", repaired, quarantined, err)
+	}
+	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
+		t.Error(err)
+	}
+	if c := loadAll(t, s); len(c.entries) != 1 {
+		t.Errorf("%d entries", len(c.entries))
+	}
+	if repaired, _, err := s.Repair(t0); repaired || err != nil {
+		t.Errorf("an intact file was repaired: %v, %v", repaired, err)
+	}
+}
+
+// The store must notice that its file was removed, because writes to the unlinked file would be lost.
+func TestRemovalWhileOpenIsDetectedAndRepaired(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "state.db")
+	s := mustOpen(t, path)
+	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(1)}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Commit(new(Batch)); !errors.Is(err, ErrDamaged) { // even an empty batch detects the removal
+		t.Fatal("the removal was not detected: ", err)
+	}
+	if repaired, quarantined, err := s.Repair(t0); !repaired || quarantined != "" || err != nil {
+		t.Fatalf("repaired: %v, quarantined: %q, error: %v", repaired, quarantined, err)
+	}
+	if err := s.Commit(&Batch{Entries: []block.Entry{testEntry(2)}}); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	if c := loadAll(t, mustOpen(t, path)); len(c.entries) != 1 {
+		t.Errorf("%d entries", len(c.entries))
+	}
+}

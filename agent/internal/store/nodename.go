@@ -1,0 +1,93 @@
+package store
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// keyNode is the meta key for the name of this node. While entries are being renamed, the value also lists the previous
+// names, oldest first, separated by zero bytes.
+var keyNode = []byte("node")
+
+// SetNode records the name of the node that owns the file and must be called before Load. If the node had another name
+// when it last ran, its entries are renamed, so that it can still replace or withdraw them. Entries of other nodes are
+// unchanged. Peers see the renamed entries as new ones, and their copies under the old name remain until they expire or
+// are cleared.
+//
+// A file without a node name was written by a version without cluster support, so all its entries belong to this node.
+func (s *Store) SetNode(name string) (renamed int, err error) {
+	if name == "" || len(name) > 255 || strings.Contains(name, "\x00") {
+		return 0, fmt.Errorf("node name %.40q: 1 to 255 bytes, none of them zero", name)
+	}
+	fail := func(err error) (int, error) {
+		return renamed, withHint(fmt.Errorf("rename the entries of the state file %s: %w", s.path, err))
+	}
+	var names []string
+	if err := s.view(func(tx *bolt.Tx) error {
+		if v := tx.Bucket(bucketMeta).Get(keyNode); v != nil {
+			names = strings.Split(string(v), "\x00")
+		}
+		return nil
+	}); err != nil {
+		return fail(err)
+	}
+	if slices.Equal(names, []string{name}) {
+		return 0, nil
+	}
+	put := func(names ...string) error {
+		return s.update(func(tx *bolt.Tx) error {
+			return tx.Bucket(bucketMeta).Put(keyNode, []byte(strings.Join(names, "\x00")))
+		})
+	}
+	// Record the new name before renaming any entry. If the process is killed halfway and the name changes again, both
+	// earlier names are then known.
+	if names != nil && !slices.Contains(names, name) {
+		names = append(names, name)
+		if err := put(names...); err != nil {
+			return fail(err)
+		}
+	}
+	var at []byte
+	for done := false; !done; {
+		if err := s.update(func(tx *bolt.Tx) error {
+			b := tx.Bucket(bucketEntries)
+			b.FillPercent = 1
+			c := b.Cursor()
+			k, v := c.Seek(at)
+			type change struct{ k, v []byte }
+			var list []change
+			for n := 0; k != nil && n < compactBatchSize; n++ {
+				var e block.Entry
+				if e.UnmarshalBinary(v) == nil && e.Origin != name && (names == nil || slices.Contains(names, e.Origin)) {
+					e.Origin = name
+					w, err := e.MarshalBinary()
+					if err != nil {
+						return err
+					}
+					list = append(list, change{bytes.Clone(k), w})
+				}
+				k, v = c.Next()
+			}
+			at, done = bytes.Clone(k), k == nil
+			for _, x := range list {
+				if err := b.Put(x.k, x.v); err != nil {
+					return err
+				}
+			}
+			renamed += len(list)
+			return nil
+		}); err != nil {
+			return fail(err)
+		}
+	}
+	if err := put(name); err != nil {
+		return fail(err)
+	}
+	return renamed, nil
+}

@@ -1,0 +1,104 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"syscall"
+	"time"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+// This file handles a state file that becomes corrupt while the agent is running.
+
+// catchFaults runs f, which reads the memory-mapped file, and converts panics to ErrDamaged. bbolt panics on an invalid
+// page, and a page that is unreadable or truncated causes a memory fault (SIGBUS, see mmap(2)).
+func catchFaults(f func() error) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if r := recover(); r != nil {
+			err = fmt.Errorf("%w: %v", ErrDamaged, r)
+		}
+	}()
+	return f()
+}
+
+func (s *Store) view(f func(*bolt.Tx) error) error {
+	return s.withDB(func() error { return s.db.View(f) })
+}
+
+func (s *Store) update(f func(*bolt.Tx) error) error {
+	return s.withDB(func() error { return s.db.Update(f) })
+}
+
+// withDB runs f unless the file is known to be damaged. In that case bbolt may still hold a lock, and f would block
+// forever.
+func (s *Store) withDB(f func() error) error {
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
+	if s.broken.Load() {
+		return fmt.Errorf("state file %s: %w", s.path, ErrDamaged)
+	}
+	err := catchFaults(f)
+	if errors.Is(err, ErrDamaged) {
+		s.broken.Store(true)
+	}
+	return err
+}
+
+// wasReplaced reports whether the file was removed or replaced on disk, in which case further writes would be lost.
+func (s *Store) wasReplaced() bool {
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
+	onDisk, err := os.Stat(s.path)
+	if err != nil {
+		return errors.Is(err, os.ErrNotExist)
+	}
+	opened, err := s.file.Stat()
+	return err == nil && !os.SameFile(onDisk, opened)
+}
+
+// Repair reopens the file after ErrDamaged and does nothing if the file is intact. Like Open, it keeps all readable
+// data, and quarantined is the new path of the damaged file, if there is one. The caller must then write its state
+// again.
+func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err error) {
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
+	if !s.broken.Load() {
+		return false, "", nil
+	}
+	s.abandon()
+	n, quarantined, err := Open(s.path, now)
+	if err != nil {
+		return false, quarantined, err
+	}
+	s.db, s.file, s.lossSummary, s.auditCounts = n.db, n.file, n.lossSummary, n.auditCounts
+	s.obsoleteCount.Store(1 << 20) // an upper bound; Compact determines the real number
+	s.broken.Store(false)
+	return true, quarantined, nil
+}
+
+// abandon releases the file without closing the database, because bbolt may hold its locks forever. The old memory
+// mapping is leaked.
+func (s *Store) abandon() {
+	if s.file != nil {
+		_ = syscall.Flock(int(s.file.Fd()), syscall.LOCK_UN)
+		s.file.Close()
+		s.file = nil
+	}
+}
+
+// Close closes the state file.
+func (s *Store) Close() error {
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
+	if s.broken.Load() {
+		s.abandon()
+		return nil
+	}
+	return s.db.Close()
+}
