@@ -1,4 +1,5 @@
-// Command mxshield-agent reads the mail server's log, blocks sources that attack, and keeps the kernel's table of them.
+// Command mxshield-agent reads the mail server's log, blocks attacking sources, and maintains the blocklist in the
+// kernel.
 package main
 
 import "github.com/mxshield/mxshield/agent/internal/daemon"

@@ -10,20 +10,21 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// maxPeers bounds the list; the cluster is meant for up to 200 nodes, and one name may stand for many.
+// maxPeers limits the length of cluster.peers. A cluster is designed for up to 200 nodes, and one hostname may resolve
+// to many of them.
 const maxPeers = 200
 
-// Cluster is the name and the addresses of this node, and its peers.
+// Cluster holds the name and addresses of this node, and the list of its peers.
 type Cluster struct {
-	Name      string   // default: the host's name
-	Bind      string   // host:port; empty: 0.0.0.0:7946
-	Advertise string   // empty: found by itself
-	Peers     []string // addresses and names, with or without a port
-	KeyFile   string   // empty only if Bind is loopback
-	Label     string   // empty: mxshield
+	Name      string   // node name; defaults to the hostname
+	Bind      string   // host:port to listen on; defaults to 0.0.0.0:7946
+	Advertise string   // address announced to peers; detected if empty
+	Peers     []string // IP addresses or hostnames, each with an optional port
+	KeyFile   string   // path of the key file; may be empty only if Bind is a loopback address
+	Label     string   // cluster label; defaults to "mxshield"
 }
 
-type clusterFile struct {
+type rawCluster struct {
 	Name      string   `yaml:"name"`
 	Bind      string   `yaml:"bind"`
 	Advertise string   `yaml:"advertise"`
@@ -32,54 +33,54 @@ type clusterFile struct {
 	Label     string   `yaml:"label"`
 }
 
-func (c *checker) cluster(f *clusterFile) {
+func (c *checker) checkCluster(f *rawCluster) {
 	if f == nil {
 		return
 	}
-	// hinted hands the other room's error on with its hint.
-	hinted := func(path string, err error) {
+	// addHinted records an error from package gossip together with its hint.
+	addHinted := func(path string, err error) {
 		if err != nil {
-			c.fault(path, hint.Of(err), "%v", err)
+			c.errorf(path, hint.Of(err), "%v", err)
 		}
 	}
 	cl := &Cluster{f.Name, f.Bind, f.Advertise, f.Peers, f.KeyFile, f.Label}
 	if cl.Name == "" {
 		cl.Name, _ = os.Hostname()
 	}
-	hinted("$.cluster.name", gossip.CheckName(cl.Name))
+	addHinted("$.cluster.name", gossip.CheckName(cl.Name))
 	if cl.Label != "" {
-		hinted("$.cluster.label", gossip.CheckLabel(cl.Label))
+		addHinted("$.cluster.label", gossip.CheckLabel(cl.Label))
 	}
 	loopback := false
 	if cl.Bind != "" {
 		bind, err := gossip.ParseBind(cl.Bind)
-		hinted("$.cluster.bind", err)
+		addHinted("$.cluster.bind", err)
 		loopback = bind.Addr().IsLoopback()
 		if err == nil && bind.Port() == 0 {
-			c.fault("$.cluster.bind", fmt.Sprintf("the usual one is %d, the same on every host", gossip.DefaultPort), "port 0 is no port that peers could know")
+			c.errorf("$.cluster.bind", fmt.Sprintf("the usual one is %d, the same on every host", gossip.DefaultPort), "port 0 is no port that peers could know")
 		}
 	}
 	if cl.Advertise != "" {
 		_, err := gossip.ParseAdvertise(cl.Advertise)
-		hinted("$.cluster.advertise", err)
+		addHinted("$.cluster.advertise", err)
 	}
 	switch {
 	case cl.KeyFile == "" && !loopback:
-		c.fault("$.cluster", "copy the key file from a host that is already in the cluster (on the first host, create it with `mxshieldctl cluster key new /etc/mxshield/cluster.key`), and name it here; without a key only a loopback address may be bound", "key_file is missing")
+		c.errorf("$.cluster", "copy the key file from a host that is already in the cluster (on the first host, create it with `mxshieldctl cluster key new /etc/mxshield/cluster.key`), and name it here; without a key only a loopback address may be bound", "key_file is missing")
 	case cl.KeyFile != "" && !filepath.IsAbs(cl.KeyFile):
-		c.fault("$.cluster.key_file", "give the whole path", "%q is not absolute", cl.KeyFile)
+		c.errorf("$.cluster.key_file", "give the whole path", "%q is not absolute", cl.KeyFile)
 	case cl.KeyFile != "":
 		cl.KeyFile = filepath.Clean(cl.KeyFile)
 	}
 	if len(cl.Peers) > maxPeers {
-		c.fault("$.cluster.peers", "a few that are always there are enough: hosts tell each other of the rest", "%d peers are too many: at most %d", len(cl.Peers), maxPeers)
+		c.errorf("$.cluster.peers", "a few that are always there are enough: hosts tell each other of the rest", "%d peers are too many: at most %d", len(cl.Peers), maxPeers)
 		return
 	}
 	for i, p := range cl.Peers {
 		at := fmt.Sprintf("$.cluster.peers[%d]", i)
-		hinted(at, gossip.CheckPeer(p))
+		addHinted(at, gossip.CheckPeer(p))
 		if slices.Contains(cl.Peers[:i], p) {
-			c.fault(at, "take one out", "%.100q stands there twice", p)
+			c.errorf(at, "take one out", "%.100q stands there twice", p)
 		}
 	}
 	c.cfg.Cluster = cl

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestCluster(t *testing.T) {
+func TestParseClusterSection(t *testing.T) {
 	c, err := Parse("f", []byte(`cluster: {name: mx1, bind: "0.0.0.0:7946", advertise: 192.0.2.25, peers: [mx2.example.org, "192.0.2.26:7947", "[2001:db8::27]:7946"], key_file: /etc/mxshield/cluster.key, label: mx}`))
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +25,7 @@ func TestCluster(t *testing.T) {
 		t.Errorf("%+v, %v", c, err)
 	}
 	const k = "key_file: /k"
-	for _, f := range []struct{ src, says string }{
+	for _, f := range []struct{ src, wantText string }{
 		{"cluster: {name: mx1, peers: [mx2]}", "key_file is missing"},
 		{"cluster: {bind: 192.0.2.1}", "key_file is missing"},
 		{"cluster: {bind: \"[::]:7946\"}", "key_file is missing"},
@@ -44,7 +44,7 @@ func TestCluster(t *testing.T) {
 	} {
 		c, err := Parse("f", []byte(f.src))
 		var e *Error
-		if c != nil || !errors.As(err, &e) || e.Line != 1 || e.Hint == "" || !strings.Contains(err.Error(), f.says) {
+		if c != nil || !errors.As(err, &e) || e.Line != 1 || e.Hint == "" || !strings.Contains(err.Error(), f.wantText) {
 			t.Errorf("%.60s: %v", f.src, err)
 		}
 	}

@@ -1,7 +1,8 @@
-// Package config reads the agent's YAML file. Every key is optional, and an empty file is valid. Unknown keys and wrong values
-// are errors with a line number and a hint. All errors of a file are reported at once.
+// Package config reads and validates the agent's YAML config file. Every key is optional, and an empty file is valid.
+// Unknown keys and invalid values are reported with a line number and a hint, and all errors in a file are reported
+// together.
 //
-// ctl/manual/mxshield.yaml has all keys with their defaults and meaning.
+// ctl/manual/mxshield.yaml documents every key and its default.
 package config
 
 import (
@@ -20,97 +21,100 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// DefaultPath is where the agent looks for its file.
+// DefaultPath is the default location of the config file.
 const DefaultPath = "/etc/mxshield/mxshield.yaml"
 
-// maxSize bounds the file, in bytes.
-const maxSize = 1 << 20
+// maxFileSize is the maximum size of a config or format file, in bytes.
+const maxFileSize = 1 << 20
 
-// Config is a file with its defaults filled in and checked.
+// Config is a validated configuration with defaults filled in.
 type Config struct {
 	Interfaces      []string
 	Attach          string
 	MXPorts         []uint16
 	SubmissionPorts []uint16
-	PortsNamed      bool // they are the file's, and no port of a mailbox server joins them
-	Exempt          []netip.Prefix
-	Logs            []Log
-	NoLogs          bool // logs: none. This host reads no log, and drops what it is told by others
-	Block           Block
-	Weights         [maillog.NumKinds]float64
-	Points          map[string]float64 // by name of a rule of the score; nil: as it has them
-	Traps           *maillog.Traps     // nil: none
-	Allow           []Allow
-	Senders         []dnsallow.Sender // allows by name; the file's first, then the shipped ones
-	State           string
-	Socket          string
-	Pins            string
-	DryRun          bool
-	Cluster         *Cluster // nil: this node is alone
-	DNS             DNS
-	OwnDomains      []string // beside those that Postfix tells
-	Limits          Limits
-	TellBlocked     TellBlocked
-	Metrics         netip.AddrPort // of the Prometheus endpoint; not valid: none
-	Notify          Notify
-	Feeds           []Feed
-	GeoIP           []string // databases of networks and countries
-	Report          Report
-	AbuseIPDB       AbuseIPDB
-	Privacy         Privacy
-	AccountHook     string      // a program that is told of hacked accounts
-	UnlockHook      string      // ... when somebody has cleared one
-	BlockedPage     string      // URL of the page for blocked senders, with a slash at the end; empty: there is none
-	Formats         *format.Set // of logs that mxshield does not know by itself
-	Frozen          bool        // no file says this: see Mercy.Frozen
+	// PortsExplicit is true if the file lists the ports. IMAP and POP3 ports are then not added automatically.
+	PortsNamed bool
+	Exempt     []netip.Prefix
+	Logs       []Log
+	// NoLogs is set by "logs: none". The host then reads no logs and only enforces the blocks that it receives.
+	NoLogs      bool
+	Block       Block
+	Weights     [maillog.NumKinds]float64
+	Points      map[string]float64 // point overrides by scoring rule name; nil uses the defaults
+	Traps       *maillog.Traps     // spamtraps; nil if there are none
+	Allow       []Allow
+	Senders     []dnsallow.Sender // DNS-based allowlist entries: configured first, then built-in
+	State       string
+	Socket      string
+	Pins        string
+	DryRun      bool
+	Cluster     *Cluster // nil for a standalone node
+	DNS         DNS
+	OwnDomains  []string // local mail domains in addition to those reported by Postfix
+	Limits      Limits
+	TellBlocked TellBlocked
+	Metrics     netip.AddrPort // address of the Prometheus endpoint; the zero value disables it
+	Notify      Notify
+	Feeds       []Feed
+	GeoIP       []string // paths of the ASN and country databases
+	Report      Report
+	AbuseIPDB   AbuseIPDB
+	Privacy     Privacy
+	AccountHook string      // program to run when an account is compromised
+	UnlockHook  string      // program to run when an operator clears a compromised account
+	BlockedPage string      // URL of the page for blocked senders, ending in a slash; may be empty
+	Formats     *format.Set // definitions of log formats that have no built-in parser
+	Frozen      bool        // not a config key; set by Fallback.FrozenConfig
 
-	formatsDir string // empty: beside the config
+	formatsDir string // directory of log formats; if empty, "formats" next to the config file
 }
 
-// Log is one input. One of File, Journal, Docker, Syslog and Stdin is set; without any Log the agent looks for one itself.
+// Log describes one log input. Exactly one of File, Journal, Docker, Syslog and Stdin is set. If no input is
+// configured, the agent detects one.
 type Log struct {
-	File    string // absolute path, or a pattern of path/filepath.Match
-	Journal string // a unit, or "mail" for those of all mail servers
-	Docker  string // name of a container
-	Syslog  string // address in Network: a path, or a loopback address and port
-	Network string // unixgram or udp
+	File    string // absolute path or filepath.Match pattern
+	Journal string // systemd unit, or "mail" for the units of all mail servers
+	Docker  string // container name
+	Syslog  string // listen address: a socket path, or a loopback address and port
+	Network string // network of the Syslog address: unixgram or udp
 	Users   []string
 	Group   string
 	Stdin   bool
-	MTA     maillog.MTA // Auto: told apart line by line
+	MTA     maillog.MTA // maillog.Auto detects the MTA for each line
 }
 
-// Block is when and for how long sources are blocked.
+// Block holds the settings that determine when and for how long sources are blocked.
 type Block struct {
 	For, Max, HalfLife time.Duration
 	Threshold          float64
 	IPv6Prefix         int
-	Private            bool // private ranges may be blocked
+	Private            bool // whether private address ranges may be blocked
 }
 
-// Limits are new connections (SYNs) a second to the protected ports; 0 is no limit.
+// Limits holds the rate limits for new connections (SYNs per second) to the protected ports. Zero means no limit.
 type Limits struct {
-	SYNPerSource int  // from one IPv4 address or IPv6 /64
-	SYNTotal     int  // from all sources together
-	Flood        bool // strangers wait while the mail server is full of them
+	SYNPerSource int  // limit for each IPv4 address or IPv6 /64
+	SYNTotal     int  // limit for all sources combined
+	Flood        bool // enables admission control while unknown clients saturate the mail server
 }
 
-// Allow is one line of the allow list.
+// Allow is an allowlisted prefix and its line number in the config file.
 type Allow struct {
 	Prefix netip.Prefix
 	Line   int
 }
 
-// An Error is one fault of the file.
+// An Error describes one problem in a config file.
 type Error struct {
 	File string
-	Line int // 0: not known
+	Line int // line number, or 0 if unknown
 	Text string
 	Hint string
-	err  error // of the system, if it is one
+	err  error // underlying system error, if any
 }
 
-// Unwrap returns the error of the system if the file could not be read at all.
+// Unwrap returns the underlying system error if the file could not be read.
 func (e *Error) Unwrap() error { return e.err }
 
 func (e *Error) Error() string {
@@ -120,19 +124,20 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("%s: %s", e.File, e.Text)
 }
 
-// HintText tells how to correct the file.
+// HintText returns advice on how to correct the file.
 func (e *Error) HintText() string { return e.Hint }
 
-// file is the YAML as it stands. Durations and addresses are strings here, so that their faults get a line.
-type file struct {
+// rawConfig mirrors the structure of the YAML file. Durations and addresses are strings here, so that parse errors can
+// be reported with a line number.
+type rawConfig struct {
 	Interfaces []string `yaml:"interfaces"`
 	Attach     string   `yaml:"attach"`
 	Ports      *struct {
 		MX         []int `yaml:"mx"`
 		Submission []int `yaml:"submission"`
 	} `yaml:"ports"`
-	Exempt []string  `yaml:"exempt"`
-	Logs   []logFile `yaml:"logs"`
+	Exempt []string `yaml:"exempt"`
+	Logs   []rawLog `yaml:"logs"`
 	Block  struct {
 		For        string   `yaml:"for"`
 		Max        string   `yaml:"max"`
@@ -141,39 +146,39 @@ type file struct {
 		IPv6Prefix *int     `yaml:"ipv6_prefix"`
 		Private    bool     `yaml:"private"`
 	} `yaml:"block"`
-	Weights map[string]float64 `yaml:"weights"`
-	Traps   []string           `yaml:"traps"`
-	Allow   []string           `yaml:"allow"`
-	Big     *bool              `yaml:"big_senders"`
-	State   string             `yaml:"state"`
-	Socket  string             `yaml:"socket"`
-	Pins    string             `yaml:"pins"`
-	DNS     *dnsFile           `yaml:"dns"`
-	Domains []string           `yaml:"own_domains"`
-	Cluster *clusterFile       `yaml:"cluster"`
-	DryRun  bool               `yaml:"dry_run"`
-	Limits  struct {
+	Weights    map[string]float64 `yaml:"weights"`
+	Traps      []string           `yaml:"traps"`
+	Allow      []string           `yaml:"allow"`
+	BigSenders *bool              `yaml:"big_senders"`
+	State      string             `yaml:"state"`
+	Socket     string             `yaml:"socket"`
+	Pins       string             `yaml:"pins"`
+	DNS        *rawDNS            `yaml:"dns"`
+	OwnDomains []string           `yaml:"own_domains"`
+	Cluster    *rawCluster        `yaml:"cluster"`
+	DryRun     bool               `yaml:"dry_run"`
+	Limits     struct {
 		SYNPerSource int `yaml:"syn_per_source"`
 		SYNTotal     int `yaml:"syn_total"`
-		Flood        any `yaml:"flood"` // a switch, or auto
+		Flood        any `yaml:"flood"` // a boolean or "auto"
 	} `yaml:"limits"`
-	TellBlocked bool        `yaml:"tell_blocked"`
-	Contact     string      `yaml:"contact"`
-	Metrics     string      `yaml:"metrics"`
-	Notify      *notifyFile `yaml:"notify"`
-	Feeds       []any       `yaml:"feeds"`
-	Page        string      `yaml:"blocked_page"`
-	GeoIP       []string    `yaml:"geoip"`
+	TellBlocked bool       `yaml:"tell_blocked"`
+	Contact     string     `yaml:"contact"`
+	Metrics     string     `yaml:"metrics"`
+	Notify      *rawNotify `yaml:"notify"`
+	Feeds       []any      `yaml:"feeds"`
+	BlockedPage string     `yaml:"blocked_page"`
+	GeoIP       []string   `yaml:"geoip"`
 
-	Report      *reportFile    `yaml:"report"`
-	AbuseIPDB   *abuseIPDBFile `yaml:"abuseipdb"`
-	Privacy     privacyFile    `yaml:"privacy"`
-	AccountHook string         `yaml:"account_hook"`
-	UnlockHook  string         `yaml:"unlock_hook"`
-	Formats     string         `yaml:"formats"`
+	Report      *rawReport    `yaml:"report"`
+	AbuseIPDB   *rawAbuseIPDB `yaml:"abuseipdb"`
+	Privacy     rawPrivacy    `yaml:"privacy"`
+	AccountHook string        `yaml:"account_hook"`
+	UnlockHook  string        `yaml:"unlock_hook"`
+	Formats     string        `yaml:"formats"`
 }
 
-type logFile struct {
+type rawLog struct {
 	File    string   `yaml:"file" alone:"yes"`
 	Journal string   `yaml:"journal"`
 	Docker  string   `yaml:"docker"`
@@ -184,9 +189,9 @@ type logFile struct {
 	MTA     string   `yaml:"mta"`
 }
 
-// confirmedReject is what an MTA's refusal because of a list counts, once the agent's own query has confirmed it. Others count
-// nothing: an MTA logs the errors of lists as listings.
-const confirmedReject = 20
+// confirmedRejectWeight is the weight of an MTA's DNSBL rejection once the agent's own query has confirmed the listing.
+// Unconfirmed rejections score nothing, because MTAs log DNSBL error codes as listings.
+const confirmedRejectWeight = 20
 
 // Default returns the configuration of an empty file.
 func Default() *Config {
@@ -198,30 +203,30 @@ func Default() *Config {
 		Weights: defaultWeights(),
 		DNS:     DNS{FindLists: true},
 		Limits:  Limits{Flood: true},
-		Privacy: Privacy{Keep: usualKeep},
+		Privacy: Privacy{Keep: defaultRetention},
 		Senders: withPreset(nil),
 		Formats: shippedFormats(),
 		State:   "/var/lib/mxshield/state.db", Socket: "/run/mxshield/control.sock", Pins: "/sys/fs/bpf/mxshield",
 	}
 }
 
-// Read reads the file. If there is no file at DefaultPath, it returns the defaults; if the file was named, that is an error.
-// All errors in the file are returned together, each as an *Error.
-func Read(path string, named bool) (*Config, error) {
+// Read reads and validates the config file at path. A missing file is an error if the path was given explicitly;
+// otherwise Read returns the defaults. All errors in the file are returned together, each as an *Error.
+func Read(path string, explicit bool) (*Config, error) {
 	f, err := os.Open(path)
-	if errors.Is(err, os.ErrNotExist) && !named {
+	if errors.Is(err, os.ErrNotExist) && !explicit {
 		return Default().withFormats(path)
 	}
 	if err != nil {
-		return nil, unreadable(path, err)
+		return nil, newReadError(path, err)
 	}
 	defer f.Close()
-	src, err := io.ReadAll(io.LimitReader(f, maxSize+1))
+	src, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
-		return nil, unreadable(path, err)
+		return nil, newReadError(path, err)
 	}
-	if len(src) > maxSize {
-		return nil, &Error{File: path, Text: fmt.Sprintf("larger than %d bytes", maxSize), Hint: "long allow lists belong into `mxshieldctl allow add`"}
+	if len(src) > maxFileSize {
+		return nil, &Error{File: path, Text: fmt.Sprintf("larger than %d bytes", maxFileSize), Hint: "long allow lists belong into `mxshieldctl allow add`"}
 	}
 	c, err := Parse(path, src)
 	if err != nil {
@@ -230,11 +235,11 @@ func Read(path string, named bool) (*Config, error) {
 	return c.withFormats(path)
 }
 
-func unreadable(path string, err error) error {
+func newReadError(path string, err error) error {
 	e := &Error{File: path, Text: err.Error(), Hint: "name the file with --config, or leave it out: every setting has a default", err: err}
-	var of *fs.PathError
-	if errors.As(err, &of) {
-		e.Text = of.Err.Error() // the path is said
+	var pathErr *fs.PathError
+	if errors.As(err, &pathErr) {
+		e.Text = pathErr.Err.Error() // omit the path, which e.File already holds
 	}
 	if errors.Is(err, fs.ErrPermission) {
 		e.Hint = "be root (sudo): the file names the traps, so that not everybody may read it"
@@ -242,22 +247,22 @@ func unreadable(path string, err error) error {
 	return e
 }
 
-// Parse checks the text of a file; name is used in errors.
+// Parse validates the config text src. The file name is used only in error messages.
 func Parse(name string, src []byte) (*Config, error) {
 	t, err := readYAML(name, src)
 	if err != nil {
 		return nil, err
 	}
-	c := &checker{name: name, tree: t, cfg: Default(), errs: t.misfits}
-	c.check(&t.file)
+	c := &checker{fileName: name, doc: t, cfg: Default(), errs: t.typeErrs}
+	c.checkAll(&t.raw)
 	if len(c.errs) > 0 {
 		sort.SliceStable(c.errs, func(i, j int) bool { return c.errs[i].Line < c.errs[j].Line })
 		all := make([]error, len(c.errs))
 		for i, e := range c.errs {
 			all[i] = e
 		}
-		if c.more > 0 {
-			all = append(all, &Error{File: name, Text: fmt.Sprintf("%d more faults", c.more), Hint: "mend these first: they may be of one kind"})
+		if c.omittedErrs > 0 {
+			all = append(all, &Error{File: name, Text: fmt.Sprintf("%d more faults", c.omittedErrs), Hint: "mend these first: they may be of one kind"})
 		}
 		return nil, errors.Join(all...)
 	}

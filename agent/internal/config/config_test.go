@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-func TestEmptyIsDefault(t *testing.T) {
+func TestEmptyFileYieldsDefaults(t *testing.T) {
 	for _, src := range []string{"", "\n", "# nothing\n", "---\n"} {
 		c, err := Parse("f", []byte(src))
 		if err != nil || !reflect.DeepEqual(c, Default()) {
@@ -24,23 +24,23 @@ func TestEmptyIsDefault(t *testing.T) {
 	}
 	path := filepath.Join(t.TempDir(), "none.yaml")
 	if c, err := Read(path, false); err != nil || !reflect.DeepEqual(c, Default()) {
-		t.Errorf("a missing default file: %v", err)
+		t.Errorf("missing default file: %v", err)
 	}
 	var e *Error
 	if _, err := Read(path, true); !errors.As(err, &e) || e.Hint == "" {
-		t.Errorf("a missing file that was named: %v", err)
+		t.Errorf("missing explicit file: got %v, want an error with a hint", err)
 	}
 }
 
-// TestSample: of the config that is installed the first part has the defaults, the second part examples that are understood, and both
-// together have all keys.
-func TestSample(t *testing.T) {
+// The first part of the installed sample config must hold the defaults, and the second part valid examples. Together
+// they must cover every key.
+func TestSampleConfigIsValidAndComplete(t *testing.T) {
 	b, err := os.ReadFile("../../../ctl/manual/mxshield.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c, err := Parse("sample", b); err != nil || !reflect.DeepEqual(c, Default()) {
-		t.Errorf("as it is installed: %v, %+v", err, c)
+		t.Errorf("unmodified sample: %v, %+v", err, c)
 	}
 	text := regexp.MustCompile(`(?m)^#([^ \n]| {2}[^ ])`).ReplaceAllString(string(b), "$1")
 	defaults, examples, ok := strings.Cut(text, "# ---- Examples\n")
@@ -48,22 +48,22 @@ func TestSample(t *testing.T) {
 	if err != nil || !ok {
 		t.Fatal(err)
 	}
-	c.PortsNamed = false // to name them is what leaves the mailbox ports open
+	c.PortsNamed = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
 	if !reflect.DeepEqual(c, Default()) {
-		t.Errorf("the first part changes something: %q", c.Differs(Default()))
+		t.Errorf("the defaults section changes these keys: %q", c.Differs(Default()))
 	}
 	if c, err := Parse("examples", []byte(examples)); err != nil || len(c.Logs) != 6 || c.Cluster == nil {
 		t.Errorf("examples: %v, %+v", err, c)
 	}
-	eachKey(reflect.TypeFor[file](), func(key string) {
+	forEachKey(reflect.TypeFor[rawConfig](), func(key string) {
 		if !regexp.MustCompile(`[\n{ ]` + key + `:`).MatchString(text) {
-			t.Errorf("%s is missing", key)
+			t.Errorf("key %s is missing from the sample", key)
 		}
 	})
 }
 
-// eachKey visits the keys of a struct and of those in it.
-func eachKey(s reflect.Type, visit func(string)) {
+// forEachKey calls visit for each YAML key of struct type s and its nested structs.
+func forEachKey(s reflect.Type, visit func(string)) {
 	for s.Kind() == reflect.Pointer || s.Kind() == reflect.Slice {
 		s = s.Elem()
 	}
@@ -73,12 +73,12 @@ func eachKey(s reflect.Type, visit func(string)) {
 	for f := range s.Fields() {
 		if key, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); key != "" {
 			visit(key)
-			eachKey(f.Type, visit)
+			forEachKey(f.Type, visit)
 		}
 	}
 }
 
-func TestWhole(t *testing.T) {
+func TestParseFullConfig(t *testing.T) {
 	c, err := Parse("f", []byte(`interfaces: [eth0, "ens*"]
 attach: generic
 ports: {mx: [25, 2525], submission: []}
@@ -106,8 +106,8 @@ dry_run: true
 	}
 }
 
-// TestScoreSettings: every half-life applies as written, and rules can be named beside kinds.
-func TestScoreSettings(t *testing.T) {
+// Any half-life must apply exactly as written, and weights must accept rule names as well as event kinds.
+func TestParseHalfLifeAndRuleWeights(t *testing.T) {
 	for text, want := range map[string]time.Duration{"1h": time.Hour, "60m": time.Hour, "61m": 61 * time.Minute} {
 		c, err := Parse("f", []byte("block: {half_life: "+text+"}\n"))
 		if err != nil || c.Block.HalfLife != want {
@@ -123,7 +123,7 @@ func TestScoreSettings(t *testing.T) {
 	}
 }
 
-func TestLogs(t *testing.T) {
+func TestParseLogInputs(t *testing.T) {
 	c, err := Parse("f", []byte(`logs:
   - {file: /var/log/exim4/*log, mta: exim}
   - {syslog: "unixgram:/run/mxshield/log", users: [syslog, Debian-exim], group: adm}
@@ -148,12 +148,11 @@ func TestLogs(t *testing.T) {
 	}
 }
 
-// TestFaults: each fault has its line and a hint, and names what is wrong.
-func TestFaults(t *testing.T) {
+func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 	for _, c := range []struct {
-		src  string
-		line int
-		says string
+		src      string
+		line     int
+		wantText string
 	}{
 		{"interfaces: [\n", 1, ""},
 		{"\tattach: auto\n", 1, ""},
@@ -260,16 +259,16 @@ func TestFaults(t *testing.T) {
 			t.Errorf("%q: %v, want an error", c.src, err)
 			continue
 		}
-		if c.line != 0 && e.Line != c.line || !strings.Contains(err.Error(), c.says) || e.Hint == "" {
-			t.Errorf("%q: line %d, %q, hint %q; want line %d and %q", c.src, e.Line, err, e.Hint, c.line, c.says)
+		if c.line != 0 && e.Line != c.line || !strings.Contains(err.Error(), c.wantText) || e.Hint == "" {
+			t.Errorf("%q: line %d, %q, hint %q; want line %d and %q", c.src, e.Line, err, e.Hint, c.line, c.wantText)
 		}
 	}
 }
 
-func TestAllFaultsAtOnce(t *testing.T) {
+func TestParseReportsAllErrorsTogether(t *testing.T) {
 	_, err := Parse("f", []byte("attach: x\nstate: y\nallow: [z]\n"))
 	if n := strings.Count(err.Error(), "\n") + 1; n != 3 {
-		t.Errorf("%d faults, want 3:\n%v", n, err)
+		t.Errorf("got %d errors, want 3:\n%v", n, err)
 	}
 }
 
@@ -277,13 +276,13 @@ func FuzzParse(f *testing.F) {
 	for _, s := range []string{"", "allow: [192.0.2.1]\n", "block: {for: 1h}\n", "a: &a [*a]\n", "logs:\n - {file: /x}\n"} {
 		f.Add([]byte(s))
 	}
-	for i := range pieces {
-		f.Add([]byte("exempt: " + pieces[i] + pieces[(i+7)%len(pieces)]))
+	for i := range yamlFragments {
+		f.Add([]byte("exempt: " + yamlFragments[i] + yamlFragments[(i+7)%len(yamlFragments)]))
 	}
-	f.Fuzz(goodAnswer)
+	f.Fuzz(checkParseInvariants)
 }
 
-func TestLimits(t *testing.T) {
+func TestParseRateLimits(t *testing.T) {
 	for src, want := range map[string]Limits{
 		"": {Flood: true}, "limits: {}\n": {Flood: true}, "limits: {syn_per_source: 5, syn_total: 500}\n": {5, 500, true},
 		"limits: {syn_per_source: 7, flood: off}\n": {7, 0, false},
@@ -296,17 +295,17 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-func TestFaultsOfOneLineKeepTheirOrder(t *testing.T) {
+func TestErrorsOnOneLineHaveStableOrder(t *testing.T) {
 	_, err := Parse("test.yaml", []byte("weights: {e: 1, b: 1, d: 1, a: 1, c: 1}\n"))
 	if err == nil {
-		t.Fatal("unknown names of weights were taken")
+		t.Fatal("unknown weight names were accepted")
 	}
-	var named string
+	var explicit string
 	for line := range strings.SplitSeq(err.Error(), "\n") {
 		_, rest, _ := strings.Cut(line, `"`)
-		named += rest[:1]
+		explicit += rest[:1]
 	}
-	if named != "abcde" {
-		t.Errorf("named in the order %s:\n%v", named, err)
+	if explicit != "abcde" {
+		t.Errorf("errors are in the order %s, want abcde:\n%v", explicit, err)
 	}
 }

@@ -14,29 +14,29 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
 )
 
-// DNS is which DNS servers and lists are used, and for what.
+// DNS holds the settings for resolvers, DNSBLs and the published zones.
 type DNS struct {
-	Resolvers []netip.AddrPort // none: those of /etc/resolv.conf
-	Lists     []dnslist.List   // without their keys, see dnslist.List.LoadKey
-	FindLists bool             // there is no dns.lists: those by which the mail server refuses are found, see package mtareject
-	Publish   *Publish         // nil: the table is not served
-	Own       []netip.Prefix   // own addresses that are looked up
-	OwnHook   string           // a program that is told what happens to them
+	Resolvers []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
+	Lists     []dnslist.List   // access keys are not loaded yet; see dnslist.List.LoadKey
+	FindLists bool             // dns.lists is unset, so the MTA's DNSBLs are detected; see package mtareject
+	Publish   *Publish         // nil if no zone is published
+	Own       []netip.Prefix   // the operator's own addresses, which are monitored for listings
+	OwnHook   string           // program to run when the listing of an own address changes
 
-	BeforeAccept bool    // hold the first SYN of a new source while the lists are asked
-	BeforeFrom   float64 // points; 0: block.threshold, see BeforePoints
+	BeforeAccept bool    // delay the first SYN of a new source while the DNSBLs are queried
+	BeforeFrom   float64 // 0 means block.threshold; see BeforeAcceptThreshold
 }
 
-// Publish is where the block table is served as a DNS list.
+// Publish holds the settings for serving the blocklist as a DNSBL zone.
 type Publish struct {
 	Listen  netip.AddrPort
-	Zone    string         // of the blocks; empty: they are not served
-	Known   string         // of those who are known here; empty: they are not served
-	Clients []netip.Prefix // beside this host
+	Zone    string         // zone of blocked sources; not served if empty
+	Known   string         // zone of known senders; not served if empty
+	Clients []netip.Prefix // networks that may query the zones, in addition to this host
 }
 
-// dnsFile is the dns key as it stands.
-type dnsFile struct {
+// rawDNS mirrors the dns section of the YAML file.
+type rawDNS struct {
 	Resolvers []string `yaml:"resolvers"`
 	Lists     []any    `yaml:"lists"`
 	Publish   *struct {
@@ -51,20 +51,20 @@ type dnsFile struct {
 	BeforeAccept any `yaml:"before_accept"`
 }
 
-// Bounds of the dns key.
+// These constants limit the lengths of the lists in the dns section.
 const (
-	maxResolvers = 8
-	maxLists     = 32
-	maxCodes     = 256
+	maxResolvers  = 8
+	maxDNSBLs     = 32
+	maxDNSBLCodes = 256
 )
 
-func (c *checker) dns(f *dnsFile) {
+func (c *checker) checkDNS(f *rawDNS) {
 	if f == nil {
 		return
 	}
 	d := &c.cfg.DNS
 	if len(f.Resolvers) > maxResolvers {
-		c.fault("$.dns.resolvers", "two or three are enough", "%d resolvers are too many: at most %d", len(f.Resolvers), maxResolvers)
+		c.errorf("$.dns.resolvers", "two or three are enough", "%d resolvers are too many: at most %d", len(f.Resolvers), maxResolvers)
 		return
 	}
 	for i, s := range f.Resolvers {
@@ -75,15 +75,15 @@ func (c *checker) dns(f *dnsFile) {
 		}
 		switch {
 		case err != nil || r.Port() == 0 || r.Addr().IsUnspecified() || r.Addr().IsMulticast():
-			c.fault(at, "an address such as 127.0.0.1 or [::1]:5353", "%.80q is no address of a server", s)
+			c.errorf(at, "an address such as 127.0.0.1 or [::1]:5353", "%.80q is no address of a server", s)
 		case slices.Contains(d.Resolvers, r):
-			c.fault(at, "take one out", "%s stands there twice", r)
+			c.errorf(at, "take one out", "%s stands there twice", r)
 		default:
 			d.Resolvers = append(d.Resolvers, r)
 		}
 	}
-	if len(f.Lists) > maxLists {
-		c.fault("$.dns.lists", "a handful of good ones does", "%d lists are too many: at most %d", len(f.Lists), maxLists)
+	if len(f.Lists) > maxDNSBLs {
+		c.errorf("$.dns.lists", "a handful of good ones does", "%d lists are too many: at most %d", len(f.Lists), maxDNSBLs)
 		return
 	}
 	d.FindLists = f.Lists == nil
@@ -93,17 +93,17 @@ func (c *checker) dns(f *dnsFile) {
 		ok := false
 		switch v := item.(type) {
 		case string:
-			l, ok = c.site(at, v)
+			l, ok = c.parseDNSBLSite(at, v)
 		case map[string]any:
-			l, ok = c.list(at, v)
+			l, ok = c.parseDNSBLMapping(at, v)
 		default:
-			c.fault(at, listHint, "is neither a text nor a mapping")
+			c.errorf(at, dnsblHint, "is neither a text nor a mapping")
 		}
 		if !ok {
 			continue
 		}
 		if other := slices.IndexFunc(d.Lists, func(o dnslist.List) bool { return o.Zone == l.Zone }); other >= 0 {
-			c.fault(at, "put all its codes into one item", "%s stands there twice", l.Name)
+			c.errorf(at, "put all its codes into one item", "%s stands there twice", l.Name)
 			continue
 		}
 		d.Lists = append(d.Lists, l)
@@ -113,83 +113,84 @@ func (c *checker) dns(f *dnsFile) {
 			for i, o := range d.Lists {
 				part, _, _ := strings.Cut(o.Zone, ".")
 				if o.Zone != l.Zone && strings.Contains(o.Zone, "spamhaus.") && slices.Contains([]string{"zen", "sbl", "xbl", "pbl", "css", "sbl-xbl"}, part) {
-					c.fault(fmt.Sprintf("$.dns.lists[%d]", i), "take it out", "%s is part of %s: a source would count twice", o.Name, l.Name)
+					c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "take it out", "%s is part of %s: a source would count twice", o.Name, l.Name)
 				}
 			}
 			break
 		}
 	}
-	c.before(f.BeforeAccept)
-	c.publish(f)
-	c.own(f)
+	c.checkBeforeAccept(f.BeforeAccept)
+	c.checkPublish(f)
+	c.checkOwnAddresses(f)
 }
 
-// own checks dns.own.
-func (c *checker) own(f *dnsFile) {
+// checkOwnAddresses validates dns.own and dns.own_hook.
+func (c *checker) checkOwnAddresses(f *rawDNS) {
 	d := &c.cfg.DNS
 	for i, s := range f.Own {
 		at := fmt.Sprintf("$.dns.own[%d]", i)
 		p, err := block.ParsePrefix(s)
 		switch a := p.Addr(); {
 		case err != nil:
-			c.fault(at, "an address or CIDR of your own such as 198.51.100.25", "%v", err)
+			c.errorf(at, "an address or CIDR of your own such as 198.51.100.25", "%v", err)
 		case !a.IsGlobalUnicast() || a.IsPrivate() && !c.cfg.Block.Private:
-			c.fault(at, "an address from which mail goes out to the internet", "%s is on no list: it is not an address of the internet", p)
+			c.errorf(at, "an address from which mail goes out to the internet", "%s is on no list: it is not an address of the internet", p)
 		case slices.ContainsFunc(d.Own, p.Overlaps):
-			c.fault(at, "take one out", "%s stands there twice", p)
+			c.errorf(at, "take one out", "%s stands there twice", p)
 		default:
 			d.Own = append(d.Own, p)
 		}
 	}
 	if _, err := OwnAddresses(d.Own); err != nil {
-		c.fault("$.dns.own", "name the networks from which mail goes out", "%v", err)
+		c.errorf("$.dns.own", "name the networks from which mail goes out", "%v", err)
 	}
 	if len(f.Own) > 0 && len(f.Lists) == 0 {
-		c.fault("$.dns.own", "name the lists under dns.lists", "there are no lists to look them up on")
+		c.errorf("$.dns.own", "name the lists under dns.lists", "there are no lists to look them up on")
 	}
 	if h := f.OwnHook; h != "" {
 		switch {
 		case !filepath.IsAbs(h):
-			c.fault("$.dns.own_hook", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", h)
+			c.errorf("$.dns.own_hook", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", h)
 		case len(f.Own) == 0:
-			c.fault("$.dns.own_hook", "name the addresses under dns.own", "there are no own addresses to tell it of")
+			c.errorf("$.dns.own_hook", "name the addresses under dns.own", "there are no own addresses to tell it of")
 		}
 		d.OwnHook = h
 	}
 }
 
-// maxClients bounds whom the zone is served to, in prefixes: each question is compared with them.
-const maxClients = 256
+// maxPublishClients limits the number of prefixes in dns.publish.clients, because every query is compared with them.
+const maxPublishClients = 256
 
-// publish checks dns.publish. Whoever may ask learns whom we block, so beyond loopback the clients must be named.
-func (c *checker) publish(f *dnsFile) {
+// checkPublish validates dns.publish. The zone reveals which sources are blocked, so the permitted clients must be
+// listed unless the listen address is loopback.
+func (c *checker) checkPublish(f *rawDNS) {
 	if f.Publish == nil {
 		return
 	}
 	const at = "$.dns.publish"
-	p := &Publish{Listen: netip.MustParseAddrPort("127.0.0.1:5353"), Zone: zoneName(f.Publish.Zone), Known: zoneName(f.Publish.Known)}
+	p := &Publish{Listen: netip.MustParseAddrPort("127.0.0.1:5353"), Zone: normalizeZone(f.Publish.Zone), Known: normalizeZone(f.Publish.Known)}
 	if s := f.Publish.Listen; s != "" {
-		if l := c.listen(at+".listen", s, "127.0.0.1:5353"); l.IsValid() {
+		if l := c.parseListenAddr(at+".listen", s, "127.0.0.1:5353"); l.IsValid() {
 			p.Listen = l
 		}
 	}
 	if err := dnszone.CheckName(p.Zone); err != nil && (p.Zone != "" || p.Known == "") {
-		c.fault(at, "zone: bl.example.org, a name below a domain of yours", "zone: %v", err)
+		c.errorf(at, "zone: bl.example.org, a name below a domain of yours", "zone: %v", err)
 	}
 	if err := dnszone.CheckName(p.Known); err != nil && p.Known != "" {
-		c.fault(at+".known", "known: known.example.org, a name below a domain of yours", "%v", err)
+		c.errorf(at+".known", "known: known.example.org, a name below a domain of yours", "%v", err)
 	}
-	if below := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.Known != "" && (below(p.Zone, p.Known) || below(p.Known, p.Zone)) {
-		c.fault(at+".known", "for example bl.example.org and known.example.org", "%s and %s lie in one another", p.Known, p.Zone)
+	if isSubdomain := func(a, b string) bool { return strings.HasSuffix("."+a, "."+b) }; p.Zone != "" && p.Known != "" && (isSubdomain(p.Zone, p.Known) || isSubdomain(p.Known, p.Zone)) {
+		c.errorf(at+".known", "for example bl.example.org and known.example.org", "%s and %s lie in one another", p.Known, p.Zone)
 	}
-	if len(f.Publish.Clients) > maxClients {
-		c.fault(at+".clients", "name networks instead of addresses", "%d are too many: at most %d", len(f.Publish.Clients), maxClients)
+	if len(f.Publish.Clients) > maxPublishClients {
+		c.errorf(at+".clients", "name networks instead of addresses", "%d are too many: at most %d", len(f.Publish.Clients), maxPublishClients)
 		return
 	}
 	for i, s := range f.Publish.Clients {
 		n, err := block.ParsePrefix(s)
 		if err != nil {
-			c.fault(fmt.Sprintf("%s.clients[%d]", at, i), "an address or CIDR such as 192.0.2.0/24", "%v", err)
+			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "an address or CIDR such as 192.0.2.0/24", "%v", err)
 			continue
 		}
 		min := 8
@@ -197,80 +198,81 @@ func (c *checker) publish(f *dnsFile) {
 			min = 32
 		}
 		if n.Bits() < min {
-			c.fault(fmt.Sprintf("%s.clients[%d]", at, i), "name the networks of your own hosts: whoever asks learns whom you block", "%s is wider than /%d", n, min)
+			c.errorf(fmt.Sprintf("%s.clients[%d]", at, i), "name the networks of your own hosts: whoever asks learns whom you block", "%s is wider than /%d", n, min)
 			continue
 		}
 		p.Clients = append(p.Clients, n)
 	}
 	if !p.Listen.Addr().IsLoopback() && len(p.Clients) == 0 {
-		c.fault(at, "clients: [192.0.2.0/24], the networks that may ask; or listen on 127.0.0.1", "%s is no loopback address, and nobody is named who may ask there", p.Listen)
+		c.errorf(at, "clients: [192.0.2.0/24], the networks that may ask; or listen on 127.0.0.1", "%s is no loopback address, and nobody is named who may ask there", p.Listen)
 	}
 	for i, l := range c.cfg.DNS.Lists {
 		if l.Zone == p.Zone || l.Zone == p.Known {
-			c.fault(fmt.Sprintf("$.dns.lists[%d]", i), "take it out: a block would confirm itself", "%s is the zone that dns.publish serves", l.Name)
+			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "take it out: a block would confirm itself", "%s is the zone that dns.publish serves", l.Name)
 		}
 	}
 	c.cfg.DNS.Publish = p
 }
 
-func zoneName(s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) }
+func normalizeZone(s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) }
 
-const listHint = `for example {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} or "bl.example.net=127.0.0.[2..11]*2"`
+const dnsblHint = `for example {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} or "bl.example.net=127.0.0.[2..11]*2"`
 
-// site reads an item in postscreen's form, or the zone of a preset alone.
-func (c *checker) site(at, s string) (dnslist.List, bool) {
+// parseDNSBLSite parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the zone
+// name of a preset.
+func (c *checker) parseDNSBLSite(at, s string) (dnslist.List, bool) {
 	l, err := dnslist.ParseSite(s)
 	switch {
 	case err != nil:
-		c.fault(at, listHint, "%v", err)
+		c.errorf(at, dnsblHint, "%v", err)
 		return l, false
 	case l.NeedsKey():
-		c.fault(at, "{zone: "+l.Zone+", key_file: /etc/mxshield/dqs.key}", "%s needs a key_file", l.Name)
+		c.errorf(at, "{zone: "+l.Zone+", key_file: /etc/mxshield/dqs.key}", "%s needs a key_file", l.Name)
 		return l, false
 	}
 	return l, true
 }
 
-func (c *checker) list(at string, m map[string]any) (l dnslist.List, ok bool) {
-	before := len(c.errs)
+func (c *checker) parseDNSBLMapping(at string, m map[string]any) (l dnslist.List, ok bool) {
+	errsBefore := len(c.errs)
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		if !slices.Contains([]string{"zone", "codes", "key_file", "rate", "daily"}, k) {
-			c.fault(at, "keys of a list: zone, codes, key_file, rate, daily", "%.40q is unknown", k)
+			c.errorf(at, "keys of a list: zone, codes, key_file, rate, daily", "%.40q is unknown", k)
 		}
 	}
 	zone, _ := m["zone"].(string)
 	if zone == "" {
-		c.fault(at, listHint, "needs a zone")
+		c.errorf(at, dnsblHint, "needs a zone")
 		return l, false
 	}
 	l, err := dnslist.NewList(zone)
 	if err != nil {
-		c.fault(at+".zone", listHint, "%v", err)
+		c.errorf(at+".zone", dnsblHint, "%v", err)
 		return l, false
 	}
 	if v, has := m["codes"]; has {
-		l.Codes = c.codes(at, v)
+		l.Codes = c.parseDNSBLCodes(at, v)
 	} else if len(l.Codes) == 0 && l.Gone() == "" {
-		c.fault(at, "say what its answers count, as in codes: {\"127.0.0.2\": 60}; presets: "+strings.Join(dnslist.Presets(), ", "), "%s is no preset and has no codes", l.Name)
+		c.errorf(at, "say what its answers count, as in codes: {\"127.0.0.2\": 60}; presets: "+strings.Join(dnslist.Presets(), ", "), "%s is no preset and has no codes", l.Name)
 	}
 	if v, has := m["key_file"]; has {
 		path, isText := v.(string)
 		if !isText || !filepath.IsAbs(path) {
-			c.fault(at+".key_file", "give the whole path", "is no path")
+			c.errorf(at+".key_file", "give the whole path", "is no path")
 		}
 		l.KeyFile = path
 	}
 	if l.NeedsKey() && l.KeyFile == "" {
-		c.fault(at, "key_file: /etc/mxshield/dqs.key", "%s needs a key_file", l.Name)
+		c.errorf(at, "key_file: /etc/mxshield/dqs.key", "%s needs a key_file", l.Name)
 	}
-	limit := func(key string, most float64) float64 {
+	limit := func(key string, upper float64) float64 {
 		v, has := m[key]
 		if !has {
 			return 0
 		}
-		n, isNumber := number(v)
-		if !isNumber || !(n >= 1) || n > most {
-			c.fault(at+"."+key, fmt.Sprintf("a number from 1 to %g", most), "%s is out of range", brief(v))
+		n, isNumber := asNumber(v)
+		if !isNumber || !(n >= 1) || n > upper {
+			c.errorf(at+"."+key, fmt.Sprintf("a number from 1 to %g", upper), "%s is out of range", describeValue(v))
 			return 0
 		}
 		return n
@@ -281,25 +283,25 @@ func (c *checker) list(at string, m map[string]any) (l dnslist.List, ok bool) {
 	if n := limit("daily", 1e9); n > 0 {
 		l.Daily = int(n)
 	}
-	return l, len(c.errs) == before
+	return l, len(c.errs) == errsBefore
 }
 
-func (c *checker) codes(at string, v any) (list []dnslist.Code) {
+func (c *checker) parseDNSBLCodes(at string, v any) (list []dnslist.Code) {
 	at += ".codes"
 	m, ok := v.(map[string]any)
-	if !ok || len(m) == 0 || len(m) > maxCodes {
-		c.fault(at, `{"127.0.0.2": 60, "127.0.0.[4..7]": 30}`, "must be a mapping of 1 to %d patterns to points", maxCodes)
+	if !ok || len(m) == 0 || len(m) > maxDNSBLCodes {
+		c.errorf(at, `{"127.0.0.2": 60, "127.0.0.[4..7]": 30}`, "must be a mapping of 1 to %d patterns to points", maxDNSBLCodes)
 		return nil
 	}
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		p, err := dnslist.ParsePattern(k)
 		if err != nil {
-			c.fault(at, "four parts such as 127.0.0.2 or 127.0.0.[4..7]", "%v", err)
+			c.errorf(at, "four parts such as 127.0.0.2 or 127.0.0.[4..7]", "%v", err)
 			continue
 		}
-		n, isNumber := number(m[k])
+		n, isNumber := asNumber(m[k])
 		if !isNumber || math.IsNaN(n) || math.Abs(n) > dnslist.MaxPoints {
-			c.fault(at, fmt.Sprintf("points from -%d (welcome) to %d; block.threshold is what blocks", dnslist.MaxPoints, dnslist.MaxPoints), "%.40q: %s is out of range", k, brief(m[k]))
+			c.errorf(at, fmt.Sprintf("points from -%d (welcome) to %d; block.threshold is what blocks", dnslist.MaxPoints, dnslist.MaxPoints), "%.40q: %s is out of range", k, describeValue(m[k]))
 			continue
 		}
 		list = append(list, dnslist.Code{Pattern: p, Points: n})
@@ -307,7 +309,7 @@ func (c *checker) codes(at string, v any) (list []dnslist.Code) {
 	return list
 }
 
-func number(v any) (float64, bool) {
+func asNumber(v any) (float64, bool) {
 	switch n := v.(type) {
 	case int:
 		return float64(n), true

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestDNS(t *testing.T) {
+func TestParseResolversAndDNSBLs(t *testing.T) {
 	c, err := Parse("conf", []byte(`dns:
   resolvers: [127.0.0.1, "[::1]:5353"]
   before_accept: false
@@ -46,7 +46,7 @@ func TestDNS(t *testing.T) {
 	}
 }
 
-func TestDNSFaults(t *testing.T) {
+func TestParseRejectsInvalidDNSSection(t *testing.T) {
 	for _, x := range []struct {
 		text string
 		line int
@@ -87,7 +87,7 @@ func TestDNSFaults(t *testing.T) {
 		}
 	}
 	if _, err := Parse("conf", []byte("dns:\n  lists:\n    - {zone: zen.spamhaus.org}\n    - {zone: zen.dq.spamhaus.net, key_file: /etc/key}\n")); err == nil || !strings.Contains(err.Error(), "count twice") {
-		t.Errorf("ZEN twice: %v", err)
+		t.Errorf("duplicate ZEN list: %v", err)
 	}
 	const key = "secretkeyabcdefgh"
 	for _, text := range []string{"zone: " + key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.2"} {
@@ -97,7 +97,7 @@ func TestDNSFaults(t *testing.T) {
 	}
 }
 
-func TestBeforeAccept(t *testing.T) {
+func TestParseBeforeAcceptThreshold(t *testing.T) {
 	for text, want := range map[string]float64{"false": 0, "true": 90, "60": 60, "60.5": 60.5} {
 		c, err := Parse("conf", []byte("block: {threshold: 90}\ndns:\n  before_accept: "+text+"\n  lists: [zen.spamhaus.org]\n"))
 		if err != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestExempt(t *testing.T) {
+func TestParseExemptPrefixes(t *testing.T) {
 	c, err := Parse("x", []byte("exempt: [192.0.2.26, 198.51.100.0/28, \"2001:db8::/48\", \"::ffff:192.0.2.27\"]\n"))
 	if err != nil || fmt.Sprint(c.Exempt) != "[192.0.2.26/32 198.51.100.0/28 2001:db8::/48 192.0.2.27/32]" {
 		t.Errorf("%v, %v", c.Exempt, err)
@@ -20,8 +20,8 @@ func TestExempt(t *testing.T) {
 		many += fmt.Sprintf("  - 192.0.2.%d\n", i)
 	}
 	for _, bad := range []struct {
-		text, says string
-		line       int
+		text, wantText string
+		line           int
 	}{
 		{"exempt:\n  - 192.0.2.26\n  - mail.example.org\n", "mail.example.org", 3},
 		{"exempt: [192.0.2.26/24]\n", "host bits", 1},
@@ -32,7 +32,7 @@ func TestExempt(t *testing.T) {
 	} {
 		_, err := Parse("x", []byte(bad.text))
 		var e *Error
-		if !errors.As(err, &e) || !strings.Contains(e.Text, bad.says) || !strings.HasPrefix(e.Text, "exempt") || e.Hint == "" || bad.text != many && e.Line != bad.line {
+		if !errors.As(err, &e) || !strings.Contains(e.Text, bad.wantText) || !strings.HasPrefix(e.Text, "exempt") || e.Hint == "" || bad.text != many && e.Line != bad.line {
 			t.Errorf("%q: %v", bad.text, err)
 		}
 	}

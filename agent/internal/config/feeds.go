@@ -1,121 +1,89 @@
 package config
 
 import (
-	"fmt"
-	"maps"
+	"crypto/sha256"
+	"encoding/hex"
 	"net/url"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/block"
 )
 
-// maxFeeds leaves room for those that people make by hand: the table takes block.MaxFeeds.
-const maxFeeds = block.MaxFeeds / 2
+// This file describes the sources of external blocklists. Package feeds fetches them.
 
-const feedHint = `spamhaus-drop, {name: bad, url: "https://lists.example.org/bad.txt"}, {name: own, file: /etc/mxshield/bad.txt} or {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}`
+// Feed describes an external blocklist in the config. Exactly one of URL, File and LAPI is set. Feed values are
+// comparable.
+type Feed struct {
+	Name  string
+	URL   string        // URL of the list; may contain a password or an API key
+	File  string        // path of a local list file
+	LAPI  string        // URL of the CrowdSec Local API
+	Every time.Duration // time between downloads of URL
 
-// feeds checks the key feeds. No fault repeats a URL, because it may have a key in it.
-func (c *checker) feeds(list []any) {
-	if len(list) > maxFeeds {
-		c.fault("$.feeds", "join some files", "%d feeds are too many: at most %d", len(list), maxFeeds)
-		return
-	}
-	for i, item := range list {
-		at := fmt.Sprintf("$.feeds[%d]", i)
-		var some []Feed
-		switch v := item.(type) {
-		case string:
-			if some = FeedPreset(v); some == nil {
-				c.fault(at, feedHint, "is none of the feeds that are known by name: %s", strings.Join(FeedPresets(), ", "))
-			}
-		case map[string]any:
-			if f, ok := c.feed(at, v); ok {
-				some = append(some, f)
-			}
-		default:
-			c.fault(at, feedHint, "is neither a name nor a mapping")
-		}
-		for _, f := range some {
-			same := slices.IndexFunc(c.cfg.Feeds, func(o Feed) bool {
-				return o.Name == f.Name || o.URL == f.URL && o.File == f.File && o.LAPI == f.LAPI
-			})
-			if same >= 0 {
-				c.fault(at, "take one out, or give it another name", "is there already, as %s", c.cfg.Feeds[same].Name)
-				continue
-			}
-			c.cfg.Feeds = append(c.cfg.Feeds, f)
-		}
-	}
+	KeyFile, KeyEnv string // file or environment variable that holds the LAPI key
 }
 
-func (c *checker) feed(at string, m map[string]any) (f Feed, ok bool) {
-	before := len(c.errs)
-	texts := map[string]string{}
-	for _, k := range slices.Sorted(maps.Keys(m)) {
-		if !slices.Contains([]string{"name", "url", "file", "crowdsec", "every", "key_file", "key_env"}, k) {
-			c.fault(at, "keys of a feed: name, url, file, crowdsec, every, key_file, key_env", "%.40q is unknown", k)
-			continue
-		}
-		text, isText := m[k].(string)
-		if !isText || text == "" {
-			c.fault(at, feedHint, "%s is no text", k)
-		}
-		texts[k] = text
-	}
-	f = Feed{Name: texts["name"], URL: texts["url"], File: texts["file"], LAPI: texts["crowdsec"], KeyFile: texts["key_file"], KeyEnv: texts["key_env"]}
-	if f.LAPI != "" && f.Name == "" {
-		f.Name = "crowdsec"
-	}
-	if !block.IsFeedName(f.Name) {
-		c.fault(at, "name: "+block.FeedNameHint, "%.80q is no name of a feed", f.Name)
-	}
-	places := 0
-	for _, place := range []string{f.URL, f.File, f.LAPI} {
-		if place != "" {
-			places++
-		}
-	}
-	if places != 1 {
-		c.fault(at, feedHint, "needs one of url, file and crowdsec")
-		return f, false
-	}
-	for key, s := range map[string]string{"url": f.URL, "crowdsec": f.LAPI} {
-		if u, err := url.Parse(s); s != "" && (err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "") {
-			c.fault(at, "it begins with https:// or http://", "%s is no URL", key)
-		}
-	}
-	for key, s := range map[string]string{"file": f.File, "key_file": f.KeyFile} {
-		if s != "" && !filepath.IsAbs(s) {
-			c.fault(at, "give the whole path", "%s: %.100q is no path", key, s)
-		}
-	}
-	if f.LAPI != "" && (f.KeyFile == "") == (f.KeyEnv == "") {
-		c.fault(at, "key_file: /etc/mxshield/crowdsec.key; `cscli bouncers add mxshield` prints the key that belongs into it", "needs one of key_file and key_env")
-	}
-	if f.LAPI == "" && f.KeyFile+f.KeyEnv != "" {
-		c.fault(at, "take it out", "only crowdsec has a key")
-	}
-	f.Every = c.every(at, texts["every"], f.URL != "")
-	return f, len(c.errs) == before
+// These constants set the range and default of a feed's download interval. Spamhaus bans clients that fetch more than
+// once an hour and considers once a day sufficient ("How often should my system fetch the DROP list?" in the FAQ on
+// spamhaus.com). The same minimum applies to all other publishers.
+const (
+	MinEvery     = time.Hour
+	MaxEvery     = 2 * 24 * time.Hour // a feed expires if it is not refreshed in time
+	DefaultEvery = 24 * time.Hour
+)
+
+// feedPresets holds the feeds that the config can select by name alone.
+var feedPresets = map[string][]Feed{
+	"spamhaus-drop": {
+		{Name: "spamhaus-drop-v4", URL: "https://www.spamhaus.org/drop/drop_v4.json", Every: DefaultEvery},
+		{Name: "spamhaus-drop-v6", URL: "https://www.spamhaus.org/drop/drop_v6.json", Every: DefaultEvery},
+	},
 }
 
-// every reads how often a URL is asked.
-func (c *checker) every(at, text string, url bool) time.Duration {
+// FeedPreset returns the feeds of the named preset, or nil if there is no such preset.
+func FeedPreset(name string) []Feed { return slices.Clone(feedPresets[name]) }
+
+// FeedPresets returns the names of the presets.
+func FeedPresets() (names []string) {
+	for name := range feedPresets {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// FeedPublisher returns the name and website of the publisher of a preset feed. Both are empty for other feeds.
+func FeedPublisher(f Feed) (name, site string) {
+	for _, p := range feedPresets["spamhaus-drop"] {
+		if p.URL == f.URL {
+			return "Spamhaus", "https://www.spamhaus.org/"
+		}
+	}
+	return "", ""
+}
+
+// Location describes where the feed comes from, for display. A URL is reduced to its host.
+func (f Feed) From() string {
 	switch {
-	case text == "" && url:
-		return DefaultEvery
-	case text == "":
-		return 0
-	case !url:
-		c.fault(at, "take every out: a file is read when it changes, and CrowdSec is asked every ten seconds", "every is for a url")
-		return 0
+	case f.File != "":
+		return f.File
+	case f.LAPI != "":
+		return "CrowdSec at " + urlHost(f.LAPI)
 	}
-	d, err := block.ParseDuration(text)
-	if err != nil || d < MinEvery || d > MaxEvery {
-		c.fault(at, "every: 12h; publishers shut out who asks more than once an hour", "every: %.40q is not between 1h and 2d", text)
+	return urlHost(f.URL)
+}
+
+// SourceHash identifies the feed's URL or file, independent of the feed's name. It is a hash because a URL may contain
+// a secret.
+func (f Feed) Source() string {
+	sum := sha256.Sum256([]byte(f.URL + "\n" + f.File + "\n" + f.LAPI))
+	return hex.EncodeToString(sum[:8])
+}
+
+// urlHost returns only the host of a URL, because the rest may contain a secret.
+func urlHost(text string) string {
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" {
+		return "***"
 	}
-	return d
+	return u.Host
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestFeeds(t *testing.T) {
+func TestParseFeeds(t *testing.T) {
 	c, err := Parse("f", []byte(`feeds:
   - spamhaus-drop
   - {name: bad, url: "https://user:KEY@lists.example.org/bad.txt?key=KEY", every: 12h}

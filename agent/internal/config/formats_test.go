@@ -8,10 +8,11 @@ import (
 	"unicode/utf16"
 )
 
-const gateway = "read /var/log/gateway.log\nauth_failure {time} login failed for {login} from {ip}\n2026-03-02 10:00:00 login failed for anna from 192.0.2.1\n\t= auth_failure 192.0.2.1\n"
+const gatewayFormat = "read /var/log/gateway.log\nauth_failure {time} login failed for {login} from {ip}\n2026-03-02 10:00:00 login failed for anna from 192.0.2.1\n\t= auth_failure 192.0.2.1\n"
 
-// TestFormats: the formats stand beside the config, as any editor saves them. What editors and package managers leave there is none.
-func TestFormats(t *testing.T) {
+// Formats are read from the directory next to the config file, in any common encoding. Leftovers of editors and package
+// managers are ignored.
+func TestReadLoadsFormatsDirectory(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) {
 		t.Helper()
@@ -35,43 +36,43 @@ func TestFormats(t *testing.T) {
 		return strings.Join(list, " ")
 	}
 	if got := names(); got != "" {
-		t.Errorf("without a folder: %s", got)
+		t.Errorf("without a formats directory: %s", got)
 	}
 	if err := os.Mkdir(filepath.Join(dir, "formats"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	wide := []byte("\xff\xfe")
-	for _, u := range utf16.Encode([]rune(strings.ReplaceAll(gateway, "\n", "\r\n"))) {
+	for _, u := range utf16.Encode([]rune(strings.ReplaceAll(gatewayFormat, "\n", "\r\n"))) {
 		wide = append(wide, byte(u), byte(u>>8))
 	}
-	write("formats/a", gateway)
-	write("formats/b.txt", "\ufeff"+strings.ReplaceAll(gateway, "\n", "\r\n"))
+	write("formats/a", gatewayFormat)
+	write("formats/b.txt", "\ufeff"+strings.ReplaceAll(gatewayFormat, "\n", "\r\n"))
 	write("formats/c.conf", string(wide))
-	write("formats/d", strings.ReplaceAll(gateway, "\n", "\r"))
+	write("formats/d", strings.ReplaceAll(gatewayFormat, "\n", "\r"))
 	for _, left := range []string{"a~", ".a.swp", "a.dpkg-old", "a.rpmsave", "#a#", "a.bak"} {
 		write("formats/"+left, "no format")
 	}
 	if got := names(); got != "a b c d" {
 		t.Errorf("got %s", got)
 	}
-	write("formats/maddy", gateway) // in place of the shipped one
+	write("formats/maddy", gatewayFormat) // overrides the embedded format
 	if c, err := Read(filepath.Join(dir, "conf.yaml"), true); err != nil || len(c.Formats.Formats) != len(shippedFormats().Formats)+4 {
 		t.Errorf("%v", err)
 	}
-	write("formats/e", gateway+"auth_fail {time} {ip}\n")
-	write("formats/f", gateway+"\xff\n")
+	write("formats/e", gatewayFormat+"auth_fail {time} {ip}\n")
+	write("formats/f", gatewayFormat+"\xff\n")
 	got := names()
 	for _, want := range []string{"formats/e, line 5: \"auth_fail\" is no kind of event", "formats/f, line 5: this is neither a pattern nor a sample"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("%s\nlacks %s", got, want)
+			t.Errorf("%s\ndoes not contain %s", got, want)
 		}
 	}
 	write("conf.yaml", "formats: "+dir+"/none\n")
 	if got := names(); !strings.Contains(got, "none: no such file or directory") {
-		t.Errorf("a folder that is not there: %s", got)
+		t.Errorf("missing directory: %s", got)
 	}
 	write("conf.yaml", "formats: none\n")
 	if got := names(); !strings.Contains(got, "is not absolute") {
-		t.Errorf("no whole path: %s", got)
+		t.Errorf("relative path: %s", got)
 	}
 }

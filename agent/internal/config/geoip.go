@@ -2,18 +2,19 @@ package config
 
 import "path/filepath"
 
-// maxDatabases bounds what the agent has in memory.
-const maxDatabases = 4
+// maxGeoIPDatabases limits the number of GeoIP databases that the agent holds in memory.
+const maxGeoIPDatabases = 4
 
-// geoIP checks the databases of networks. They may be missing: whoever fetches them may come later.
-func (c *checker) geoIP(paths []string) {
+// checkGeoIP validates the paths of the GeoIP databases. The files need not exist, because they may be downloaded
+// later.
+func (c *checker) checkGeoIP(paths []string) {
 	const example = "for example [/var/lib/GeoIP/GeoLite2-ASN.mmdb]"
-	if len(paths) > maxDatabases {
-		c.fault("$.geoip", example, "%d databases are too many: at most %d", len(paths), maxDatabases)
+	if len(paths) > maxGeoIPDatabases {
+		c.errorf("$.geoip", example, "%d databases are too many: at most %d", len(paths), maxGeoIPDatabases)
 	}
 	for _, p := range paths {
 		if !filepath.IsAbs(p) {
-			c.fault("$.geoip", example, "%.80q does not begin with a slash", p)
+			c.errorf("$.geoip", example, "%.80q does not begin with a slash", p)
 		}
 	}
 	c.cfg.GeoIP = paths

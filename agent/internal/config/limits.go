@@ -1,25 +1,25 @@
 package config
 
-// maxRate is the largest limit the kernel program counts.
-const maxRate = 1_000_000
+// maxSYNRate is the highest SYN rate limit that the eBPF program supports.
+const maxSYNRate = 1_000_000
 
-func (c *checker) limits(f *file) {
+func (c *checker) checkLimits(f *rawConfig) {
 	l := Limits{SYNPerSource: f.Limits.SYNPerSource, SYNTotal: f.Limits.SYNTotal, Flood: f.Limits.Flood != false}
 	for _, r := range []struct {
 		key string
 		n   int
 	}{{"syn_per_source", l.SYNPerSource}, {"syn_total", l.SYNTotal}} {
-		if r.n < 0 || r.n > maxRate {
-			c.fault("$.limits."+r.key, "new connections a second: 1 to 1000000, or 0 for no limit", "%d is out of range", r.n)
+		if r.n < 0 || r.n > maxSYNRate {
+			c.errorf("$.limits."+r.key, "new connections a second: 1 to 1000000, or 0 for no limit", "%d is out of range", r.n)
 		}
 	}
 	if l.SYNTotal > 0 && l.SYNPerSource > l.SYNTotal {
-		c.fault("$.limits.syn_per_source", "one source could use up what all others need: raise syn_total", "%d is more than syn_total, %d", l.SYNPerSource, l.SYNTotal)
+		c.errorf("$.limits.syn_per_source", "one source could use up what all others need: raise syn_total", "%d is more than syn_total, %d", l.SYNPerSource, l.SYNTotal)
 	}
 	switch f.Limits.Flood {
 	case nil, true, false, "auto":
 	default:
-		c.fault("$.limits.flood", "write: flood: auto, or flood: off", "%s is neither", brief(f.Limits.Flood))
+		c.errorf("$.limits.flood", "write: flood: auto, or flood: off", "%s is neither", describeValue(f.Limits.Flood))
 	}
 	c.cfg.Limits = l
 }

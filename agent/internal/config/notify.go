@@ -11,16 +11,16 @@ import (
 	"strings"
 )
 
-// Notify is who gets messages, and how. Without a Mail, a Webhook and a Command nobody does.
+// Notify holds the destinations of notifications. None are sent unless Mail, Webhook or Command is set.
 type Notify struct {
-	Mail    []string // addresses
-	From    string   // empty: the agent chooses one
-	SMTP    string   // host:port of the mail server that takes them
-	Webhook string   // a URL. It is a secret: show nothing but its host
-	Command string   // path of a program
+	Mail    []string // recipient email addresses
+	From    string   // sender address; if empty, the agent chooses one
+	SMTP    string   // host:port of the SMTP relay
+	Webhook string   // webhook URL; it is a secret, so display only its host
+	Command string   // path of a program to run for each notification
 }
 
-type notifyFile struct {
+type rawNotify struct {
 	Mail    []string `yaml:"mail" alone:"yes"`
 	From    string   `yaml:"from"`
 	SMTP    string   `yaml:"smtp"`
@@ -29,67 +29,68 @@ type notifyFile struct {
 }
 
 const (
-	maxNotified = 20
-	usualSMTP   = "127.0.0.1:25"
+	maxNotifyRecipients = 20
+	defaultSMTPAddr     = "127.0.0.1:25"
 )
 
-// MailServer is the one that takes our mails, as host:port.
-func (c *Config) MailServer() string { return cmp.Or(c.Notify.SMTP, usualSMTP) }
+// MailServer returns the host:port of the SMTP relay for the agent's outgoing mail.
+func (c *Config) MailServer() string { return cmp.Or(c.Notify.SMTP, defaultSMTPAddr) }
 
-// notify checks the key notify.
-func (c *checker) notify(f *notifyFile) {
+// checkNotify validates the notify section.
+func (c *checker) checkNotify(f *rawNotify) {
 	if f == nil {
 		return
 	}
 	n := &c.cfg.Notify
-	if len(f.Mail) > maxNotified {
-		c.fault("$.notify.mail", "name a mailing list", "%d are too many: at most %d", len(f.Mail), maxNotified)
+	if len(f.Mail) > maxNotifyRecipients {
+		c.errorf("$.notify.mail", "name a mailing list", "%d are too many: at most %d", len(f.Mail), maxNotifyRecipients)
 		return
 	}
 	for i, s := range f.Mail {
 		at := "$.notify.mail[" + strconv.Itoa(i) + "]"
 		if slices.Contains(n.Mail, s) {
-			c.fault(at, "take one out", "%s stands there twice", s)
-		} else if c.mailAddress(at, s) {
+			c.errorf(at, "take one out", "%s stands there twice", s)
+		} else if c.checkMailAddress(at, s) {
 			n.Mail = append(n.Mail, s)
 		}
 	}
-	if f.From != "" && c.mailAddress("$.notify.from", f.From) {
+	if f.From != "" && c.checkMailAddress("$.notify.from", f.From) {
 		n.From = f.From
 	}
-	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") { // reports to abuse desks go through smtp, too
-		c.fault("$.notify", "mail: [postmaster@example.org] names who gets them", "from and smtp are about mails, and nobody gets any")
+	if len(f.Mail) == 0 && (f.From != "" || f.SMTP != "" && c.cfg.Report.From == "") { // abuse reports also use notify.smtp
+		c.errorf("$.notify", "mail: [postmaster@example.org] names who gets them", "from and smtp are about mails, and nobody gets any")
 	}
-	if n.SMTP = usualSMTP; f.SMTP != "" {
+	if n.SMTP = defaultSMTPAddr; f.SMTP != "" {
 		host, port, err := net.SplitHostPort(f.SMTP)
 		if p, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || p == 0 || host == "" {
-			c.fault("$.notify.smtp", "a host and a port such as mail.example.org:25", "%.80q is no place of a mail server", f.SMTP)
+			c.errorf("$.notify.smtp", "a host and a port such as mail.example.org:25", "%.80q is no place of a mail server", f.SMTP)
 		}
 		n.SMTP = f.SMTP
 	}
 	if f.Webhook != "" {
-		// The fault does not repeat the URL: check is shown to others.
+		// The error omits the URL, because the output of the check command may be shared.
 		if u, err := url.Parse(f.Webhook); err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" {
-			c.fault("$.notify.webhook", "copy it from the chat's settings; it begins with https://", "this is no URL of a webhook")
+			c.errorf("$.notify.webhook", "copy it from the chat's settings; it begins with https://", "this is no URL of a webhook")
 		}
 		n.Webhook = f.Webhook
 	}
 	if f.Command != "" && !filepath.IsAbs(f.Command) {
-		c.fault("$.notify.command", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", f.Command)
+		c.errorf("$.notify.command", "give the whole path of a program; it gets its arguments from the agent", "%.100q is no path", f.Command)
 	}
 	n.Command = f.Command
 }
 
-// mailAddress says whether s is a plain address, and else notes a fault.
-func (c *checker) mailAddress(at, s string) bool {
+// checkMailAddress reports whether s is a bare email address, and records an error if it is not.
+func (c *checker) checkMailAddress(at, s string) bool {
 	if !isMailAddress(s) {
-		c.fault(at, "an address alone, such as postmaster@example.org", "%.100q is no mail address", s)
+		c.errorf(at, "an address alone, such as postmaster@example.org", "%.100q is no mail address", s)
 		return false
 	}
 	return true
 }
 
-// isMailAddress says whether s is a plain address. Others than ASCII ones need a mail server with SMTPUTF8 on the whole way.
+// isMailAddress reports whether s is a bare ASCII email address. A non-ASCII address would require SMTPUTF8 on every
+// hop.
 func isMailAddress(s string) bool {
 	a, err := mail.ParseAddress(s)
 	odd := strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"`, r) })

@@ -6,32 +6,32 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Privacy is about data of persons: who logs in when and from where, and how much mail he sends.
+// Privacy holds the settings for personal data: when and from where users log in, and how much mail they send.
 type Privacy struct {
-	Keep time.Duration // after which it is deleted
+	Keep time.Duration // time after which personal data is deleted
 }
 
-type privacyFile struct {
+type rawPrivacy struct {
 	Keep string `yaml:"keep"`
 }
 
 const (
-	usualKeep    = 30 * 24 * time.Hour
-	shortestKeep = 24 * time.Hour
-	longestKeep  = 366 * 24 * time.Hour
+	defaultRetention = 30 * 24 * time.Hour
+	minRetention     = 24 * time.Hour
+	maxRetention     = 366 * 24 * time.Hour
 )
 
-// privacy checks the key privacy.
-func (c *checker) privacy(f privacyFile) {
+// checkPrivacy validates the privacy section.
+func (c *checker) checkPrivacy(f rawPrivacy) {
 	if f.Keep == "" {
 		return
 	}
 	keep, err := block.ParseDuration(f.Keep)
 	switch {
 	case err != nil:
-		c.fault("$.privacy.keep", "for example 30d", "%v", err)
-	case keep < shortestKeep || keep > longestKeep:
-		c.fault("$.privacy.keep", "1d to 366d", "%s is out of range", f.Keep)
+		c.errorf("$.privacy.keep", "for example 30d", "%v", err)
+	case keep < minRetention || keep > maxRetention:
+		c.errorf("$.privacy.keep", "1d to 366d", "%s is out of range", f.Keep)
 	default:
 		c.cfg.Privacy.Keep = keep
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Scoring returns the settings of the score. weights are those of the config, or what somebody has made of them.
+// Scoring returns the configuration for the scorer. weights is either c.Weights or a copy that the caller has adjusted.
 func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.Config {
 	v, b := score.DefaultConfig(), c.Block
 	v.Threshold, v.HalfLife, v.For, v.Max, v.IPv6Prefix, v.Weights, v.Seed = b.Threshold, b.HalfLife, b.For, b.Max, b.IPv6Prefix, weights, seed
@@ -19,7 +19,7 @@ func (c *Config) Scoring(weights [maillog.NumKinds]float64, seed uint64) score.C
 	return v
 }
 
-// Settings returns the scoring settings that apply.
+// Settings returns the effective scoring settings.
 func (c *Config) Settings() control.Settings {
 	b := c.Block
 	s := control.Settings{
@@ -42,7 +42,7 @@ func (c *Config) Settings() control.Settings {
 
 func defaultWeights() [maillog.NumKinds]float64 {
 	w := score.DefaultWeights()
-	w[maillog.DNSBLReject] = confirmedReject
+	w[maillog.DNSBLReject] = confirmedRejectWeight
 	return w
 }
 

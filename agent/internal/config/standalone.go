@@ -12,29 +12,29 @@ import (
 var clusterSection = regexp.MustCompile(`(?m)^["']?cluster["']?[ \t]*:.*(?:\n(?:[ \t#\-\]}].*)?$)*`)
 
 var (
-	comment     = regexp.MustCompile(`(?m)#.*$`)
-	addressWord = regexp.MustCompile(`\[[0-9A-Fa-f:]+\]:\d+|[\w.:-]+`)
+	commentPattern = regexp.MustCompile(`(?m)#.*$`)
+	addressPattern = regexp.MustCompile(`\[[0-9A-Fa-f:]+\]:\d+|[\w.:-]+`)
 )
 
-// ReadStandalone reads a file without its cluster section, so that an error in that section does not stop local protection. The section is
-// removed as text, because it may not be valid YAML. The IP addresses in it are allowlisted, because peers are never
-// blocked. ok is false if the rest has errors too.
+// ReadStandalone reads a config file without its cluster section, so that an error in that section does not disable
+// local protection. The section is removed textually, because it may not be valid YAML. The IP addresses in it are
+// allowlisted, because peers must never be blocked. ok is false if the rest of the file also has errors.
 func ReadStandalone(path string) (cfg *Config, ok bool) {
 	src, err := os.ReadFile(path)
-	if err != nil || len(src) > maxSize {
+	if err != nil || len(src) > maxFileSize {
 		return nil, false
 	}
-	var peers Mercy
-	rest := clusterSection.ReplaceAllStringFunc(plainText(src), func(section string) string {
-		for _, word := range addressWord.FindAllString(comment.ReplaceAllString(section, ""), -1) {
+	var peers Fallback
+	rest := clusterSection.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
+		for _, word := range addressPattern.FindAllString(commentPattern.ReplaceAllString(section, ""), -1) {
 			if a, ok := gossip.PeerAddr(word); ok {
-				peers.take(a.String())
+				peers.addAllowEntries(a.String())
 			}
 		}
-		return strings.Repeat("\n", strings.Count(section, "\n")) // keeps the line numbers
+		return strings.Repeat("\n", strings.Count(section, "\n")) // preserve line numbers
 	})
 	if cfg, err = Parse(path, []byte(rest)); err == nil {
-		cfg.Heed(peers)
+		cfg.ApplyFallback(peers)
 		cfg, err = cfg.withFormats(path)
 	}
 	return cfg, err == nil

@@ -13,23 +13,24 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// This file stands between a file and the YAML library: whatever somebody saved, the answer is the keys or an *Error.
+// This file wraps the YAML library so that any input yields either the decoded keys or an *Error.
 
 const (
 	keysHint = "`mxshieldctl manual config` lists the keys with examples; those of dns, block and the like stand indented under them"
 	yamlHint = "mxshield-agent --help names the page with all keys; YAML wants spaces, not tabs, for indentation"
 )
 
-// readYAML reads the keys of a file as they stand.
-func readYAML(name string, src []byte) (*tree, error) {
-	text := plainText(src)
-	t, err := load(text)
+// readYAML decodes src without validating the values.
+func readYAML(name string, src []byte) (*document, error) {
+	text := normalizeText(src)
+	t, err := decodeYAML(text)
 	var p *panicError
 	if errors.As(err, &p) {
 		lines := strings.SplitAfter(text, "\n")
-		// The library tells no line then. What it cannot stand is in the last line of the shortest beginning that makes it panic.
+		// A panic carries no line number. Search for the shortest prefix of the file that causes it: its last line is
+		// the offending one.
 		n := sort.Search(len(lines)-1, func(n int) bool {
-			_, err := load(strings.Join(lines[:n+1], ""))
+			_, err := decodeYAML(strings.Join(lines[:n+1], ""))
 			return errors.As(err, &p)
 		})
 		return nil, &Error{File: name, Line: n + 1, Text: fmt.Sprintf("the YAML reader cannot make anything of this line (%.100v)", p.value), Hint: "quote the values of that line, or write it another way; " + keysHint}
@@ -37,47 +38,48 @@ func readYAML(name string, src []byte) (*tree, error) {
 	if err != nil {
 		return nil, yamlError(name, err)
 	}
-	for _, e := range t.misfits {
+	for _, e := range t.typeErrs {
 		e.File = name
 	}
 	return t, nil
 }
 
-// A panicError is a panic of the library: 1.19.2 has some, over a tag without a value in a list of texts for one.
+// A panicError wraps a panic in the YAML library. Version 1.19.2 panics, for example, on a tag without a value in a
+// list of strings.
 type panicError struct{ value any }
 
 func (p *panicError) Error() string { return fmt.Sprint(p.value) }
 
-// load passes the text to the YAML library after it was checked.
-func load(text string) (t *tree, err error) {
+// decodeYAML checks the tokens of text and then decodes it with the YAML library.
+func decodeYAML(text string) (t *document, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			t, err = nil, &panicError{p}
 		}
 	}()
 	tokens := lexer.Tokenize(text)
-	if err := newGuard(text).check(tokens); err != nil {
+	if err := newTokenChecker(text).check(tokens); err != nil {
 		return nil, err
 	}
 	f, err := parser.Parse(tokens, 0)
 	if err != nil {
 		return nil, err
 	}
-	if t, err = newTree(f); err != nil {
+	if t, err = newDocument(f); err != nil {
 		return nil, err
 	}
 	if t.root == nil {
 		return t, nil
 	}
-	return t, yaml.NodeToValue(t.fit("", t.root, reflect.TypeFor[file]()), &t.file, yaml.Strict())
+	return t, yaml.NodeToValue(t.coerce("", t.root, reflect.TypeFor[rawConfig]()), &t.raw, yaml.Strict())
 }
 
-// yamlError puts an error of the YAML library into our own words.
+// yamlError converts an error from the YAML library to an *Error with a clearer message and a hint.
 func yamlError(name string, err error) error {
-	var ours *Error
-	if errors.As(err, &ours) {
-		ours.File = name
-		return ours
+	var configErr *Error
+	if errors.As(err, &configErr) {
+		configErr.File = name
+		return configErr
 	}
 	e := &Error{File: name, Hint: yamlHint}
 	var y yaml.Error
@@ -89,13 +91,13 @@ func yamlError(name string, err error) error {
 		e.Line = t.Position.Line
 	}
 	e.Text = y.GetMessage()
-	var wrong *yaml.TypeError
+	var typeErr *yaml.TypeError
 	var node *yaml.UnexpectedNodeTypeError
 	var unknown *yaml.UnknownFieldError
 	switch {
-	case errors.As(err, &wrong):
-		key, want := keyBefore(y), valueWord(wrong.DstType)
-		e.Text = key + fmt.Sprintf("there is %s where %s is expected", valueWord(wrong.SrcType), want)
+	case errors.As(err, &typeErr):
+		key, want := keyBefore(y), describeType(typeErr.DstType)
+		e.Text = key + fmt.Sprintf("there is %s where %s is expected", describeType(typeErr.SrcType), want)
 		switch e.Hint = keysHint; want {
 		case "a number":
 			e.Hint = "for example: " + key + "10"
@@ -112,7 +114,7 @@ func yamlError(name string, err error) error {
 	return e
 }
 
-// keyBefore names the key whose value is wrong, if it stands on the same line.
+// keyBefore returns "key: " for the key of the invalid value if both are on the same line, and otherwise "".
 func keyBefore(err yaml.Error) string {
 	if t := err.GetToken(); t != nil && t.Prev != nil && t.Prev.Prev != nil && t.Prev.Value == ":" {
 		return fmt.Sprintf("%.40s: ", t.Prev.Prev.Value)
@@ -120,8 +122,8 @@ func keyBefore(err yaml.Error) string {
 	return ""
 }
 
-// valueWord returns the usual word for values of a type.
-func valueWord(t reflect.Type) string {
+// describeType returns the name of type t for use in error messages.
+func describeType(t reflect.Type) string {
 	if t == nil {
 		return "nothing"
 	}
@@ -138,54 +140,56 @@ func valueWord(t reflect.Type) string {
 	return "a number"
 }
 
-// brief returns a value in the length that fits into an error. Aliases can make the value of a short file very long.
-func brief(v any) string {
-	switch t := reflect.TypeOf(v); valueWord(t) {
+// describeValue returns a description of v that is short enough for an error message. Aliases can make a value very
+// long even in a short file.
+func describeValue(v any) string {
+	switch t := reflect.TypeOf(v); describeType(t) {
 	case "a list", "a mapping (key: value)", "nothing":
-		return valueWord(t)
+		return describeType(t)
 	}
 	return fmt.Sprintf("%.40v", v)
 }
 
-// A tree is a file that could be read, with its lines.
-type tree struct {
-	file    file
-	root    ast.Node // nil: an empty file
-	anchors map[string]*anchor
-	aliased int // values that aliases put in
+// A document is a decoded config file together with its syntax tree, which provides line numbers.
+type document struct {
+	raw           rawConfig
+	root          ast.Node // nil for an empty file
+	anchors       map[string]*anchor
+	aliasedValues int // number of values inserted by aliases
 
-	none    map[string]bool // lists of which the file says none; [] is not the same for all
-	misfits []*Error        // values that no field can take
+	setToNone map[string]bool // keys of the lists set to "none", which for some keys differs from []
+	typeErrs  []*Error        // errors for values that could not be coerced
 }
 
-// An anchor is a value that is named with & and put in elsewhere with *.
+// An anchor is a YAML value that is named with & and referenced with *.
 type anchor struct {
 	value ast.Node
-	size  int // values in it; 0: not at its end yet
+	size  int // number of values it contains; 0 while they are being counted
 }
 
-// maxAliased bounds the values that aliases put in: nine lists of nine aliases each would be a billion.
-const maxAliased = 100_000
+// maxAliasedValues limits the number of values that aliases insert. Nine lists of nine aliases each would expand to
+// about a billion.
+const maxAliasedValues = 100_000
 
-func newTree(f *ast.File) (*tree, error) {
-	t := &tree{anchors: map[string]*anchor{}, none: map[string]bool{}}
+func newDocument(f *ast.File) (*document, error) {
+	t := &document{anchors: map[string]*anchor{}, setToNone: map[string]bool{}}
 	for _, d := range f.Docs {
 		if _, directive := d.Body.(*ast.DirectiveNode); directive || d.Body == nil {
 			continue
 		}
 		t.root = d.Body
 	}
-	_, err := t.size(t.root)
+	_, err := t.countValues(t.root)
 	return t, err
 }
 
-// size counts the values in a node, with what aliases put in.
-func (t *tree) size(n ast.Node) (size int, err error) {
+// countValues returns the number of values in n, with aliases expanded.
+func (t *document) countValues(n ast.Node) (size int, err error) {
 	add := func(list ...ast.Node) {
 		for _, n := range list {
 			if err == nil && n != nil {
 				var more int
-				more, err = t.size(n)
+				more, err = t.countValues(n)
 				size += more
 			}
 		}
@@ -209,15 +213,15 @@ func (t *tree) size(n ast.Node) (size int, err error) {
 	case *ast.AliasNode:
 		a := t.anchors[n.Value.GetToken().Value]
 		switch {
-		case a == nil: // the library says so
+		case a == nil: // the library reports the undefined alias
 		case a.size == 0:
 			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the value of &%.40s has itself in it", n.Value.GetToken().Value), Hint: "write out what is meant"}
 		default:
 			size = a.size
-			t.aliased += size
+			t.aliasedValues += size
 		}
-		if t.aliased > maxAliased {
-			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) of this file stand for more than %d values", maxAliased), Hint: "write out what is meant; long allow lists belong into `mxshieldctl allow add`"}
+		if t.aliasedValues > maxAliasedValues {
+			return 0, &Error{Line: lineOf(n), Text: fmt.Sprintf("the aliases (*NAME) of this file stand for more than %d values", maxAliasedValues), Hint: "write out what is meant; long allow lists belong into `mxshieldctl allow add`"}
 		}
 	}
 	return size + 1, err
@@ -230,9 +234,10 @@ func lineOf(n ast.Node) int {
 	return n.GetToken().Position.Line
 }
 
-// line finds the line of a value such as "$.block.for" or "$.dns.lists[2]", or of the nearest thing around it that stands there.
-func (t *tree) line(path string) (line int) {
-	defer func() { _ = recover() }() // a node that the library left half made: line is that of what is around it
+// lineForPath returns the line number of the value at a path such as "$.block.for" or "$.dns.lists[2]". If the value is
+// absent, it returns the line of the nearest enclosing one.
+func (t *document) lineForPath(path string) (line int) {
+	defer func() { _ = recover() }() // if the library left a node incomplete, keep the line of its parent
 	n := t.root
 	for _, part := range strings.FieldsFunc(path, func(r rune) bool { return strings.ContainsRune("$.[]", r) }) {
 		n = t.child(n, part)
@@ -245,8 +250,8 @@ func (t *tree) line(path string) (line int) {
 	return line
 }
 
-// child is what stands in n under a key or a number.
-func (t *tree) child(n ast.Node, part string) ast.Node {
+// child returns the element of n with the given key or index.
+func (t *document) child(n ast.Node, part string) ast.Node {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
 		return t.child(n.Value, part)

@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// utf16Of is what an editor saves as "Unicode".
-func utf16Of(order binary.AppendByteOrder, s string) []byte {
+// encodeUTF16 encodes s as UTF-16 with a byte order mark, which editors call "Unicode".
+func encodeUTF16(order binary.AppendByteOrder, s string) []byte {
 	b := order.AppendUint16(nil, 0xfeff)
 	for _, u := range utf16.Encode([]rune(s)) {
 		b = order.AppendUint16(b, u)
@@ -24,8 +24,8 @@ func utf16Of(order binary.AppendByteOrder, s string) []byte {
 	return b
 }
 
-// TestSavedFiles: a file means the same whichever editor saved it, and a fault stands on the same line.
-func TestSavedFiles(t *testing.T) {
+// The encoding and line endings of a file must affect neither its meaning nor the line numbers of its errors.
+func TestParseAcceptsCommonEncodings(t *testing.T) {
 	const good, bad = "# Überschrift\nattach: tcx\nallow:\n  - 192.0.2.1\n  - 192.0.2.2\n", "# Überschrift\nattach: tcx\n\nallow:\n  - 192.0.2.1\n  - 192.0.2.300\n"
 	want, err := Parse("f", []byte(good))
 	if err != nil {
@@ -34,8 +34,8 @@ func TestSavedFiles(t *testing.T) {
 	for name, save := range map[string]func(s string) []byte{
 		"as it is":                             func(s string) []byte { return []byte(s) },
 		"UTF-8 with mark":                      func(s string) []byte { return append([]byte("\ufeff"), s...) },
-		"UTF-16 LE":                            func(s string) []byte { return utf16Of(binary.LittleEndian, s) },
-		"UTF-16 BE":                            func(s string) []byte { return utf16Of(binary.BigEndian, strings.ReplaceAll(s, "\n", "\r\n")) },
+		"UTF-16 LE":                            func(s string) []byte { return encodeUTF16(binary.LittleEndian, s) },
+		"UTF-16 BE":                            func(s string) []byte { return encodeUTF16(binary.BigEndian, strings.ReplaceAll(s, "\n", "\r\n")) },
 		"CRLF":                                 func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r\n")) },
 		"CR":                                   func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r")) },
 		"trailing blanks":                      func(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", " \t\n")) },
@@ -53,12 +53,11 @@ func TestSavedFiles(t *testing.T) {
 	}
 }
 
-// TestMeant: what was saved or typed by mistake is named with its line, and the hint says what to do.
-func TestMeant(t *testing.T) {
+func TestYAMLSyntaxMistakesGetHints(t *testing.T) {
 	for _, c := range []struct {
-		src        string
-		line       int
-		says, hint string
+		src            string
+		line           int
+		wantText, hint string
 	}{
 		{"exempt: !192.0.2.7\n", 1, "!192.0.2.7 begins with !, which in YAML marks the type", `"!192.0.2.7"`},
 		{"attach: tcx\ninterfaces: !eth0\n", 2, "!eth0", `"!eth0"`},
@@ -80,7 +79,7 @@ func TestMeant(t *testing.T) {
 	} {
 		_, err := Parse("f", []byte(c.src))
 		var e *Error
-		if !errors.As(err, &e) || e.File != "f" || e.Line != c.line || !strings.Contains(e.Text, c.says) || !strings.Contains(e.Hint, c.hint) {
+		if !errors.As(err, &e) || e.File != "f" || e.Line != c.line || !strings.Contains(e.Text, c.wantText) || !strings.Contains(e.Hint, c.hint) {
 			t.Errorf("%q: %#v", c.src, err)
 		}
 	}
@@ -94,16 +93,16 @@ func TestMeant(t *testing.T) {
 	}
 	c, err := Parse("f", []byte("allow: &own [192.0.2.0/24, 198.51.100.0/24]\ndns: {publish: {zone: bl.example.org, clients: *own}}\n"))
 	if err != nil || len(c.Allow) != 2 || len(c.DNS.Publish.Clients) != 2 {
-		t.Errorf("an alias: %+v, %v", c, err)
+		t.Errorf("alias: %+v, %v", c, err)
 	}
 	var e *Error
 	if _, err = Parse("f", []byte("allow: &own\n  - 192.0.2.0/24\n  - 0.0.0.0/0\ndns: {publish: {zone: bl.example.org, clients: *own}}\n")); !errors.As(err, &e) || e.Line != 3 {
-		t.Errorf("a fault behind an alias: %v", err)
+		t.Errorf("error in an aliased value: %v", err)
 	}
 }
 
-// allocated counts the bytes that f takes, freed ones included.
-func allocated(f func()) uint64 {
+// allocatedBytes returns the number of bytes that f allocates, including those freed again.
+func allocatedBytes(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	f()
@@ -111,8 +110,8 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// repeat makes a text of n bytes, with a counter where piece has a %d.
-func repeat(piece string, n int) string {
+// repeatToSize repeats piece until the text has at least n bytes, replacing each %d with a counter.
+func repeatToSize(piece string, n int) string {
 	var b strings.Builder
 	for i := 0; b.Len() < n; i++ {
 		b.WriteString(strings.ReplaceAll(piece, "%d", fmt.Sprint(i)))
@@ -120,9 +119,10 @@ func repeat(piece string, n int) string {
 	return b.String()
 }
 
-// TestEndless: a file is read or refused at a cost that grows with its length alone. Work is told by what is allocated, which no
-// other load on the machine changes; the worst of these took a gigabyte, and ninety at the greatest size.
-func TestEndless(t *testing.T) {
+// The cost of accepting or rejecting a file must depend only on its length. The test measures allocations, which other
+// load on the machine does not affect. Without the limits, the worst input took 1 GB, and 90 GB at the maximum file
+// size.
+func TestPathologicalYAMLUsesBoundedMemory(t *testing.T) {
 	laughs := "x: &a0 [x,x,x,x,x,x,x,x,x]\n"
 	for i := range 9 {
 		laughs += fmt.Sprintf("x%d: &a%d [%s]\n", i, i+1, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*a%d,", i), 9), ","))
@@ -132,50 +132,50 @@ func TestEndless(t *testing.T) {
 		deep += strings.Repeat(" ", i) + "a:\n"
 	}
 	const size = 100_000
-	for name, c := range map[string]struct{ src, says string }{
-		"[": {repeat("[", size), "deep"}, "{": {repeat("{", size), "deep"}, "{a: ": {repeat("{a: ", size), "deep"}, "- ": {repeat("- ", size), "deep"},
-		"? ": {repeat("? ", size), "deep"}, "indentation": {deep, "deep"}, "laughs": {laughs, "stand for more than"},
-		"keys": {repeat("k%d: 1\n", size), "more than 1000 keys"}, "keys in braces": {"a: {" + repeat("k%d: 1,", size) + "}", ""},
-		"users":  {"traps: &t [" + repeat("a,", 50_000) + "]\nlogs:\n" + repeat("- {users: *t}\n", 50_000), "stand for more than"},
-		"commas": {"allow: [" + repeat(",", size), ""}, "colons": {repeat(": ", size), ""}, "a: a: ": {repeat("a: ", size), ""},
-		"tags": {"a: " + repeat("!!str ", size), ""}, "anchors": {"a: " + repeat("&a ", size), ""}, "quotes": {repeat("'", size), ""},
-		"bars": {repeat("|\n", size), ""}, "documents": {repeat("--- a\n", size), "second document"},
-		"faults":     {"allow: [" + repeat("a,", size) + "]", "allow[0]"},
-		"addresses":  {"exempt:\n" + repeat("- 2001:db8::%d\n", 100_000), "too many"},
-		"traps":      {"traps:\n" + repeat("- a%d@example.org\n", size), ""},
-		"long value": {"dns: {before_accept: &a [" + repeat("1,", 100_000) + "]}", "a list is neither"},
+	for name, c := range map[string]struct{ src, wantText string }{
+		"[": {repeatToSize("[", size), "deep"}, "{": {repeatToSize("{", size), "deep"}, "{a: ": {repeatToSize("{a: ", size), "deep"}, "- ": {repeatToSize("- ", size), "deep"},
+		"? ": {repeatToSize("? ", size), "deep"}, "indentation": {deep, "deep"}, "laughs": {laughs, "stand for more than"},
+		"keys": {repeatToSize("k%d: 1\n", size), "more than 1000 keys"}, "keys in braces": {"a: {" + repeatToSize("k%d: 1,", size) + "}", ""},
+		"users":  {"traps: &t [" + repeatToSize("a,", 50_000) + "]\nlogs:\n" + repeatToSize("- {users: *t}\n", 50_000), "stand for more than"},
+		"commas": {"allow: [" + repeatToSize(",", size), ""}, "colons": {repeatToSize(": ", size), ""}, "a: a: ": {repeatToSize("a: ", size), ""},
+		"tags": {"a: " + repeatToSize("!!str ", size), ""}, "anchors": {"a: " + repeatToSize("&a ", size), ""}, "quotes": {repeatToSize("'", size), ""},
+		"bars": {repeatToSize("|\n", size), ""}, "documents": {repeatToSize("--- a\n", size), "second document"},
+		"faults":     {"allow: [" + repeatToSize("a,", size) + "]", "allow[0]"},
+		"addresses":  {"exempt:\n" + repeatToSize("- 2001:db8::%d\n", 100_000), "too many"},
+		"traps":      {"traps:\n" + repeatToSize("- a%d@example.org\n", size), ""},
+		"long value": {"dns: {before_accept: &a [" + repeatToSize("1,", 100_000) + "]}", "a list is neither"},
 	} {
 		var err error
-		if n := allocated(func() { _, err = Parse("f", []byte(c.src)) }); n > 200<<20 {
+		if n := allocatedBytes(func() { _, err = Parse("f", []byte(c.src)) }); n > 200<<20 {
 			t.Errorf("%s: %d MB", name, n>>20)
 		}
-		if c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) {
-			t.Errorf("%s: %.200v, want %q", name, err, c.says)
+		if c.wantText != "" && (err == nil || !strings.Contains(err.Error(), c.wantText)) {
+			t.Errorf("%s: %.200v, want %q", name, err, c.wantText)
 		}
 	}
 }
 
-// pieces are what files are made of, and what the library has stumbled over.
-var pieces = []string{
+// yamlFragments holds typical parts of config files, and inputs that the YAML library has mishandled.
+var yamlFragments = []string{
 	"a", "192.0.2.7", "-", "- ", ":", ": ", ",", "\n", "\n  ", "\n    ", "\r\n", "\r", "\t", " ", "[", "]", "{", "}", "!", "!x", "!!str ", "!!map ", "!!set ", "!!binary ", "!!null ",
 	"&a ", "*a", "<<: *a", "<<: ", "? ", "|", ">", "|-\n", "'", "\"", "#", " # x\n", "%YAML 1.2\n", "---\n", "...\n", "@", "`", "~", "null", "true", "5", ".nan", "0x1f", "\ufeff", "\u00a0", "\x00", "\xff",
 	"exempt: ", "interfaces: ", "allow: ", "logs:\n  - ", "{file: /a}", "dns: ", "lists: ", "block:\n  ", "for: 1h", "weights: {", "ports: ", "mx: ", "before_accept: ", "cluster: ",
 }
 
-// TestPieces: whatever stands behind what, the answer is a config or errors that can be shown to people.
-func TestPieces(t *testing.T) {
+// Any combination of fragments must yield either a config or errors that can be shown to the user.
+func TestRandomYAMLYieldsConfigOrError(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeds.Of(t), 1))
 	for range 30_000 {
 		var src bytes.Buffer
 		for range 1 + r.IntN(12) {
-			src.WriteString(pieces[r.IntN(len(pieces))])
+			src.WriteString(yamlFragments[r.IntN(len(yamlFragments))])
 		}
-		goodAnswer(t, src.Bytes())
+		checkParseInvariants(t, src.Bytes())
 	}
 }
 
-// goodAnswer is what holds of every text.
-func goodAnswer(t *testing.T, src []byte) {
+// checkParseInvariants verifies the properties that Parse must satisfy for any input.
+func checkParseInvariants(t *testing.T, src []byte) {
 	t.Helper()
 	c, err := Parse("f", src)
 	if (c == nil) == (err == nil) {

@@ -16,19 +16,19 @@ import (
 
 // These tests are not parallel, because package cli modifies its global help flag in each call of run.
 
-// checkConfig returns a config that reads no logs and has its files in dir.
-func checkConfig(t *testing.T, dir string) string {
+// minimalConfig returns a config that reads no logs and keeps its files in dir.
+func minimalConfig(t *testing.T, dir string) string {
 	t.Helper()
 	const format = "interfaces: [lo]\nlogs: none\nstate: %[1]s/state.db\nsocket: %[1]s/sock\npins: %[1]s/pins\ndns: {resolvers: [%[2]q]}\n"
 	return fmt.Sprintf(format, dir, agenttest.EmptyDNS(t))
 }
 
-func TestCheckJSON(t *testing.T) {
+func TestCheckCommandReportsJSON(t *testing.T) {
 	dir := t.TempDir()
 	checkWith := func(config string) (report check.Report, code int) {
 		t.Helper()
 		path := filepath.Join(dir, "conf.yaml")
-		base := checkConfig(t, dir)
+		base := minimalConfig(t, dir)
 		if err := os.WriteFile(path, []byte(base+config), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -41,10 +41,10 @@ func TestCheckJSON(t *testing.T) {
 	}
 	r, code := checkWith("dry_run: true\nweights: {auth_failure: 40}\n")
 	if code != exitOK || !r.OK || !r.CanStart || r.Settings.Points["wrong-login"] != 30 || r.Settings.NewInstallation == nil || !slices.Equal(r.Ports.MX, []uint16{25}) {
-		t.Errorf("a valid config: exit %d, %+v", code, r)
+		t.Errorf("valid config: exit code %d, %+v", code, r)
 	}
 	if r, code = checkWith("block: {for: soon, threshold: 0}\n"); code != exitUsage || r.OK || len(r.Errors) != 2 || r.Errors[0].Hint == "" {
-		t.Errorf("an invalid config: exit %d, %+v", code, r)
+		t.Errorf("invalid config: exit code %d, %+v", code, r)
 	}
 	r, code = checkWith("")
 	if code != exitOK || r.CanStart || !strings.Contains(fmt.Sprint(r.Warnings), "not on a bpf file system") {
@@ -52,18 +52,17 @@ func TestCheckJSON(t *testing.T) {
 	}
 }
 
-// TestCheckRejectsOwnDomainAsTrap: `check` refuses one of our own mail domains as a trap.
 func TestCheckRejectsOwnDomainAsTrap(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "conf.yaml")
-	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+checkConfig(t, filepath.Dir(conf))), 0o600); err != nil {
+	if err := os.WriteFile(conf, []byte("own_domains: [example.org]\ntraps: [\"@example.org\", honeypot@example.org]\n"+minimalConfig(t, filepath.Dir(conf))), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var said, errs bytes.Buffer
-	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &said, &errs)
-	if strings.Contains(said.String(), "good:") || !strings.Contains(said.String(), "fault to fix:") {
-		t.Errorf("check contradicts its errors: %s%s", &said, &errs)
+	var stdout, errs bytes.Buffer
+	code := run(t.Context(), []string{"mxshield-agent", "--config", conf, "check"}, &stdout, &errs)
+	if strings.Contains(stdout.String(), "good:") || !strings.Contains(stdout.String(), "fault to fix:") {
+		t.Errorf("the summary of check contradicts its errors: %s%s", &stdout, &errs)
 	}
 	if code == 0 || !strings.Contains(errs.String(), "mail for example.org is ours") || !strings.Contains(errs.String(), "honeypot@example.org") {
-		t.Errorf("check: exit %d, %s%s", code, &said, &errs)
+		t.Errorf("check: exit %d, %s%s", code, &stdout, &errs)
 	}
 }

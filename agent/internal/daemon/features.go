@@ -10,15 +10,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 )
 
-// operatorFeatures is what the program needs from the packages under ops/.
+// operatorFeatures holds the entry points that the daemon needs from the packages under ops/.
 type operatorFeatures struct {
 	commands    func(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) []*cli.Command
 	rewriteArgs func(args []string) []string
-	addresses   func(*config.Config) []net.Addr // the listeners to take over from the previous agent
+	addresses   func(*config.Config) []net.Addr // addresses of the listeners to inherit from the previous agent
 	open        func(*wiring.Core) (features, error)
 }
 
-// features are the operator features of a running agent; see wiring.Ops.
+// features is the interface to the operator features of a running agent; see wiring.Ops.
 type features interface {
 	Resume()
 	Tasks(admin net.Listener) []wiring.Task
@@ -26,7 +26,7 @@ type features interface {
 	Flush()
 }
 
-// operations has no features until ops.go replaces it.
+// operations is a no-op implementation until the init function in ops.go replaces it.
 var operations = operatorFeatures{
 	commands:    func(io.Writer, io.Writer, cli.OnUsageErrorFunc) []*cli.Command { return nil },
 	rewriteArgs: func(args []string) []string { return args },

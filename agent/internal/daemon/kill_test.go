@@ -24,9 +24,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// TestKilledUnderLoad kills the agent at random points while two logs are written and rotated. At the end, each source must
-// have the score that it gets if all lines are read once without a kill. There are 5 rounds, and 100 with MXSHIELD_TEST_LONG=1.
-func TestKilledUnderLoad(t *testing.T) {
+// The agent is killed at random points while two logs are written and rotated. At the end, each source must have the
+// same score as after one uninterrupted pass over all lines. The test runs 5 rounds, or 100 with MXSHIELD_TEST_LONG=1.
+func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 	rounds := 5
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		rounds = 100
@@ -45,55 +45,56 @@ func TestKilledUnderLoad(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Without a position, the lines of a rotated file would be lost. So the first agent is not killed.
+	// The first agent is stopped cleanly, because without a checkpoint the lines of a rotated file would be lost.
 	first := startAgent(t, dir, inputs)
 	first.awaitStatus("following", func(s *control.Status) bool {
 		return len(s.Inputs) == 3 && s.Inputs[1].Lines > 0 && s.Inputs[2].Lines > 0
 	})
-	if err := first.end(syscall.SIGTERM); err != nil {
-		t.Fatalf("%v\n%s", err, first.said.b)
+	if err := first.signalAndWait(syscall.SIGTERM); err != nil {
+		t.Fatalf("%v\n%s", err, first.output.b)
 	}
 	h.Rotate = true
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var wrote error
+	var writeErr error
 	var writer sync.WaitGroup
-	pause := time.Duration(rounds) * 150 * time.Microsecond // some thousand sessions in total, whatever the number of rounds
+	pause := time.Duration(rounds) * 150 * time.Microsecond // yields a few thousand sessions for any number of rounds
 	writer.Go(func() {
-		for ctx.Err() == nil && wrote == nil {
-			wrote = h.Session()
+		for ctx.Err() == nil && writeErr == nil {
+			writeErr = h.Session()
 			time.Sleep(pause)
 		}
 	})
 	for range rounds {
 		a := startAgent(t, dir, inputs)
-		if rnd.IntN(4) > 0 { // otherwise it is killed anywhere during its start
+		if rnd.IntN(4) > 0 { // in the other cases, kill the agent during startup
 			a.awaitStatus("running", func(*control.Status) bool { return true })
 		}
 		time.Sleep(time.Duration(rnd.IntN(400)) * time.Millisecond)
-		if err := a.end(syscall.SIGKILL); err == nil || errors.Is(err, os.ErrProcessDone) {
-			t.Fatalf("the agent had ended: %v\n%s", err, a.said.b)
+		if err := a.signalAndWait(syscall.SIGKILL); err == nil || errors.Is(err, os.ErrProcessDone) {
+			t.Fatalf("the agent exited before it was killed: %v\n%s", err, a.output.b)
 		}
 	}
 	cancel()
 	writer.Wait()
-	if wrote != nil {
-		t.Fatal(wrote)
+	if writeErr != nil {
+		t.Fatal(writeErr)
 	}
 	a := startAgent(t, dir, inputs)
 	s := a.awaitStatus("running", func(s *control.Status) bool { return len(s.Inputs) == 3 })
 	if i := s.Inputs[1]; i.Of != s.Inputs[0].ID || i.ID != "file:"+filepath.Join(logs, "dovecot.log") {
 		t.Errorf("inputs %+v", s.Inputs)
 	}
-	finish(t, h, a)
+	stopAndCompareScores(t, h, a)
 }
 
-// finish waits until the agent has read all lines, and stops it. It compares the saved scores with those of one pass over all
-// lines.
-func finish(t *testing.T, h *agenttest.BusyHost, a *agentProcess) {
+// stopAndCompareScores waits until the agent has read all lines and stops it. It then compares the saved scores with
+// those of a single pass over all lines.
+func stopAndCompareScores(t *testing.T, h *agenttest.BusyHost, a *agentProcess) {
 	t.Helper()
 	h.Rotate = false
-	// The last line of each log is about a source of its own. When the agent knows this source, it has read all lines before.
+	// Each log ends with a line from a unique source. Once the agent has a record of that source, it has read all
+	// earlier lines.
 	last := []netip.Addr{netip.MustParseAddr("109.0.0.1"), netip.MustParseAddr("109.0.0.2")}
 	err := h.Write("mail.log", fmt.Sprintf("postfix/postscreen[7]: PREGREET 11 after 0.07 from [%s]:4711: EHLO User", last[0]))
 	if err == nil {
@@ -110,14 +111,14 @@ func finish(t *testing.T, h *agenttest.BusyHost, a *agentProcess) {
 			return err != nil || w.Known == nil
 		})
 	})
-	if err := a.end(syscall.SIGTERM); err != nil {
-		t.Fatalf("%v\n%s", err, a.said.b)
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
+		t.Fatalf("%v\n%s", err, a.output.b)
 	}
-	compare(t, a.state, h)
+	compareSavedScores(t, a.state, h)
 }
 
-// compare compares the scores of a state file with those of one pass over all lines.
-func compare(t *testing.T, state string, h *agenttest.BusyHost) {
+// compareSavedScores compares the scores in a state file with those of a single pass over all lines.
+func compareSavedScores(t *testing.T, state string, h *agenttest.BusyHost) {
 	t.Helper()
 	now := time.Now()
 	st, _, err := store.Open(state, now)
@@ -150,6 +151,6 @@ func compare(t *testing.T, state string, h *agenttest.BusyHost) {
 	events := agenttest.CompareScores(t, got, h.CleanPass(cfg, seed, now), now)
 	t.Logf("%d lines, %d and %d rotations, %d events of %d sources", len(h.Lines), h.Rotations["mail.log"], h.Rotations["dovecot.log"], events, agenttest.BusySources)
 	if events < 500 {
-		t.Errorf("only %d events", events)
+		t.Errorf("got only %d events, want at least 500", events)
 	}
 }

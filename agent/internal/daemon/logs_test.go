@@ -14,46 +14,46 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// mailLog writes the log of a made-up host.
+// A mailLog builds a synthetic Postfix log.
 type mailLog struct {
 	strings.Builder
-	n int
+	deliveries int
 }
 
-func (l *mailLog) say(at time.Time, format string, args ...any) {
+func (l *mailLog) printf(at time.Time, format string, args ...any) {
 	fmt.Fprintf(l, at.UTC().Format("2006-01-02T15:04:05.000000Z")+" mx1 postfix/"+format+"\n", args...)
 }
 
-// delivers writes that a message of a source was delivered to a local user.
-func (l *mailLog) delivers(at time.Time, source string) {
-	l.n++
-	id := fmt.Sprintf("4ZkQ%dz", l.n)
-	l.say(at, "smtpd[7]: %s: client=mail.example.net[%s]", id, source)
-	l.say(at, "qmgr[8]: %s: from=<news%d@example.net>, size=2000, nrcpt=1 (queue active)", id, l.n)
-	l.say(at, "lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)", id, l.n%30)
+// addDelivery logs the delivery of a message from source to a local user.
+func (l *mailLog) addDelivery(at time.Time, source string) {
+	l.deliveries++
+	id := fmt.Sprintf("4ZkQ%dz", l.deliveries)
+	l.printf(at, "smtpd[7]: %s: client=mail.example.net[%s]", id, source)
+	l.printf(at, "qmgr[8]: %s: from=<news%d@example.net>, size=2000, nrcpt=1 (queue active)", id, l.deliveries)
+	l.printf(at, "lmtp[9]: %s: to=<reader%d@example.org>, relay=mx1[private/lmtp], delay=0.1, delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 ok)", id, l.deliveries%30)
 }
 
-// guesses writes that a source tried so many unknown recipients, one a second.
-func (l *mailLog) guesses(at time.Time, source string, n int) {
+// addDictionaryAttack logs n unknown recipients from source, one per second.
+func (l *mailLog) addDictionaryAttack(at time.Time, source string, n int) {
 	for i := range n {
-		l.say(at.Add(time.Duration(i)*time.Second), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: User unknown in local recipient table; from=<a@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<x>", source, fmt.Sprintf("nobody%d.%s", i, source))
+		l.printf(at.Add(time.Duration(i)*time.Second), "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: Recipient address rejected: User unknown in local recipient table; from=<a@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<x>", source, fmt.Sprintf("nobody%d.%s", i, source))
 	}
 }
 
-// TestFirstStartReadsRotatedLogs: a new agent learns from older logs whose mail was accepted for weeks. It blocks only sources that were
-// attacking just before the start. The second start does not count the older logs again.
+// On its first start, the agent must learn known senders from weeks of rotated logs, and block only the sources that
+// were attacking just before the start. A second start must not count the rotated logs again.
 func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	t.Parallel()
-	const friend, attacker, stranger, present = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
+	const knownSender, attacker, unknownClient, recentAttacker = "198.18.0.1", "198.18.1.1", "198.18.2.1", "198.18.3.1"
 	dir, now := t.TempDir(), time.Now()
 	var older, old, log mailLog
 	for i := range 60 {
-		older.delivers(now.Add(-time.Duration(200-i)*time.Hour), friend)
-		old.delivers(now.Add(-time.Duration(90-i)*time.Hour), friend)
+		older.addDelivery(now.Add(-time.Duration(200-i)*time.Hour), knownSender)
+		old.addDelivery(now.Add(-time.Duration(90-i)*time.Hour), knownSender)
 	}
-	old.guesses(now.Add(-29*time.Hour), attacker, 200)
-	log.guesses(now.Add(-time.Hour), attacker, 200)
-	log.guesses(now.Add(-4*time.Minute), present, 200)
+	old.addDictionaryAttack(now.Add(-29*time.Hour), attacker, 200)
+	log.addDictionaryAttack(now.Add(-time.Hour), attacker, 200)
+	log.addDictionaryAttack(now.Add(-4*time.Minute), recentAttacker, 200)
 	z, err := os.Create(filepath.Join(dir, "mail.log.2.gz"))
 	if err != nil {
 		t.Fatal(err)
@@ -76,16 +76,16 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 		t.Errorf("%d known senders, %d blocks", s.KnownSenders, s.Blocks.Blocks)
 	}
 
-	// This is too many guesses for a stranger, but not for a known sender. startAgent sets the weights to a fifth of the usual
-	// ones.
+	// This many unknown recipients cause a block for an unknown client, but not for a known sender. startAgent sets the
+	// weights to a fifth of their defaults.
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	log = mailLog{}
-	log.guesses(time.Now().Add(-2*time.Minute), friend, 100)
-	log.guesses(time.Now().Add(-2*time.Minute), stranger, 100)
-	log.guesses(time.Now().Add(-2*time.Minute), attacker, 100)
+	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), knownSender, 100)
+	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), unknownClient, 100)
+	log.addDictionaryAttack(time.Now().Add(-2*time.Minute), attacker, 100)
 	fmt.Fprint(f, log.String())
 	f.Close()
 	s = a.awaitStatus("the new lines read", func(s *control.Status) bool { return s.Events["unknown_recipient"] == lines+300 && s.Blocks.Blocks > 2 })
@@ -93,7 +93,7 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 		t.Errorf("%d blocks", s.Blocks.Blocks)
 	}
 
-	if err := a.end(syscall.SIGTERM); err != nil {
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	before := s.KnownSenders
@@ -103,9 +103,9 @@ func TestFirstStartReadsRotatedLogs(t *testing.T) {
 	}
 }
 
-// TestLogsOfADayInStep: two logs of many hours are read at the same time, as at the first start. One is four times as long as
-// the other. A failed login that is in both counts once, because no log is read far ahead of the other.
-func TestLogsOfADayInStep(t *testing.T) {
+// Two logs that span many hours are read concurrently, as on a first start, and one is four times as long as the other.
+// A failed login that appears in both must count once, which requires that neither log is read far ahead of the other.
+func TestLoginFailureInTwoLogsCountsOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	logs := filepath.Join(dir, "log")
@@ -138,12 +138,11 @@ func TestLogsOfADayInStep(t *testing.T) {
 		return len(s.Inputs) == 3 && s.Inputs[0].Lines == 9*n+2 && s.Events["connect"] == 2
 	})
 	if got := s.Events["auth_failure"]; got != n {
-		t.Errorf("%d failed logins count %d", n, got)
+		t.Errorf("%d failed logins were counted as %d", n, got)
 	}
 }
 
-// TestSyslogSocketToStatus: datagrams on the socket are counted, and status shows the input.
-func TestSyslogSocketToStatus(t *testing.T) {
+func TestSyslogInputAppearsInStatus(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Skip("needs root: datagrams of other users are not trusted")

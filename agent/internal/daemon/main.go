@@ -1,16 +1,20 @@
-// Package daemon is the program mxshield-agent. run.go starts and stops it, and package wiring constructs its
-// components.
+// Package daemon implements the mxshield-agent program: its command line, startup, config reload and shutdown. Package
+// wiring constructs the agent's components.
 //
-// Exit codes: 0 stopped by a signal; 1 failed; 2 error in the command line or the config; 3 another agent is running;
-// 4 a permission is missing (the error names it).
+// The exit code is 0 after a stop signal, 1 on failure, 2 for an error in the command line or the config, 3 if another
+// agent is running, and 4 if a permission is missing (the error names it).
 //
 // # Files
 //
-//	app.go          the command line; shell.go: completion and man pages; asroot.go: the commands that run as root
-//	run.go          start and stop
-//	features.go     what the program needs from the operator features; ops.go provides it
-//	maintenance.go  periodic work; watchdog.go: tells systemd that the agent works
-//	conffile.go     the config file and its last valid copy; reload.go: a changed config
+//	cli.go          command line
+//	completion.go   shell completion and the man page
+//	privileged.go   commands that run as root
+//	run.go          startup and shutdown
+//	features.go     interface to the operator features, which ops.go implements
+//	maintenance.go  periodic work
+//	watchdog.go     systemd watchdog notifications
+//	configfile.go   the config file and the backup of its last valid version
+//	reload.go       config reload
 package daemon
 
 import (
@@ -20,9 +24,10 @@ import (
 	"syscall"
 )
 
-// Main runs the program with the arguments of the process, and ends the process.
+// Main runs the program with the arguments of the process, and then exits.
 func Main() {
-	// A log reader that goes away must not end the shield: Go dies of a broken pipe on standard error otherwise.
+	// By default, a Go program dies on a broken pipe on standard error. The agent must keep running if the reader of
+	// its log exits.
 	signal.Ignore(syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args, os.Stdout, os.Stderr)

@@ -13,98 +13,98 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// How often the periodic work is done.
+// These constants set the schedule of the periodic work.
 const (
-	expireEvery  = time.Second
-	inspectEvery = 5 * time.Second  // interfaces, clock, own addresses
-	postfixEvery = time.Hour        // mynetworks
-	compactEvery = 10 * time.Minute // the state file
-	orphansAfter = 10 * time.Second // how long after the start, at the latest, unknown entries are removed from the kernel
+	expireInterval         = time.Second
+	hostCheckInterval      = 5 * time.Second  // check of interfaces, clock and local addresses
+	postfixRefreshInterval = time.Hour        // refresh of Postfix's mynetworks
+	compactInterval        = 10 * time.Minute // compaction of the state file
+	maxOrphanCleanupDelay  = 10 * time.Second // maximum time from startup until orphaned BPF map entries are removed
 )
 
-// maintenance does the periodic work of the core, one job after the other, and reloads the config.
+// maintenance runs the core's periodic jobs sequentially and handles config reloads.
 type maintenance struct {
-	core    *wiring.Core
-	ops     features
-	cfg     *config.Config // with the keys of the last reload
-	conf    *confFile      // nil in tests
-	shield  *bpf.Shield    // nil in a dry run
-	log     *slog.Logger
-	alarms  *health.Warnings
-	alive   <-chan struct{}     // the watchdog sends on it to check that the loop is running
-	restart chan *config.Config // receives the config with which the agent must start again
+	core          *wiring.Core
+	ops           features
+	cfg           *config.Config // includes the keys of the last reload
+	conf          *configFile    // nil in tests
+	shield        *bpf.Shield    // nil in dry-run mode
+	log           *slog.Logger
+	warnings      *health.Warnings
+	watchdogProbe <-chan struct{}     // the watchdog sends on this channel to check that the loop is running
+	restart       chan *config.Config // receives the config with which the agent must restart
 }
 
-// run does the periodic work until ctx ends. A signal on hup reloads the config.
-func (h *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
-	expire, inspect := time.NewTicker(expireEvery), time.NewTicker(inspectEvery)
-	postfix, compact := time.NewTicker(postfixEvery), time.NewTicker(compactEvery)
+// run performs the periodic work until ctx is done. A signal on hup reloads the config.
+func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
+	expire, inspect := time.NewTicker(expireInterval), time.NewTicker(hostCheckInterval)
+	postfix, compact := time.NewTicker(postfixRefreshInterval), time.NewTicker(compactInterval)
 	compare := time.NewTicker(datapath.BlindEvery)
 	defer func() {
 		for _, t := range []*time.Ticker{expire, inspect, postfix, compact, compare} {
 			t.Stop()
 		}
 	}()
-	orphans := false
+	orphansRemoved := false
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.alive:
+		case <-m.watchdogProbe:
 		case now := <-expire.C:
-			h.core.Table.Expire(now)
-			h.core.Pipeline.ResetCleared()
-			if text := h.core.Table.Doubt(); text == "" {
-				h.alarms.Clear("clock")
+			m.core.Table.Expire(now)
+			m.core.Pipeline.ResetCleared()
+			if text := m.core.Table.Doubt(); text == "" {
+				m.warnings.Clear("clock")
 			} else {
-				h.alarms.Warn("clock", text, nil)
+				m.warnings.Warn("clock", text, nil)
 			}
-			if !orphans && !h.cfg.Frozen && (h.core.Inputs.AllCaughtUp() && h.cfg.Cluster == nil || now.Sub(h.core.Started) > orphansAfter) {
-				// By now the lines from before a crash have been read again, and the other nodes have sent their entries again.
-				// So nobody needs the entries that are still unknown.
-				orphans = true
-				if err := h.core.Resync(true); err != nil {
-					h.alarms.Warn("kernel", "not every block is in the kernel", err)
+			if !orphansRemoved && !m.cfg.Frozen && (m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil || now.Sub(m.core.Started) > maxOrphanCleanupDelay) {
+				// By now the log lines from before a crash have been reread and the peers have resent their entries.
+				// BPF map entries that are still not in the blocklist can therefore be removed.
+				orphansRemoved = true
+				if err := m.core.Resync(true); err != nil {
+					m.warnings.Warn("kernel", "not every block is in the kernel", err)
 				}
 			}
 		case <-inspect.C:
-			h.inspect(ctx)
-		case <-h.core.RulesChanged:
-			h.core.Rules.Refresh(ctx, false)
+			m.checkHost(ctx)
+		case <-m.core.RulesChanged:
+			m.core.Rules.Refresh(ctx, false)
 		case <-compare.C:
-			h.core.SelfCheck.Compare()
+			m.core.SelfCheck.Compare()
 		case <-postfix.C:
-			h.core.Rules.Refresh(ctx, true)
+			m.core.Rules.Refresh(ctx, true)
 		case <-compact.C:
-			h.core.State.Compact()
-			h.core.State.Renew(h.core.Table.Steady(time.Now()))
-			h.core.Registry.Tidy(h.core.Names, h.core.Table.Steady(time.Now()))
+			m.core.State.Compact()
+			m.core.State.Renew(m.core.Table.Steady(time.Now()))
+			m.core.Registry.Tidy(m.core.Names, m.core.Table.Steady(time.Now()))
 		case <-hup:
-			h.reload(ctx)
+			m.reload(ctx)
 		}
 	}
 }
 
-// inspect adapts to changes of the host: the config file, addresses, the clock, interfaces and ports.
-func (h *maintenance) inspect(ctx context.Context) {
-	if h.conf != nil {
-		h.conf.compare(h.alarms)
+// checkHost adapts to changes in the config file, local addresses, clock, interfaces and ports.
+func (m *maintenance) checkHost(ctx context.Context) {
+	if m.conf != nil {
+		m.conf.warnIfOutdated(m.warnings)
 	}
 	now := time.Now()
-	h.core.SelfCheck.Tell(now)
-	h.core.Names.Follow(now)
-	h.core.Registry.Keep(now, false)
-	h.core.Rules.Look(ctx)
-	if h.shield == nil {
+	m.core.SelfCheck.Tell(now)
+	m.core.Names.Follow(now)
+	m.core.Registry.Keep(now, false)
+	m.core.Rules.Look(ctx)
+	if m.shield == nil {
 		return
 	}
-	if h.shield.ClockStepped() {
-		h.log.Warn("the clock was set: the ends of all blocks are written anew")
-		if err := h.core.Resync(true); err != nil {
-			h.alarms.Warn("kernel", "not every block is in the kernel", err)
+	if m.shield.ClockStepped() {
+		m.log.Warn("the clock was set: the ends of all blocks are written anew")
+		if err := m.core.Resync(true); err != nil {
+			m.warnings.Warn("kernel", "not every block is in the kernel", err)
 		}
 	}
-	h.core.Attachment.Look(false)
-	h.core.Ports.LookForListeners()
-	h.core.Ports.LookForMailboxes()
+	m.core.Attachment.Look(false)
+	m.core.Ports.LookForListeners()
+	m.core.Ports.LookForMailboxes()
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-// TestOfflineCommandsApplyAtNextStart: an agent is killed, and people still give orders. The next agent carries out all of them, even if
-// there are other files in the folder.
+// Commands issued while no agent is running must all be applied by the next agent, even if the directory also contains
+// a damaged command file.
 func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -29,8 +29,8 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := first.end(syscall.SIGKILL); err == nil {
-		t.Fatal("it was not killed")
+	if err := first.signalAndWait(syscall.SIGKILL); err == nil {
+		t.Fatal("the agent exited cleanly, want it killed")
 	}
 
 	a, err := offline.Open(dir, filepath.Join(dir, "pins"), "ann (uid 7)")
@@ -38,9 +38,9 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer a.Close()
-	away := control.NewLocalClient(a)
+	offlineClient := control.NewLocalClient(a)
 	var l control.List
-	if err := away.Get(ctx, "/v1/list", url.Values{}, &l); err != nil || l.Total != 3 {
+	if err := offlineClient.Get(ctx, "/v1/list", url.Values{}, &l); err != nil || l.Total != 3 {
 		t.Errorf("list without an agent: %+v, %v", l, err)
 	}
 	for _, o := range []struct {
@@ -51,15 +51,15 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		{"/v1/block", control.BlockRequest{Prefix: "198.18.0.9"}},
 		{"/v1/allow", control.BlockRequest{Prefix: "198.18.5.0/24"}},
 		{"/v1/disallow", control.BlockRequest{Prefix: "198.18.5.0/24"}},
-		{"/v1/block", control.BlockRequest{Prefix: "127.0.0.1"}}, // the agent refuses this one
+		{"/v1/block", control.BlockRequest{Prefix: "127.0.0.1"}}, // the agent rejects a block of loopback
 	} {
-		if err := away.Post(ctx, o.path, o.req, &done); err != nil {
+		if err := offlineClient.Post(ctx, o.path, o.req, &done); err != nil {
 			t.Errorf("%s: %v", o.path, err)
 		}
 	}
 	waiting, err := offline.Orders(dir)
 	if err != nil || len(waiting) != 5 {
-		t.Fatalf("%d orders wait, %v", len(waiting), err)
+		t.Fatalf("got %d pending commands, want 5: %v", len(waiting), err)
 	}
 	half, err := os.ReadFile(waiting[1].Path)
 	if err == nil {
@@ -87,6 +87,6 @@ func TestOfflineCommandsApplyAtNextStart(t *testing.T) {
 		}
 	}
 	if left, err := offline.Orders(dir); err != nil || len(left) > 0 {
-		t.Errorf("orders still wait: %v, %v", left, err)
+		t.Errorf("commands are still pending: %v, %v", left, err)
 	}
 }

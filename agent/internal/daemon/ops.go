@@ -14,7 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/replay"
 )
 
-// This file is the only one of the package that uses the operator features. The agent builds and blocks without it.
+// This is the only file in the package that uses the operator features. Without it, the agent still builds and blocks.
 
 func init() {
 	operations = operatorFeatures{
@@ -33,12 +33,12 @@ func operatorCommands(stdout, terminal io.Writer, onUsage cli.OnUsageErrorFunc) 
 	}
 }
 
-// runCheck implements the command check.
+// runCheck implements the check command.
 func runCheck(x *cli.Context, stdout io.Writer) error {
 	text := stdout
 	switch format := x.String("output"); {
 	case x.NArg() > 0:
-		return noCommand(x)
+		return unknownCommandError(x)
 	case format == "json":
 		text = io.Discard
 	case format != "table":

@@ -15,11 +15,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// TestAgentChild is an agent in a process of its own, so that it can be killed.
+// TestAgentChild is not a real test. Other tests run it to get an agent in a separate process that they can kill.
 func TestAgentChild(t *testing.T) {
 	conf := os.Getenv("AGENT_TEST_RUN")
 	if conf == "" {
-		t.Skip("run by other tests")
+		t.Skip("helper process for other tests")
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -28,13 +28,13 @@ func TestAgentChild(t *testing.T) {
 	}
 }
 
-// agentProcess is a dry run in a process of its own.
+// An agentProcess is an agent in dry-run mode that runs in a child process.
 type agentProcess struct {
-	t     *testing.T
-	dir   string
-	state string
-	cmd   *exec.Cmd
-	said  lastLines
+	t      *testing.T
+	dir    string
+	state  string
+	cmd    *exec.Cmd
+	output tailBuffer
 }
 
 func startAgent(t *testing.T, dir, logs string) *agentProcess {
@@ -55,16 +55,16 @@ func startAgentAt(t *testing.T, dir, state, logs string) *agentProcess {
 	}
 	a := &agentProcess{t: t, dir: dir, state: state, cmd: exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")}
 	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+conf)
-	a.cmd.Stdout, a.cmd.Stderr = &a.said, &a.said
+	a.cmd.Stdout, a.cmd.Stderr = &a.output, &a.output
 	if err := a.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = a.end(syscall.SIGKILL) })
+	t.Cleanup(func() { _ = a.signalAndWait(syscall.SIGKILL) })
 	return a
 }
 
-// end signals the process and waits for it.
-func (a *agentProcess) end(s os.Signal) error {
+// signalAndWait sends s to the process and waits for it to exit.
+func (a *agentProcess) signalAndWait(s os.Signal) error {
 	if a.cmd.ProcessState != nil {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (a *agentProcess) status() (s control.Status, err error) {
 	return s, err
 }
 
-// awaitStatus asks for the status until ok returns true.
+// awaitStatus polls the status until ok returns true.
 func (a *agentProcess) awaitStatus(what string, ok func(*control.Status) bool) control.Status {
 	a.t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
@@ -87,16 +87,16 @@ func (a *agentProcess) awaitStatus(what string, ok func(*control.Status) bool) c
 			return s
 		}
 		if time.Now().After(deadline) {
-			a.t.Fatalf("never %s: %v, %+v\n%s", what, err, s.Inputs, a.said.b)
+			a.t.Fatalf("timed out waiting for status (%s): %v, %+v\n%s", what, err, s.Inputs, a.output.b)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// lastLines keeps the end of what is written to it.
-type lastLines struct{ b []byte }
+// A tailBuffer keeps the last 1200 bytes written to it.
+type tailBuffer struct{ b []byte }
 
-func (l *lastLines) Write(p []byte) (int, error) {
+func (l *tailBuffer) Write(p []byte) (int, error) {
 	l.b = append(l.b, p...)
 	if cut := len(l.b) - 1200; cut > 0 {
 		l.b = append(l.b[:0], l.b[cut:]...)

@@ -13,18 +13,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file applies a changed config. Most keys that a reload can change are applied while the agent runs. But limits and
-// dry_run are constants of the program in the kernel, and formats have logs of their own, so the agent starts again within its process for
-// them (maintenance.restart).
-// Blocked sources stay blocked.
+// This file applies a changed config. Most reloadable keys are applied while the agent runs. However, limits and
+// dry_run are constants in the eBPF program, and formats have their own log inputs, so changing them restarts the agent
+// within the same process (see maintenance.restart). Blocked sources stay blocked.
 
-// reloadable reports whether a reload applies a key. Keys have the names of config.Differs.
-func reloadable(key string) bool {
+// isReloadable reports whether a reload applies key, which is a name returned by config.Config.ChangedKeys.
+func isReloadable(key string) bool {
 	return strings.HasPrefix(key, "allow") || slices.Contains([]string{"dns.lists", "traps", "own_domains", "limits", "dry_run", "feeds", "formats"}, key)
 }
 
-// takeOver returns the running config with the reloadable keys of a new one.
-func takeOver(running, cfg *config.Config) *config.Config {
+// mergeReloadable returns a copy of running with the reloadable keys taken from cfg.
+func mergeReloadable(running, cfg *config.Config) *config.Config {
 	next := *running
 	next.Allow, next.Senders, next.Traps, next.OwnDomains = cfg.Allow, cfg.Senders, cfg.Traps, cfg.OwnDomains
 	next.Limits, next.DryRun, next.Feeds, next.Formats = cfg.Limits, cfg.DryRun, cfg.Feeds, cfg.Formats
@@ -35,76 +34,76 @@ func takeOver(running, cfg *config.Config) *config.Config {
 	return &next
 }
 
-// reload applies what it can, and logs what needs a restart.
-func (h *maintenance) reload(ctx context.Context) {
-	sdNotify(h.log, sdnotify.Reloading)
-	defer sdNotify(h.log, sdnotify.Ready)
-	cfg, err := h.conf.read()
+// reload rereads the config, applies the reloadable keys and logs those that need a restart.
+func (m *maintenance) reload(ctx context.Context) {
+	sdNotify(m.log, sdnotify.Reloading)
+	defer sdNotify(m.log, sdnotify.Ready)
+	cfg, err := m.conf.read()
 	if err != nil {
-		h.alarms.Warn("config", "the config was not reloaded, the old one stays", err)
+		m.warnings.Warn("config", "the config was not reloaded, the old one stays", err)
 		return
 	}
-	h.alarms.Set("config", h.conf.problem, nil) // only a restart ends this problem
-	h.alarms.Clear("reload")
-	changed := h.conf.running.Differs(cfg)
-	h.conf.reloaded(cfg)
-	h.answer(changed)
-	next := takeOver(h.cfg, cfg)
-	if next.Limits != h.cfg.Limits || !reflect.DeepEqual(next.Formats, h.cfg.Formats) || next.DryRun != h.cfg.DryRun || next.DNS.FindLists != h.cfg.DNS.FindLists || h.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
-		h.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
+	m.warnings.Set("config", m.conf.fallbackReason, nil) // only a restart clears the fallback warning
+	m.warnings.Clear("reload")
+	changed := m.conf.running.Differs(cfg)
+	m.conf.recordReload(cfg)
+	m.reportReload(changed)
+	next := mergeReloadable(m.cfg, cfg)
+	if next.Limits != m.cfg.Limits || !reflect.DeepEqual(next.Formats, m.cfg.Formats) || next.DryRun != m.cfg.DryRun || next.DNS.FindLists != m.cfg.DNS.FindLists || m.core.Lists.Engine() == nil && len(next.DNS.Lists) > 0 {
+		m.log.Info("the agent starts anew with the reloaded config; what is blocked stays blocked")
 		select {
-		case h.restart <- next:
-		case <-ctx.Done(): // the agent stops anyway
+		case m.restart <- next:
+		case <-ctx.Done(): // the agent is already stopping
 		}
 		return
 	}
-	h.change(ctx, next)
-	h.conf.compare(h.alarms)
+	m.applyConfig(ctx, next)
+	m.conf.warnIfOutdated(m.warnings)
 }
 
-// answer tells the log and `systemctl status` which keys were applied and which need a restart.
-func (h *maintenance) answer(changed []string) {
-	var taken, wait []string
+// reportReload reports to the log and to `systemctl status` which keys were applied and which need a restart.
+func (m *maintenance) reportReload(changed []string) {
+	var applied, needRestart []string
 	for _, k := range changed {
-		if reloadable(k) {
-			taken = append(taken, k)
+		if isReloadable(k) {
+			applied = append(applied, k)
 		} else {
-			wait = append(wait, k)
+			needRestart = append(needRestart, k)
 		}
 	}
-	words := "nothing has changed"
-	if len(taken) > 0 {
-		words = "taken over: " + strings.Join(taken, ", ")
+	summary := "nothing has changed"
+	if len(applied) > 0 {
+		summary = "taken over: " + strings.Join(applied, ", ")
 	}
-	if len(wait) > 0 {
-		words += "; this waits for a restart, which opens no gap: " + strings.Join(wait, ", ")
+	if len(needRestart) > 0 {
+		summary += "; this waits for a restart, which opens no gap: " + strings.Join(needRestart, ", ")
 	}
-	h.log.Info("reloaded the config: " + words)
-	sdNotify(h.log, sdnotify.Statusf("config reloaded; %s", words))
+	m.log.Info("reloaded the config: " + summary)
+	sdNotify(m.log, sdnotify.Statusf("config reloaded; %s", summary))
 }
 
-// change passes the new settings to the parts of the running agent.
-func (h *maintenance) change(ctx context.Context, next *config.Config) {
-	was := h.cfg
-	h.cfg = next
-	h.core.Rules.Configure(next.Allow)
-	h.core.Names.Configure(next.Senders)
+// applyConfig passes the new settings to the components of the running agent.
+func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
+	was := m.cfg
+	m.cfg = next
+	m.core.Rules.Configure(next.Allow)
+	m.core.Names.Configure(next.Senders)
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) {
-		h.core.MXs.Configure(next.OwnDomains)
+		m.core.MXs.Configure(next.OwnDomains)
 	}
 	if !slices.Equal(was.OwnDomains, next.OwnDomains) || !reflect.DeepEqual(was.Traps, next.Traps) {
-		h.core.Pipeline.SetTraps(next)
+		m.core.Pipeline.SetTraps(next)
 	}
-	h.core.Rules.Refresh(ctx, true)
-	h.core.Lists.Reload(next.DNS.Lists)
-	h.ops.Reload(next)
-	if h.core.Preaccept != nil {
-		h.core.Preaccept.Retune(next)
+	m.core.Rules.Refresh(ctx, true)
+	m.core.Lists.Reload(next.DNS.Lists)
+	m.ops.Reload(next)
+	if m.core.Preaccept != nil {
+		m.core.Preaccept.Retune(next)
 	}
 }
 
-// refuse notes that the agent cannot start with a reloaded config, and continues with the config before it.
-func (f *confFile) refuse(err error) {
-	f.refused = fmt.Sprintf("the agent does not start with the reloaded config, and goes on with the one before: %s", hint.Text(err))
-	f.running = f.before
+// rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
+func (f *configFile) rollBackReload(err error) {
+	f.reloadFailure = fmt.Sprintf("the agent does not start with the reloaded config, and goes on with the one before: %s", hint.Text(err))
+	f.running = f.previous
 }

@@ -24,47 +24,48 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// Serve runs an agent with cfg until ctx ends. It has no config file, so it cannot reload.
+// Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.
 func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 	return serve(ctx, cfg, nil, log)
 }
 
-// serve runs the agent until ctx ends. If a reloaded config needs it, the agent starts again with that config. If it cannot, it
-// starts with the config before.
-func serve(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Logger) error {
+// serve runs the agent until ctx is done. If a reloaded config requires it, serve restarts the agent with that config,
+// and reverts to the previous one if the restart fails.
+func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) error {
 	hup := make(chan os.Signal, 1)
-	signal.Notify(hup, syscall.SIGHUP) // this must come first, because until then a SIGHUP ends the process
+	signal.Notify(hup, syscall.SIGHUP) // register first, because an unhandled SIGHUP terminates the process
 	defer signal.Stop(hup)
-	sockets := fdstore.Receive(log, operations.addresses(cfg)...) // before a child process could inherit them
-	var before *config.Config
+	// Take over the sockets before any child process is started, because it would inherit them.
+	sockets := fdstore.Receive(log, operations.addresses(cfg)...)
+	var previous *config.Config
 	for {
-		l := life{hup: hup, sockets: sockets}
-		err := l.live(ctx, cfg, conf, log)
+		inst := instance{hup: hup, sockets: sockets}
+		err := inst.run(ctx, cfg, conf, log)
 		switch {
 		case ctx.Err() != nil:
 			return err
-		case err == nil && l.next != nil:
-			before, cfg = cfg, l.next
-		case err != nil && !l.ran && before != nil:
-			conf.refuse(err)
-			before, cfg = nil, before
+		case err == nil && inst.nextConfig != nil:
+			previous, cfg = cfg, inst.nextConfig
+		case err != nil && !inst.started && previous != nil:
+			conf.rollBackReload(err)
+			previous, cfg = nil, previous
 		default:
 			return err
 		}
 	}
 }
 
-// life is the time from one start of the agent to the next.
-type life struct {
-	hup     <-chan os.Signal
-	sockets *fdstore.Sockets
-	ran     bool           // the start succeeded
-	next    *config.Config // the config for the next start; nil: the agent stops
+// An instance is one run of the agent within the process, from startup until it stops or restarts.
+type instance struct {
+	hup        <-chan os.Signal
+	sockets    *fdstore.Sockets
+	started    bool           // startup succeeded
+	nextConfig *config.Config // config for the restart; nil if the agent is stopping
 }
 
-// openProcess acquires what only one agent can have: the control socket and the BPF objects. The caller must close the
-// listener, and the Shield if it is not nil.
-func openProcess(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger) (o wiring.Options, admin net.Listener, err error) {
+// acquireExclusiveResources opens the resources that only one agent can hold: the control socket and the BPF objects.
+// The caller must close the listener, and the Shield if it is not nil.
+func acquireExclusiveResources(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger) (o wiring.Options, admin net.Listener, err error) {
 	o = wiring.Options{Config: cfg, Log: log, Warnings: health.NewWarnings(log), Panics: health.NewPanics(log), Sockets: sockets}
 	if o.Node, err = os.Hostname(); err != nil || o.Node == "" {
 		o.Node = "localhost"
@@ -72,7 +73,7 @@ func openProcess(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger)
 	if cfg.Cluster != nil {
 		o.Node = cfg.Cluster.Name
 	}
-	// The socket comes first, because it keeps a second agent from changing anything.
+	// The control socket is opened first, because it prevents a second agent from changing anything.
 	if admin, err = control.Listen(cfg.Socket); err != nil {
 		return o, nil, err
 	}
@@ -86,10 +87,10 @@ func openProcess(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger)
 	return o, admin, nil
 }
 
-// live constructs the components, restores what the previous agent saved, and starts the tasks. It runs until ctx ends
-// or a reload needs another start.
-func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log *slog.Logger) (err error) {
-	o, admin, err := openProcess(cfg, l.sockets, log)
+// run constructs the components, restores the state that the previous agent saved, and starts the tasks. It returns
+// when ctx is done or a reload requires a restart.
+func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) (err error) {
+	o, admin, err := acquireExclusiveResources(cfg, inst.sockets, log)
 	if err != nil {
 		return err
 	}
@@ -121,36 +122,36 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	}
 
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
-	house := &maintenance{
-		core: core, ops: ops, cfg: cfg, conf: conf, shield: o.Shield, log: log, alarms: o.Warnings,
-		alive: watchdog.house, restart: make(chan *config.Config, 1),
+	maint := &maintenance{
+		core: core, ops: ops, cfg: cfg, conf: conf, shield: o.Shield, log: log, warnings: o.Warnings,
+		watchdogProbe: watchdog.maintenanceProbe, restart: make(chan *config.Config, 1),
 	}
-	t := newTasks(ctx)
-	for _, task := range core.Tasks(watchdog.lines) {
+	t := newTaskGroup(ctx)
+	for _, task := range core.Tasks(watchdog.pipelineProbe) {
 		t.start(task.Run)
 	}
 	supervisor := health.NewSupervisor(o.Warnings, log)
 	for _, task := range ops.Tasks(admin) {
 		t.start(func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, task.Run) })
 	}
-	t.run(func(ctx context.Context) { house.run(ctx, l.hup) }, watchdog.run)
+	t.startAll(func(ctx context.Context) { maint.run(ctx, inst.hup) }, watchdog.run)
 	sdNotify(log, sdnotify.Ready)
 	if conf != nil {
-		conf.works(o.Warnings, log)
+		conf.onStarted(o.Warnings, log)
 	}
 	log.Info("running", "node", o.Node, "version", control.Version(), "blocks", core.Table.Count(time.Now()).Blocks, "dry_run", cfg.DryRun)
-	l.ran = true
+	inst.started = true
 	select {
 	case <-ctx.Done():
-	case l.next = <-house.restart:
+	case inst.nextConfig = <-maint.restart:
 	case err = <-t.failed:
 	}
-	if l.next == nil {
+	if inst.nextConfig == nil {
 		sdNotify(log, sdnotify.Stopping)
 	}
-	t.end()
+	t.stopAndWait()
 	select {
-	case l.next = <-house.restart: // there was a second reload
+	case inst.nextConfig = <-maint.restart: // a second reload arrived during shutdown
 	default:
 	}
 	ops.Flush()
@@ -159,37 +160,37 @@ func (l *life) live(ctx context.Context, cfg *config.Config, conf *confFile, log
 	return err
 }
 
-// tasks are the goroutines of the agent.
-type tasks struct {
+// A taskGroup manages the goroutines of the agent.
+type taskGroup struct {
 	ctx    context.Context
-	stop   context.CancelFunc
-	all    sync.WaitGroup
-	failed chan error // the first error ends the agent
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	failed chan error // receives the first error, which stops the agent
 }
 
-func newTasks(ctx context.Context) *tasks {
-	t := &tasks{failed: make(chan error, 1)}
-	t.ctx, t.stop = context.WithCancel(ctx)
+func newTaskGroup(ctx context.Context) *taskGroup {
+	t := &taskGroup{failed: make(chan error, 1)}
+	t.ctx, t.cancel = context.WithCancel(ctx)
 	return t
 }
 
-// start runs a part that may fail, until the agent ends.
-func (t *tasks) start(f func(context.Context) error) {
-	t.all.Go(func() {
+// start runs f in a goroutine. If f fails before the group is stopped, its error is sent to t.failed.
+func (t *taskGroup) start(f func(context.Context) error) {
+	t.wg.Go(func() {
 		if err := f(t.ctx); err != nil && t.ctx.Err() == nil {
 			select {
 			case t.failed <- err:
-			default: // the agent ends already
+			default: // an earlier error is already stopping the agent
 			}
 		}
 	})
 }
 
-func (t *tasks) run(parts ...func(context.Context)) {
+func (t *taskGroup) startAll(parts ...func(context.Context)) {
 	for _, f := range parts {
 		t.start(func(ctx context.Context) error { f(ctx); return nil })
 	}
 }
 
-// end ends all, and waits for that.
-func (t *tasks) end() { t.stop(); t.all.Wait() }
+// stopAndWait cancels all tasks and waits for them to return.
+func (t *taskGroup) stopAndWait() { t.cancel(); t.wg.Wait() }

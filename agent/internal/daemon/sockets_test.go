@@ -14,24 +14,24 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
-// TestHelpdeskSocket: the helpdesk lets in an address that an admin has blocked. The history says who did it, and for which ticket.
-func TestHelpdeskSocket(t *testing.T) {
+// The helpdesk unblocks an address that an admin has blocked. The history must record the user and the ticket.
+func TestHelpdeskCanUnblockButNotBlock(t *testing.T) {
 	t.Parallel()
 	_, resolver, _ := resolvetest.Serve(t)
-	r := &reloaded{t: t, dir: t.TempDir(), dns: resolver.Servers()[0].String()}
+	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
 	r.start("dry_run: true\n")
 	admin, helpdesk := control.NewClient(r.path("sock"), 30*time.Second), control.NewClient(r.path("desk.sock"), 30*time.Second)
-	agenttest.Eventually(t, "the helpdesk's socket is open", func() bool { return control.Answers(r.path("desk.sock")) })
+	agenttest.Eventually(t, "the helpdesk socket is open", func() bool { return control.Answers(r.path("desk.sock")) })
 	block := control.BlockRequest{Prefix: "198.18.0.1"}
 	var refused *control.Error
 	if err := helpdesk.Post(t.Context(), "/v1/block", block, new(control.Done)); !errors.As(err, &refused) || refused.Status != http.StatusForbidden {
-		t.Fatalf("the helpdesk blocks: %v", err)
+		t.Fatalf("block from the helpdesk socket: got %v, want status 403", err)
 	}
 	if err := admin.Post(t.Context(), "/v1/block", block, new(control.Done)); err != nil {
 		t.Fatal(err)
 	}
-	let := control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Allow: "30d", Ticket: "4711", Person: "alice"}
-	if err := helpdesk.Post(t.Context(), "/v1/unblock", let, new(control.Done)); err != nil {
+	unblock := control.UnblockRequest{Prefixes: []string{"198.18.0.1"}, Allow: "30d", Ticket: "4711", Person: "alice"}
+	if err := helpdesk.Post(t.Context(), "/v1/unblock", unblock, new(control.Done)); err != nil {
 		t.Fatal(err)
 	}
 	var w control.Why

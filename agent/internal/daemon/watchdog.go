@@ -10,34 +10,34 @@ import (
 	"github.com/mdlayher/sdnotify"
 )
 
-// watchdog tells systemd that the agent works, if WatchdogSec= is set in its unit. Each time it first waits until both main
-// loops have responded: the one that reads log lines, and the maintenance loop. If one of them hangs, systemd ends the agent and
-// starts another. The last log lines show where every goroutine was. Blocked sources stay blocked.
+// A watchdog sends keep-alive notifications to systemd if the unit sets WatchdogSec=. Before each one, it waits for
+// both main loops to respond: the log reading loop and the maintenance loop. If either hangs, systemd kills and
+// restarts the agent, and the last log lines show the stack of every goroutine. Blocked sources stay blocked.
 //
-// The bad case: a disk that hangs for longer than WatchdogSec looks the same, because the reader waits for it.
+// A disk that stalls for longer than WatchdogSec also causes a restart, because the log reading loop waits for it.
 type watchdog struct {
-	every        time.Duration // 0: WatchdogSec= is not set
-	lines, house chan struct{} // each loop receives from its channel when it responds
-	tell         func()
+	interval                        time.Duration // 0 if WatchdogSec= is not set
+	pipelineProbe, maintenanceProbe chan struct{} // each loop receives from its channel to show that it is alive
+	notify                          func()
 }
 
-// newWatchdog reads from the environment what systemd expects (sd_watchdog_enabled(3)).
-func newWatchdog(getenv func(string) string, tell func()) watchdog {
-	w := watchdog{lines: make(chan struct{}), house: make(chan struct{}), tell: tell}
+// newWatchdog configures a watchdog from the environment variables described in sd_watchdog_enabled(3).
+func newWatchdog(getenv func(string) string, notify func()) watchdog {
+	w := watchdog{pipelineProbe: make(chan struct{}), maintenanceProbe: make(chan struct{}), notify: notify}
 	if pid := getenv("WATCHDOG_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
 		return w
 	}
 	if usec, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 {
-		w.every = time.Duration(usec) * time.Microsecond / 4
+		w.interval = time.Duration(usec) * time.Microsecond / 4
 	}
 	return w
 }
 
 func (w *watchdog) run(ctx context.Context) {
-	if w.every == 0 {
+	if w.interval == 0 {
 		return
 	}
-	tick := time.NewTicker(w.every)
+	tick := time.NewTicker(w.interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -45,18 +45,18 @@ func (w *watchdog) run(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		for _, loop := range []chan struct{}{w.lines, w.house} {
+		for _, loop := range []chan struct{}{w.pipelineProbe, w.maintenanceProbe} {
 			select {
 			case <-ctx.Done():
 				return
 			case loop <- struct{}{}:
 			}
 		}
-		w.tell()
+		w.notify()
 	}
 }
 
-// notify sends states to systemd, if systemd started the agent.
+// sdNotify sends states to systemd, if systemd started the agent.
 func sdNotify(log *slog.Logger, states ...string) {
 	n, err := sdnotify.New()
 	if err != nil {

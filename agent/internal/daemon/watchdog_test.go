@@ -13,8 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// TestWatchdog: systemd is notified often enough, but not while one of the main loops hangs.
-func TestWatchdog(t *testing.T) {
+func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
@@ -22,15 +21,15 @@ func TestWatchdog(t *testing.T) {
 		env := map[string]string{"WATCHDOG_USEC": "120000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { beats.Add(1) })
 		go watchdog.run(ctx)
-		go new(pipeline.Pipeline).Run(ctx, make(chan tail.Batch), watchdog.lines)
-		work := func() (hang func()) { // the housekeeper
+		go new(pipeline.Pipeline).Run(ctx, make(chan tail.Batch), watchdog.pipelineProbe)
+		work := func() (hang func()) { // simulates the maintenance loop
 			ctx, hang := context.WithCancel(ctx)
 			go func() {
 				for {
 					select {
 					case <-ctx.Done():
 						return
-					case <-watchdog.house:
+					case <-watchdog.maintenanceProbe:
 					}
 				}
 			}()
@@ -44,24 +43,24 @@ func TestWatchdog(t *testing.T) {
 		}
 		hang := work()
 		if n := in(10 * time.Minute); n < 10 {
-			t.Errorf("%d times in ten minutes, and systemd waits for two", n)
+			t.Errorf("got %d notifications in ten minutes, too few for a two-minute timeout", n)
 		}
 		hang()
 		if n := in(10 * time.Minute); n > 0 {
-			t.Errorf("%d times while the housekeeper hung", n)
+			t.Errorf("got %d notifications while the maintenance loop hung", n)
 		}
 		work()
 		if in(2*time.Minute) == 0 {
-			t.Error("not once after it went on")
+			t.Error("no notification after the maintenance loop resumed")
 		}
 	})
 }
 
-// TestWatchdogIsOffWithoutSystemd: without systemd, and in a child process of the agent, the watchdog does nothing.
+// The watchdog must do nothing without systemd, or in a child process of the agent.
 func TestWatchdogIsOffWithoutSystemd(t *testing.T) {
 	t.Parallel()
 	for _, env := range []map[string]string{{}, {"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"}, {"WATCHDOG_USEC": "x"}} {
-		w := newWatchdog(func(name string) string { return env[name] }, func() { t.Error("it speaks") })
-		w.run(t.Context()) // returns at once
+		w := newWatchdog(func(name string) string { return env[name] }, func() { t.Error("the watchdog sent a notification") })
+		w.run(t.Context()) // must return immediately
 	}
 }

@@ -39,7 +39,7 @@ func Config(edit func(*config.Config)) Option { return func(o *wiring.Options) {
 func Resolver(r *resolve.Resolver) Option { return func(o *wiring.Options) { o.Resolver = r } }
 
 // New returns an agent named "test" with an empty state file and an empty log in a temporary directory. It has no
-// allow rules by name, and its resolver reaches no server.
+// DNS-based allowlist entries, and its resolver cannot reach any server.
 func New(t testing.TB, options ...Option) *Agent {
 	t.Helper()
 	return Open(t, nil, options...)
@@ -103,7 +103,7 @@ func (a *Agent) Restart(t testing.TB, more ...Option) *Agent {
 	return Open(t, state, slices.Concat(a.options, more)...)
 }
 
-// Drops reports whether the block table drops packets from the address addr.
+// Drops reports whether the blocklist drops packets from the address addr.
 func (a *Agent) Drops(addr string) bool {
 	return a.Table.Decide(block.SourceOf(netip.MustParseAddr(addr), 128), time.Now()).Drop
 }

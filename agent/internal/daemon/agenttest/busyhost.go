@@ -16,19 +16,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// BusyHost writes the logs of Postfix and Dovecot on a busy host. They have unknown recipients, accepted messages, failed
-// logins that are in both logs, and lines that syslog combined. Both logs are rotated now and then.
+// BusyHost writes synthetic Postfix and Dovecot logs of a busy host. They contain unknown recipients, accepted
+// messages, failed logins that appear in both logs, and syslog's "last message repeated" lines. Both logs can be
+// rotated at random.
 type BusyHost struct {
-	Lines     []string       // all lines, in the order of writing
-	Logs      []string       // the log of each line
-	Rotate    bool           // whether to rotate
-	Rotations map[string]int // how often each log was rotated
+	Lines     []string       // all lines, in the order written
+	Logs      []string       // name of the log that each line went to
+	Rotate    bool           // whether to rotate the logs at random
+	Rotations map[string]int // number of rotations of each log
 	Sessions  int
 
-	dir   string
-	rnd   *rand.Rand
-	files map[string]*os.File
-	open  []int // messages that are not in the queue yet
+	dir             string
+	rnd             *rand.Rand
+	files           map[string]*os.File
+	pendingMessages []int // session numbers of messages that are not queued yet
 }
 
 // NewBusyHost returns a BusyHost that writes mail.log and dovecot.log in dir, or only to memory if dir is empty.
@@ -44,7 +45,7 @@ func (h *BusyHost) Close() {
 	}
 }
 
-// Write writes a line to a log. Without dir it only keeps the line in memory.
+// Write appends a line to the named log. If the BusyHost has no directory, the line is only kept in memory.
 func (h *BusyHost) Write(log, text string) error {
 	line := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z") + " mx1 " + text
 	if h.dir == "" {
@@ -80,14 +81,14 @@ func busySource(i int) netip.Addr {
 	if i%4 == 3 {
 		return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:1::1", i))
 	}
-	return netip.AddrFrom4([4]byte{101, byte(i >> 4), byte(i << 4), 7}) // far apart, so that no network is blocked
+	return netip.AddrFrom4([4]byte{101, byte(i >> 4), byte(i << 4), 7}) // addresses are far apart so that no network is blocked
 }
 
-// Session writes what one source does in a session.
+// Session writes the log lines of one random session.
 func (h *BusyHost) Session() error {
-	// Each kind of session has its own sources. If known senders are all refused at once, this counts as a fault of ours. A
-	// score also depends on how fast events follow each other, and on the name of a failed login. If a source were in both
-	// logs, all this would depend on the order between the logs.
+	// Each kind of session has its own sources, so that scores do not depend on how the two logs are interleaved. They
+	// otherwise would: a score depends on the time between events and on the login name of a failure, and rejections of
+	// all known senders at once are treated as a local problem.
 	kind := h.rnd.IntN(4)
 	a := busySource(200*kind + h.rnd.IntN(200))
 	h.Sessions++
@@ -107,10 +108,10 @@ func (h *BusyHost) Session() error {
 		}
 	case 1:
 		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, a)
-		// Many messages are open at a time, so that each kill comes between the lines of some.
-		if h.open = append(h.open, h.Sessions); len(h.open) > 30 {
-			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.open[0])
-			h.open = h.open[1:]
+		// Many messages are in progress at once, so that every kill falls between the log lines of some message.
+		if h.pendingMessages = append(h.pendingMessages, h.Sessions); len(h.pendingMessages) > 30 {
+			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)", h.pendingMessages[0])
+			h.pendingMessages = h.pendingMessages[1:]
 		}
 	case 2:
 		put("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org", a, h.Sessions)
@@ -125,15 +126,15 @@ func (h *BusyHost) Session() error {
 	return err
 }
 
-// BusyConfig is the config for the logs of a BusyHost. With it nobody is blocked and no burst ends, because the results would depend on the
-// order between the logs.
+// BusyConfig returns the config for the logs of a BusyHost. With it, no source is blocked and no burst ends, because
+// either would make the results depend on how the logs are interleaved.
 func BusyConfig() *config.Config {
 	cfg := config.Default()
 	cfg.Weights[maillog.UnknownRecipient], cfg.Weights[maillog.AuthFailure] = 2, 2
 	return cfg
 }
 
-// CleanPass scores all lines in the order of writing.
+// CleanPass scores all lines in a single pass, in the order written.
 func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *score.Scorer {
 	s := score.New(cfg.Scoring(cfg.Weights, seed))
 	p := maillog.New(maillog.Options{Seed: seed, Several: true})
@@ -147,7 +148,7 @@ func (h *BusyHost) CleanPass(cfg *config.Config, seed uint64, now time.Time) *sc
 	return s
 }
 
-// CompareScores compares the scores of all sources, and returns how many events want has.
+// CompareScores checks that got and want have the same scores for all sources. It returns the number of events in want.
 func CompareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events int) {
 	t.Helper()
 	var differing []string
@@ -159,13 +160,14 @@ func CompareScores(t *testing.T, got, want *score.Scorer, now time.Time) (events
 			events += int(n)
 		}
 		if gok != wok || g.Evidence.Counts != w.Evidence.Counts || g.Evidence.Accepted != w.Evidence.Accepted {
-			t.Errorf("%s: %+v, %d accepted; in one clean pass %+v, %d accepted", a, g.Evidence.Counts, g.Evidence.Accepted, w.Evidence.Counts, w.Evidence.Accepted)
+			t.Errorf("%s: got %+v, %d accepted; want %+v, %d accepted", a, g.Evidence.Counts, g.Evidence.Accepted, w.Evidence.Counts, w.Evidence.Accepted)
 		}
 		if d := g.Evidence.Score - w.Evidence.Score; d > 0.02*w.Evidence.Score+0.02 || d < -0.02*w.Evidence.Score-0.02 {
 			differing = append(differing, fmt.Sprintf("%s: %.2f points; in one clean pass %.2f", a, g.Evidence.Score, w.Evidence.Score))
 		}
 	}
-	// The false positives of the Bloom filters, which all sources share, depend on the order between the logs. The counts above do not.
+	// Scores may differ for a few sources, because the false positives of the shared Bloom filters depend on how the
+	// logs are interleaved. The event counts do not.
 	if len(differing) > 2 {
 		t.Error(strings.Join(differing, "\n"))
 	}

@@ -30,11 +30,11 @@ const ClusterKey = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA="
 // package daemon import this package.
 type ServeFunc func(ctx context.Context, cfg *config.Config, log *slog.Logger) error
 
-// A Cluster is a group of complete agents in this process. They are dry runs with logs, state files, control sockets
-// and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
+// A Cluster is a group of complete agents in this process. They run in dry-run mode, with logs, state files, control
+// sockets and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
 type Cluster struct {
 	Nodes   []*Node
-	Key     string       // the key of nodes that are added from now on; empty for no encryption
+	Key     string       // key for nodes added later; empty disables encryption
 	Network netip.Prefix // a /24 that contains the addresses of all nodes
 
 	t        *testing.T
@@ -46,31 +46,31 @@ type Cluster struct {
 // A Node is an agent in a Cluster.
 type Node struct {
 	Name string
-	Bind string // host:port; the port is that of the first run
+	Bind string // host:port for gossip; the port is assigned on the first start
 
-	t       *testing.T
-	cluster *Cluster
-	more    string // additional lines of the config
-	key     string
-	stop    context.CancelFunc
-	done    chan error
-	log     LogBuffer
+	t           *testing.T
+	cluster     *Cluster
+	extraConfig string // additional config lines
+	key         string
+	stop        context.CancelFunc
+	done        chan error
+	log         LogBuffer
 }
 
 // Networks are numbered from a random start, so that different test processes rarely use the same one.
 var (
 	firstNetwork = rand.Uint32()
-	networks     atomic.Uint32
+	networkCount atomic.Uint32
 )
 
 // NewCluster returns a cluster without nodes. Its nodes stop when the test ends.
 func NewCluster(t *testing.T, serve ServeFunc) *Cluster {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "mxs") // a short path, because that of a socket has at most 107 bytes
+	dir, err := os.MkdirTemp("", "mxs") // a short path, because a Unix socket path is limited to 107 bytes
 	if err != nil {
 		t.Fatal(err)
 	}
-	i := firstNetwork + networks.Add(1)
+	i := firstNetwork + networkCount.Add(1)
 	network := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, 64 + byte(i>>8)%128, byte(i), 0}), 24)
 	c := &Cluster{Key: ClusterKey, Network: network, t: t, serve: serve, dir: dir, resolver: EmptyDNS(t)}
 	t.Cleanup(func() {
@@ -99,11 +99,11 @@ func (c *Cluster) Addr(host int) string {
 	return netip.AddrFrom4(a).String()
 }
 
-// NewNode adds a node without starting it. more is appended to its config.
-func (c *Cluster) NewNode(more string) *Node {
+// NewNode adds a node without starting it. extraConfig is appended to its config.
+func (c *Cluster) NewNode(extraConfig string) *Node {
 	c.t.Helper()
 	i := len(c.Nodes) + 1
-	n := &Node{Name: fmt.Sprintf("mx%d", i), Bind: c.Addr(10+i) + ":0", t: c.t, cluster: c, more: more, key: c.Key}
+	n := &Node{Name: fmt.Sprintf("mx%d", i), Bind: c.Addr(10+i) + ":0", t: c.t, cluster: c, extraConfig: extraConfig, key: c.Key}
 	if err := os.MkdirAll(n.Path(""), 0o755); err != nil {
 		c.t.Fatal(err)
 	}
@@ -112,18 +112,18 @@ func (c *Cluster) NewNode(more string) *Node {
 	return n
 }
 
-// Add adds a node that has the earlier nodes as peers, and starts it. more is appended to its config.
-func (c *Cluster) Add(more string) *Node {
+// Add adds a node that has the earlier nodes as peers, and starts it. extraConfig is appended to its config.
+func (c *Cluster) Add(extraConfig string) *Node {
 	c.t.Helper()
-	n := c.NewNode(more)
+	n := c.NewNode(extraConfig)
 	n.Start()
 	return n
 }
 
-// Standalone starts an agent that has no cluster section. more is appended to its config.
-func Standalone(t *testing.T, serve ServeFunc, more string) *Node {
+// Standalone starts an agent that has no cluster section. extraConfig is appended to its config.
+func Standalone(t *testing.T, serve ServeFunc, extraConfig string) *Node {
 	t.Helper()
-	n := NewCluster(t, serve).NewNode(more)
+	n := NewCluster(t, serve).NewNode(extraConfig)
 	cfg := n.Config()
 	cfg.Cluster = nil
 	n.Serve(cfg)
@@ -143,7 +143,7 @@ func (n *Node) Serve(cfg *config.Config) {
 	go func() { done <- n.cluster.serve(ctx, cfg, log) }()
 }
 
-// Start starts the agent, and waits until it has a port in the cluster.
+// Start starts the agent and waits until it is listening for gossip.
 func (n *Node) Start() {
 	n.t.Helper()
 	n.Serve(n.Config())
@@ -157,7 +157,7 @@ func (n *Node) Start() {
 	})
 }
 
-// LogBuffer keeps what an agent logged.
+// A LogBuffer collects an agent's log output. It is safe for concurrent use.
 type LogBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -175,7 +175,7 @@ func (l *LogBuffer) String() string {
 	return l.b.String()
 }
 
-// AppendLog appends lines to its mail log.
+// AppendLog appends lines to the node's mail log.
 func (n *Node) AppendLog(lines string) {
 	n.t.Helper()
 	f, err := os.OpenFile(n.Path("mail.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -190,7 +190,7 @@ func (n *Node) AppendLog(lines string) {
 	}
 }
 
-// GuessRecipients writes count unknown recipients of a source into its log.
+// GuessRecipients appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
 func (n *Node) GuessRecipients(source string, count int) {
 	n.t.Helper()
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
@@ -201,7 +201,7 @@ func (n *Node) GuessRecipients(source string, count int) {
 	n.AppendLog(b.String())
 }
 
-// Deliver writes count accepted messages of a source, each to a recipient of its own.
+// Deliver appends count accepted messages from source to the node's mail log.
 func (n *Node) Deliver(source string, count int) {
 	n.t.Helper()
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
@@ -214,11 +214,12 @@ func (n *Node) Deliver(source string, count int) {
 	n.AppendLog(b.String())
 }
 
-// Config returns the config of the node, with all nodes that have a port as its peers. It creates the key file.
+// Config returns the config of the node and creates its key file. The peers are all other nodes that have been assigned
+// a port.
 func (n *Node) Config() *config.Config {
 	t := n.t
 	t.Helper()
-	text := fmt.Sprintf("logs: [{file: %s}]\ndry_run: true\nbig_senders: false\nstate: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%q]}\n%s\n", n.Path("mail.log"), n.Path("state.db"), n.Path("sock"), n.Path("pins"), n.cluster.resolver, n.more)
+	text := fmt.Sprintf("logs: [{file: %s}]\ndry_run: true\nbig_senders: false\nstate: %s\nsocket: %s\npins: %s\ndns: {resolvers: [%q]}\n%s\n", n.Path("mail.log"), n.Path("state.db"), n.Path("sock"), n.Path("pins"), n.cluster.resolver, n.extraConfig)
 	cfg, err := config.Parse("test", []byte(text))
 	if err != nil {
 		t.Fatal(err)
@@ -258,13 +259,13 @@ func (n *Node) Client() *control.Client {
 	return control.NewClient(n.Path("sock"), 30*time.Second)
 }
 
-// TryStatus returns the status, or an error if the agent does not answer.
+// TryStatus returns the node's status, or an error if the agent does not respond.
 func (n *Node) TryStatus() (s control.Status, err error) {
 	err = n.Client().Get(context.Background(), "/v1/status", nil, &s)
 	return s, err
 }
 
-// Status returns the status.
+// Status returns the node's status, and fails the test on error.
 func (n *Node) Status() control.Status {
 	n.t.Helper()
 	s, err := n.TryStatus()
@@ -274,7 +275,7 @@ func (n *Node) Status() control.Status {
 	return s
 }
 
-// Get sends a request that must succeed.
+// Get sends a GET request to the control socket, and fails the test on error.
 func (n *Node) Get(path string, q url.Values, v any) {
 	n.t.Helper()
 	if err := n.Client().Get(context.Background(), path, q, v); err != nil {
@@ -282,7 +283,7 @@ func (n *Node) Get(path string, q url.Values, v any) {
 	}
 }
 
-// Post sends a request that must succeed.
+// Post sends a POST request to the control socket, and fails the test on error.
 func (n *Node) Post(path string, req, v any) {
 	n.t.Helper()
 	if err := n.Client().Post(context.Background(), path, req, v); err != nil {
@@ -290,7 +291,7 @@ func (n *Node) Post(path string, req, v any) {
 	}
 }
 
-// Why explains the decision about the prefix p.
+// Why returns the node's explanation of its decision for the prefix p.
 func (n *Node) Why(p string) (w control.Why) {
 	n.t.Helper()
 	n.Get("/v1/why", url.Values{"prefix": {p}}, &w)
@@ -311,7 +312,7 @@ func (n *Node) Unblock(p string) (d control.Done) {
 	return d
 }
 
-// Peers returns what the node knows about the cluster.
+// Peers returns the node's view of the cluster.
 func (n *Node) Peers() (p control.Peers) {
 	n.t.Helper()
 	n.Get("/v1/peers", nil, &p)
@@ -329,7 +330,7 @@ func (n *Node) Peer(name string) control.Peer {
 	return control.Peer{}
 }
 
-// Await waits for a condition. The limit is long because the machine may be busy. It is not a test of speed.
+// Await polls until ok returns true. The timeout is long because the machine may be busy; it does not test speed.
 func (n *Node) Await(what string, ok func() bool) {
 	n.t.Helper()
 	end := time.Now().Add(60 * time.Second)
@@ -338,24 +339,25 @@ func (n *Node) Await(what string, ok func() bool) {
 			select {
 			case err := <-n.done:
 				n.stop = nil
-				n.t.Fatalf("%s ended: %v", n.Name, err)
+				n.t.Fatalf("%s exited: %v", n.Name, err)
 			default:
 			}
 		}
 		if time.Now().After(end) {
-			n.t.Fatalf("%s never: %s", n.Name, what)
+			n.t.Fatalf("%s: timed out waiting for: %s", n.Name, what)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// AwaitRule waits until rule decides about the prefix p.
+// AwaitRule waits until the node's decision for the prefix p is based on rule.
 func (n *Node) AwaitRule(p string, rule block.Rule) {
 	n.t.Helper()
 	n.Await(fmt.Sprintf("%s for %s", rule, p), func() bool { return n.Why(p).Decision.Rule == rule })
 }
 
-// AwaitMembers waits until each agent knows all others. Before that, they may miss what a node says about a source.
+// AwaitMembers waits until every node sees all others as alive. Until then, a node may miss a peer's updates about a
+// source.
 func (c *Cluster) AwaitMembers() {
 	c.t.Helper()
 	for _, n := range c.Nodes {
@@ -363,7 +365,7 @@ func (c *Cluster) AwaitMembers() {
 	}
 }
 
-// AwaitRule waits until each agent makes this decision about an address.
+// AwaitRule waits until every node's decision for the prefix p is based on rule.
 func (c *Cluster) AwaitRule(p string, rule block.Rule) {
 	c.t.Helper()
 	for _, n := range c.Nodes {

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Trap is an Option that makes trap@example.org a spamtrap, as AttackLines needs it.
+// Trap is an Option that makes trap@example.org a spamtrap, which AttackLines requires.
 func Trap(o *wiring.Options) {
 	o.Config.Traps = new(maillog.Traps)
 	if err := o.Config.Traps.Add("trap@example.org"); err != nil {
@@ -19,7 +19,7 @@ func Trap(o *wiring.Options) {
 	}
 }
 
-// Allow returns an Option that adds allow rules by name, such as "domain:example.org".
+// Allow returns an Option that adds DNS-based allowlist entries, such as "domain:example.org".
 func Allow(rules ...string) Option {
 	return func(o *wiring.Options) {
 		for _, rule := range rules {
@@ -32,7 +32,7 @@ func Allow(rules ...string) Option {
 	}
 }
 
-// Attacker returns the address of source number i in AttackLines. Each is in another /24.
+// Attacker returns the address of source number i in AttackLines. Each source is in a different /24.
 func Attacker(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60 % 251), byte(i / 60 / 251 % 251), byte(i / 60 / 251 / 251)})
 }
@@ -54,7 +54,7 @@ func rejectedRecipient(client, user string) string {
 		"User unknown in virtual mailbox table; from=<s@example.com> to=<%[2]s@example.org> proto=ESMTP helo=<h>", client, user)
 }
 
-// SMTPD processes messages of Postfix's smtpd as one batch of log lines with the current time.
+// SMTPD processes the given Postfix smtpd messages as one batch of log lines with the current time.
 func (a *Agent) SMTPD(messages ...string) {
 	b := &tail.Batch{Input: "file:test", Read: time.Now()}
 	for _, m := range messages {

@@ -10,7 +10,7 @@ import (
 // A MailLog collects Postfix log lines for Agent.ProcessLog. The zero value is ready to use.
 type MailLog struct {
 	lines  [][]byte
-	queued int // the number of queue IDs so far
+	queued int // number of queue IDs generated so far
 }
 
 // Printf adds a line. format begins with the name of the Postfix daemon, as in "smtpd[7]: ...".

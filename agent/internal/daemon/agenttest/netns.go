@@ -10,22 +10,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NewNetns puts the test into a network namespace of its own.
+// NewNetns moves the calling test into a new network namespace.
 func NewNetns(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("skipped: a network namespace needs root")
 	}
-	runtime.LockOSThread() // never unlocked: the thread ends with the goroutine, and the namespace with it
+	runtime.LockOSThread() // never unlocked, so the thread and its namespace end with the goroutine
 	ns, err := netns.New()
 	if err != nil {
-		t.Skip("skipped: cannot make a network namespace:", err)
+		t.Skip("skipped: cannot create a network namespace:", err)
 	}
 	t.Cleanup(func() { ns.Close() })
 	LinkUp(t, "lo")
 }
 
-// LinkUp sets the named interface up.
+// LinkUp brings the named interface up.
 func LinkUp(t *testing.T, name string) netlink.Link {
 	t.Helper()
 	l, err := netlink.LinkByName(name)

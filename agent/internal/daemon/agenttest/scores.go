@@ -8,7 +8,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// ScoreDeliveries tells the scorer that source has delivered one message to each of n local users. n is less than 64.
+// ScoreDeliveries records in the scorer that source has delivered one message to each of n local users. n must be less
+// than 64.
 func (a *Agent) ScoreDeliveries(source string, n int, now time.Time) {
 	a.Pipeline.WithScores(func(s *score.Scorer) {
 		for i := range n {

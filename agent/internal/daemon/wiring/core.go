@@ -1,8 +1,9 @@
-// Package wiring constructs the agent's components and connects them. core.go builds what reads logs, blocks and
-// shares blocks. ops.go adds the operator features; Core works without that file.
+// Package wiring constructs the agent's components and connects them. core.go builds the components that read logs,
+// block sources and replicate blocks. ops.go adds the operator features; Core works without that file.
 //
-// Each component receives only what it uses, and none of them sees a Core or an Ops. Where two components need each
-// other, the first one gets a function that calls the second, and does not call it during its own construction.
+// Each component receives only the dependencies that it uses, and none has access to a Core or an Ops. Where two
+// components depend on each other, the first receives a function that calls the second, and must not call it during its
+// own construction.
 package wiring
 
 import (
@@ -38,21 +39,21 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// Options holds what the process provides to the components.
+// Options holds the dependencies that the process provides to the components.
 type Options struct {
 	Config   *config.Config
 	Node     string
 	Log      *slog.Logger
 	Warnings *health.Warnings
 	Panics   *health.Panics
-	Shield   *bpf.Shield      // nil in a dry run
-	Off      *control.Marker  // set if the previous agent was switched off
+	Shield   *bpf.Shield      // nil in dry-run mode
+	Off      *control.Marker  // non-nil if filtering was switched off before this start
 	Sockets  *fdstore.Sockets // may be nil
 	Resolver *resolve.Resolver
 	Querier  dnslist.Resolver // sends the DNSBL queries; usually Resolver
 }
 
-// Core holds the components that read logs, block and share blocks.
+// Core holds the components that read logs, block sources and replicate blocks.
 type Core struct {
 	Table      *block.Table
 	State      *store.Writer
@@ -68,33 +69,34 @@ type Core struct {
 	Attachment *datapath.Attachment
 	Ports      *datapath.Ports
 	SelfCheck  *datapath.SelfCheck
-	Preaccept  *preaccept.Checker // nil without dns.before_accept
-	Floods     flood.PortGroups   // nil without limits.flood
-	Probation  *probation.Tracker // nil in a dry run
+	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
+	Floods     flood.PortGroups   // nil if limits.flood is off
+	Probation  *probation.Tracker // nil in dry-run mode
 	Cluster    *cluster.Cluster
 
 	Started      time.Time
 	RulesChanged wake.Bell // signals that Rules needs a refresh
 
-	o          Options
+	opts       Options
 	loaded     *pipeline.Loaded
 	hooks      hooks
 	backfilled chan struct{} // closed when the rotated logs have been read
 }
 
-// hooks are the calls from the core to operator features, apart from the pipeline's observers. Each may be nil.
+// hooks holds the callbacks from the core to the operator features, apart from the pipeline's observers. Each may be
+// nil.
 type hooks struct {
-	responding         func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
+	isResponding       func(netip.Addr) bool // reports whether the SMTP responder has a session with a blocked source
 	exemptions         func() []block.Never
 	loginFailures      func() []replica.Guessed
 	mergeLoginFailures func(node string, list []replica.Guessed)
-	respond            cluster.Responder
-	readFiles          pipeline.FileReader
+	respondToPeer      cluster.Responder
+	readRotatedLogs    pipeline.FileReader
 }
 
 // NewCore reads the state file, opens the logs and constructs the core. Nothing runs until its Tasks are started.
 func NewCore(ctx context.Context, o Options) (*Core, error) {
-	c := &Core{o: o, Started: time.Now(), RulesChanged: wake.New(), backfilled: make(chan struct{})}
+	c := &Core{opts: o, Started: time.Now(), RulesChanged: wake.New(), backfilled: make(chan struct{})}
 	table := block.Options{Origin: o.Node}
 	if o.Shield != nil {
 		table.Sink = o.Shield
@@ -110,16 +112,16 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 		return nil, err
 	}
 	if err = c.loadState(renamed); err == nil {
-		err = c.newCluster()
+		err = c.initCluster()
 	}
 	if err != nil {
 		c.State.Close()
 		return nil, err
 	}
 	newLines := wake.New()
-	c.newAllowlist()
-	c.newDNSBL()
-	c.newEnforcement(newLines)
+	c.initAllowlist()
+	c.initDNSBL()
+	c.initEnforcement(newLines)
 	c.Inputs = inputs.New(o.Config, o.Sockets, o.Log, o.Warnings)
 	c.Inputs.Open(ctx, c.loaded.Checkpoints, c.loaded.JournalSpan())
 	c.Pipeline = pipeline.New(pipeline.Options{
@@ -133,7 +135,7 @@ func NewCore(ctx context.Context, o Options) (*Core, error) {
 }
 
 func (c *Core) loadState(renamed bool) (err error) {
-	o := &c.o
+	o := &c.opts
 	c.loaded, err = pipeline.Load(pipeline.LoadOptions{
 		Config: o.Config, State: c.State, Table: c.Table, Warnings: o.Warnings, Log: o.Log,
 		Wait: func(source netip.Prefix, now time.Time) bool { return c.Cluster.Wait(source, now) },
@@ -143,13 +145,13 @@ func (c *Core) loadState(renamed bool) (err error) {
 	}
 	c.Known = c.loaded.Known
 	if renamed {
-		c.State.Forget(cluster.ReplicaKey) // it has entries under the old name of this host
+		c.State.Forget(cluster.ReplicaKey) // the replica state has entries under this node's old name
 	}
 	return nil
 }
 
-func (c *Core) newCluster() (err error) {
-	o := &c.o
+func (c *Core) initCluster() (err error) {
+	o := &c.opts
 	c.Cluster, err = cluster.New(cluster.Options{
 		Config: o.Config, Node: o.Node, Sockets: o.Sockets, Table: c.Table, State: c.State, Known: c.Known,
 		Warnings: o.Warnings, Log: o.Log, Score: c.withScores, NewRules: c.RulesChanged.Ring,
@@ -170,8 +172,8 @@ func (c *Core) newCluster() (err error) {
 	return err
 }
 
-func (c *Core) newAllowlist() {
-	o := &c.o
+func (c *Core) initAllowlist() {
+	o := &c.opts
 	c.Registry = allowlist.NewRegistry(o.Node, c.Table, c.State, o.Warnings)
 	c.Registry.Load()
 	c.Names = allowlist.NewNames(o.Config.Senders, c.Registry, o.Resolver, c.State, c.RulesChanged.Ring, o.Log)
@@ -188,11 +190,11 @@ func (c *Core) newAllowlist() {
 	})
 }
 
-// MTARejectsKey is the state file key of what is known about the mail server's own DNSBLs.
+// MTARejectsKey is the state file key for the data about the DNSBLs that the MTA uses.
 const MTARejectsKey = "refusals"
 
-func (c *Core) newDNSBL() {
-	o, cfg := &c.o, c.o.Config
+func (c *Core) initDNSBL() {
+	o, cfg := &c.opts, c.opts.Config
 	c.Lists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Config: cfg, State: c.State, Log: o.Log, Warnings: o.Warnings, Resolver: o.Resolver, Querier: o.Querier,
 		Names: c.Names.ByName(),
@@ -224,10 +226,10 @@ func (c *Core) newDNSBL() {
 	c.State.Register(MTARejectsKey, c.MTARejects.Save)
 }
 
-func (c *Core) newEnforcement(newLines wake.Bell) {
-	o := &c.o
+func (c *Core) initEnforcement(newLines wake.Bell) {
+	o := &c.opts
 	responding := func(a netip.Addr) (yes bool) {
-		c.callHook(c.hooks.responding != nil, func() { yes = c.hooks.responding(a) })
+		c.callHook(c.hooks.isResponding != nil, func() { yes = c.hooks.isResponding(a) })
 		return yes
 	}
 	c.Attachment, c.Ports, c.SelfCheck = datapath.New(datapath.Options{
@@ -239,14 +241,14 @@ func (c *Core) newEnforcement(newLines wake.Bell) {
 	c.Preaccept = preaccept.New(preaccept.Options{
 		Config: o.Config, Shield: o.Shield, Lists: c.Lists.Engine(), Resolver: o.Resolver, Names: c.Names,
 		Table: c.Table, State: c.State, Warnings: o.Warnings, Log: o.Log,
-		Off: c.off, Blocked: c.Ports.Blocked, Score: c.withScores,
+		Off: c.isSwitchedOff, Blocked: c.Ports.Blocked, Score: c.withScores,
 		Spared:      func(a netip.Addr) bool { return c.Pipeline.Allowlisted(a) || c.Pipeline.HasAcceptedMail(a) },
 		HoldsOwn:    func(p netip.Prefix) bool { return slices.ContainsFunc(c.Pipeline.OwnAddrs(), p.Contains) },
 		LookUpAgain: func(a netip.Addr) { c.Pipeline.LookUpLater(a) },
 	})
 	c.Floods = flood.New(flood.Options{
 		Config: o.Config, Shield: o.Shield, Table: c.Table, Known: c.Known, Warnings: o.Warnings, Log: o.Log,
-		Off: c.off, Talks: responding, Score: c.withScores, News: newLines,
+		Off: c.isSwitchedOff, Talks: responding, Score: c.withScores, News: newLines,
 	})
 	if o.Shield == nil {
 		return
@@ -265,11 +267,11 @@ func (c *Core) newEnforcement(newLines wake.Bell) {
 
 func (c *Core) withScores(f func(*score.Scorer)) { c.Pipeline.WithScores(f) }
 
-func (c *Core) off() bool { return c.Attachment.Off() != nil }
+func (c *Core) isSwitchedOff() bool { return c.Attachment.Off() != nil }
 
-// callHook calls f if its hook is set. A panic in f does not reach the core.
+// callHook calls f if set is true, and recovers a panic in f so that it does not affect the core.
 func (c *Core) callHook(set bool, f func()) {
 	if set {
-		c.o.Panics.Guard("call of an operator feature", f)
+		c.opts.Panics.Guard("call of an operator feature", f)
 	}
 }

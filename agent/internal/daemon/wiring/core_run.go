@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A Task is a goroutine of the agent. Run returns when ctx ends; an error before that stops the agent.
+// A Task is a named goroutine of the agent. Run returns when ctx is done; an earlier error stops the agent.
 type Task struct {
 	Name string
 	Run  func(ctx context.Context) error
@@ -20,22 +20,22 @@ func NewTask(name string, run func(context.Context)) Task {
 	return Task{name, func(ctx context.Context) error { run(ctx); return nil }}
 }
 
-// Resume continues where the previous agent stopped, and builds the allowlist. Call it once, after NewOps.
+// Resume restores the state of the previous agent and builds the allowlist. It must be called once, after NewOps.
 func (c *Core) Resume(ctx context.Context) {
 	c.Pipeline.Resume()
 	c.Ports.ResumeMailboxes()
 	c.Rules.Refresh(ctx, true)
 }
 
-// Resync updates the BPF maps to match the block table; see datapath.Resync.
+// Resync updates the BPF maps to match the blocklist; see datapath.Resync.
 func (c *Core) Resync(orphans bool) error {
-	return datapath.Resync(c.o.Shield, c.Table, orphans, c.o.Log)
+	return datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log)
 }
 
 // Attach fills the BPF maps and attaches the program to the interfaces.
 func (c *Core) Attach() error {
 	if err := c.Resync(false); err != nil {
-		c.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		c.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
 	return c.Attachment.Attach()
 }
@@ -49,10 +49,10 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 			return in.Run(ctx, c.loaded.Checkpoints[in.ID()], lines)
 		}})
 	}
-	if c.o.Shield != nil {
+	if c.opts.Shield != nil {
 		tasks = append(tasks,
 			Task{"ports", c.Ports.Run},
-			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.o.Log, c.Attachment.Follow) }),
+			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Follow) }),
 		)
 	}
 	if c.MTARejects != nil {
@@ -60,14 +60,14 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	}
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
-			c.callHook(c.hooks.readFiles != nil, func() { c.Pipeline.Backfill(ctx, c.hooks.readFiles) })
+			c.callHook(c.hooks.readRotatedLogs != nil, func() { c.Pipeline.Backfill(ctx, c.hooks.readRotatedLogs) })
 			close(c.backfilled)
 			c.Pipeline.Run(ctx, lines, probe)
 		}),
 		NewTask("reverse lookups", c.Pipeline.RunLookups),
 		NewTask("state file", c.State.Run),
-		Task{"DNSBL queries", func(ctx context.Context) error { defer c.o.Resolver.Close(); return c.Lists.Run(ctx) }},
-		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.KeepMember(ctx, c.hooks.respond) }},
+		Task{"DNSBL queries", func(ctx context.Context) error { defer c.opts.Resolver.Close(); return c.Lists.Run(ctx) }},
+		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.KeepMember(ctx, c.hooks.respondToPeer) }},
 		NewTask("replication", c.Cluster.Beat),
 		NewTask("cluster verdicts", c.Cluster.JudgeWaiting),
 		NewTask("allowlist by name", c.Names.Run),
@@ -78,7 +78,7 @@ func (c *Core) Tasks(probe <-chan struct{}) (tasks []Task) {
 	)
 }
 
-// statusSections returns what the components of the core add to the status.
+// statusSections returns the functions with which the core components fill in their parts of the status.
 func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 	return []func(*control.Status, map[string]string){
 		c.State.Status,

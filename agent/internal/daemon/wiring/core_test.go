@@ -55,8 +55,8 @@ func newCore(t *testing.T, name string, edit func(*config.Config)) *Core {
 	return c
 }
 
-// start runs tasks until the test ends.
-func start(t *testing.T, tasks []Task) {
+// startTasks runs tasks until the test ends.
+func startTasks(t *testing.T, tasks []Task) {
 	var all sync.WaitGroup
 	for _, task := range tasks {
 		all.Go(func() {
@@ -68,9 +68,9 @@ func start(t *testing.T, tasks []Task) {
 	t.Cleanup(all.Wait)
 }
 
-// attack appends a dictionary attack from addr to the log of c.
-func attack(t *testing.T, c *Core, addr string) {
-	f, err := os.OpenFile(c.o.Config.Logs[0].File, os.O_APPEND|os.O_WRONLY, 0)
+// logDictionaryAttack appends a dictionary attack from addr to the log of c.
+func logDictionaryAttack(t *testing.T, c *Core, addr string) {
+	f, err := os.OpenFile(c.opts.Config.Logs[0].File, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
 	for i := range 30 {
 		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+
@@ -82,7 +82,7 @@ func attack(t *testing.T, c *Core, addr string) {
 
 func awaitBlock(t *testing.T, c *Core, addr string) {
 	t.Helper()
-	eventually(t, c.o.Node+" blocks "+addr, func() bool { return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop })
+	eventually(t, c.opts.Node+" blocks "+addr, func() bool { return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop })
 }
 
 // startPeer starts a second node without operator features, which joins first.
@@ -93,7 +93,7 @@ func startPeer(t *testing.T, first *Core) *Core {
 		cfg.Cluster.Bind, cfg.Cluster.Peers = "127.0.0.72:0", []string{g.Addr().String()}
 	})
 	c.Resume(t.Context())
-	start(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil))
 	return c
 }
 
@@ -101,9 +101,9 @@ func TestCoreBlocksAndGossipsWithoutOps(t *testing.T) {
 	t.Parallel()
 	first := newCore(t, "mx1", func(*config.Config) {})
 	first.Resume(t.Context())
-	start(t, first.Tasks(nil))
+	startTasks(t, first.Tasks(nil))
 	second := startPeer(t, first)
-	attack(t, first, "198.18.0.1")
+	logDictionaryAttack(t, first, "198.18.0.1")
 	awaitBlock(t, first, "198.18.0.1")
 	awaitBlock(t, second, "198.18.0.1")
 }
@@ -124,21 +124,21 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 	c.State.RegisterUnlocked("b", func() ([]byte, bool) { panic("injected") })
 	c.State.RegisterMany(func(func(string, []byte)) { panic("injected") })
 	c.Resume(t.Context())
-	start(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil))
 	peer := startPeer(t, c)
-	attack(t, c, "198.18.0.1")
-	attack(t, peer, "198.18.1.1")
+	logDictionaryAttack(t, c, "198.18.0.1")
+	logDictionaryAttack(t, peer, "198.18.1.1")
 	awaitBlock(t, peer, "198.18.0.1")
 	awaitBlock(t, c, "198.18.1.1")
 	must(t, c.State.Commit())
 
-	state, err := os.ReadFile(c.o.Config.State)
+	state, err := os.ReadFile(c.opts.Config.State)
 	must(t, err)
 	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.State, state, 0o600)) })
 	if n := next.Table.Count(time.Now()).Blocks; n != 2 {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
-	counts := c.o.Panics.Counts()
+	counts := c.opts.Panics.Counts()
 	if counts["notification"] < 60 || counts["state record"] < 3 || counts["call of an operator feature"] == 0 || counts["log line"] != 0 {
 		t.Errorf("recovered panics: %v", counts)
 	}

@@ -28,32 +28,32 @@ import (
 
 // Ops holds the operator features. The core calls them only through functions that recover a panic.
 type Ops struct {
-	Server     *api.Server
-	Orders     *api.OfflineOrders
-	Logins     *accounts.Tracker
-	Accounts   *dispatch.AccountMonitor
-	Alerts     *notify.Collector
-	Reporter   *abusereport.Reporter
-	Reputation *reputation.Monitor
-	Inbox      *complaints.Inbox
-	Feeds      *feeds.Store
-	GeoIP      *geoip.DB
-	Responder  *responder.Responder // nil without tell_blocked
-	Page       *responder.Page      // nil without blocked_page
-	Publisher  *export.Publisher
-	Metrics    *export.Scrapes
+	Server          *api.Server
+	OfflineCommands *api.OfflineCommands
+	Logins          *accounts.Tracker
+	Accounts        *dispatch.AccountMonitor
+	Alerts          *notify.Collector
+	Reporter        *abusereport.Reporter
+	Reputation      *reputation.Monitor
+	Inbox           *complaints.Inbox
+	Feeds           *feeds.Store
+	GeoIP           *geoip.DB
+	Responder       *responder.Responder // nil unless tell_blocked is set
+	Page            *responder.Page      // nil unless blocked_page is set
+	Publisher       *export.Publisher
+	Metrics         *export.Scrapes
 
 	core *Core
 }
 
 // NewOps constructs the operator features and connects them to c, whose tasks must not be running yet.
 func NewOps(c *Core) (*Ops, error) {
-	o := &c.o
+	o := &c.opts
 	x := &Ops{core: c, GeoIP: geoip.New(o.Config.GeoIP)}
 	users, complained, readers := new(dispatch.LocalUsers), complaints.NewCounter(), new(complaints.Readers)
-	x.newAccounts(users)
-	x.newResponder()
-	if err := x.newReports(); err != nil {
+	x.initAccounts(users)
+	x.initResponder()
+	if err := x.initReports(); err != nil {
 		return nil, err
 	}
 	x.Inbox = complaints.NewInbox(complaints.InboxOptions{
@@ -66,20 +66,20 @@ func NewOps(c *Core) (*Ops, error) {
 		Config: o.Config, Table: c.Table, State: c.State, Warnings: o.Warnings, Panics: o.Panics, Log: o.Log,
 		Shield: o.Shield, Score: c.Pipeline.WithScores,
 	})
-	passes := func() bool { return o.Config.DryRun || c.off() }
+	passes := func() bool { return o.Config.DryRun || c.isSwitchedOff() }
 	x.Publisher = export.NewPublisher(o.Config.DNS.Publish, o.Node, c.Table, c.Known, passes, o.Sockets, o.Log, o.Warnings)
-	x.Metrics = export.NewScrapes(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.Figures() }, o.Log, o.Warnings)
-	x.newServer()
-	x.Orders = api.NewOfflineOrders(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
+	x.Metrics = export.NewScrapes(o.Config.Metrics, o.Sockets, func() control.Status { return x.Server.QuickStatus() }, o.Log, o.Warnings)
+	x.initServer()
+	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(o.Config.State), o.Warnings, o.Log)
 
 	c.Pipeline.Subscribe(dispatch.New(dispatch.Options{
 		Accounts: x.Accounts, Alerts: x.Alerts, Reporter: x.Reporter, Complaints: complained, Readers: readers,
 		Page: x.Page, OwnMail: x.Reputation.MailCounter(),
 	}))
 	c.hooks = hooks{
-		responding: x.Responder.TalksTo, exemptions: x.Accounts.Exemptions, readFiles: replay.ReadOld,
+		isResponding: x.Responder.TalksTo, exemptions: x.Accounts.Exemptions, readRotatedLogs: replay.ReadOld,
 		loginFailures: x.Accounts.LoginFailures, mergeLoginFailures: x.Accounts.MergeLoginFailures,
-		respond: func(ctx context.Context, peer string, request []byte) (response []byte) {
+		respondToPeer: func(ctx context.Context, peer string, request []byte) (response []byte) {
 			o.Panics.Guard("request", func() { response = x.Server.RespondToPeer(ctx, peer, request) })
 			return response
 		},
@@ -87,8 +87,8 @@ func NewOps(c *Core) (*Ops, error) {
 	return x, nil
 }
 
-func (x *Ops) newAccounts(users *dispatch.LocalUsers) {
-	c, o := x.core, &x.core.o
+func (x *Ops) initAccounts(users *dispatch.LocalUsers) {
+	c, o := x.core, &x.core.opts
 	keep := o.Config.Privacy.Keep
 	var hasher *dispatch.LoginHasher
 	if o.Config.Cluster == nil {
@@ -115,14 +115,14 @@ func (x *Ops) newAccounts(users *dispatch.LocalUsers) {
 	})
 }
 
-func (x *Ops) newResponder() {
-	c, o := x.core, &x.core.o
+func (x *Ops) initResponder() {
+	c, o := x.core, &x.core.opts
 	x.Page = responder.NewPage(responder.PageOptions{
-		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Warnings: o.Warnings, Off: c.off,
+		Config: o.Config, Table: c.Table, State: c.State, Known: c.Known, Warnings: o.Warnings, Off: c.isSwitchedOff,
 	})
 	x.Responder = responder.New(responder.Options{
 		Config: o.Config, Node: o.Node, Shield: o.Shield, Table: c.Table, Resolver: o.Resolver, MXs: c.MXs,
-		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.off, Flooded: c.Floods.On,
+		Warnings: o.Warnings, Panics: o.Panics, Log: o.Log, Off: c.isSwitchedOff, Flooded: c.Floods.On,
 		Peers: c.Cluster.PeerRules, Own: c.Pipeline.OwnAddrs, Link: x.Page.Link, Known: c.Pipeline.MayBeKnown,
 		Rules: func(e *block.Entry, a netip.Addr) string {
 			if g := c.Pipeline.Grounds(e, a); g != nil {
@@ -133,12 +133,12 @@ func (x *Ops) newResponder() {
 	})
 }
 
-func (x *Ops) newReports() (err error) {
-	c, o := x.core, &x.core.o
+func (x *Ops) initReports() (err error) {
+	c, o := x.core, &x.core.opts
 	now := func() time.Time { return c.Table.Steady(time.Now()) }
 	x.Reporter, err = abusereport.New(abusereport.Options{
 		Config: o.Config, Node: o.Node, Resolver: o.Resolver, Table: c.Table, State: c.State, Warnings: o.Warnings,
-		Off: c.off, Evidence: c.Pipeline.EvidenceAbout,
+		Off: c.isSwitchedOff, Evidence: c.Pipeline.EvidenceAbout,
 		Known: func(a netip.Addr) bool { return c.Known.Of(a, now()).Here() || c.Pipeline.HasAcceptedMail(a) },
 	})
 	if err != nil {
@@ -148,19 +148,20 @@ func (x *Ops) newReports() (err error) {
 	return err
 }
 
-// Resume loads the feeds, and applies the commands that were given while no agent ran. Call it after Core.Resume.
+// Resume loads the feeds and applies the commands that were issued while no agent was running. It must be called after
+// Core.Resume.
 func (x *Ops) Resume() {
-	x.core.o.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
-	x.core.o.Panics.Guard("state record", x.Orders.CarryOut)
+	x.core.opts.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
+	x.core.opts.Panics.Guard("state record", x.OfflineCommands.ApplyPending)
 }
 
 // Tasks returns the goroutines of the operator features, which must run under a health.Supervisor. admin is the
 // listener of the control socket.
 func (x *Ops) Tasks(admin net.Listener) []Task {
-	o := &x.core.o
+	o := &x.core.opts
 	sockets := api.NewSockets(x.Server, o.Warnings, o.Panics, o.Log)
 	socket := func(key, name string, s control.Socket) Task {
-		return NewTask(key+" socket", func(ctx context.Context) { sockets.Keep(ctx, key, name, s) })
+		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
 	tasks := []Task{
 		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
@@ -169,10 +170,10 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		socket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(o.Config.Socket)),
 		{"metrics", x.Metrics.Run},
 		NewTask("feeds", func(ctx context.Context) {
-			<-x.core.backfilled // a feed is checked against the senders that the old logs have shown
+			<-x.core.backfilled // feeds are checked against the known senders found in the rotated logs
 			x.Feeds.Run(ctx)
 		}),
-		NewTask("offline commands", x.Orders.Run),
+		NewTask("offline commands", x.OfflineCommands.Run),
 		NewTask("SMTP responder", x.Responder.Run),
 		NewTask("reputation", x.Reputation.Run),
 		NewTask("abuse reports", x.Reporter.Run),
@@ -194,8 +195,8 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 
 // Reload applies a reloaded config.
 func (x *Ops) Reload(cfg *config.Config) {
-	x.core.o.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetched.Configure(cfg.Feeds) })
+	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetched.Configure(cfg.Feeds) })
 }
 
 // Flush makes the next commit include the changes that would otherwise be saved later.
-func (x *Ops) Flush() { x.core.o.Panics.Guard("state record", x.Accounts.ForceSave) }
+func (x *Ops) Flush() { x.core.opts.Panics.Guard("state record", x.Accounts.ForceSave) }

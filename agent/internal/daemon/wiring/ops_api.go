@@ -2,9 +2,9 @@ package wiring
 
 import "github.com/mxshield/mxshield/agent/internal/ops/api"
 
-// newServer constructs the handlers of the control API.
-func (x *Ops) newServer() {
-	c, o := x.core, &x.core.o
+// initServer constructs the handlers of the control API.
+func (x *Ops) initServer() {
+	c, o := x.core, &x.core.opts
 	watchers := api.NewWatchers()
 	networks := api.NewNetworks(api.NetworkOptions{
 		Config: o.Config, Table: c.Table, Shield: o.Shield, Resolver: o.Resolver, Known: c.Known, Feeds: x.Feeds,

@@ -15,25 +15,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
 
-// Each task panics once, one after the other. The packages under ops/ test that a panic inside their Run does no lasting
+// Each task panics once, in turn. The packages under ops/ verify that a panic inside their Run method does no lasting
 // damage.
-func TestPanicInEachOpsTaskIsSurvived(t *testing.T) {
+func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	t.Parallel()
 	c := newCore(t, "mx1", func(cfg *config.Config) { cfg.BlockedPage = "https://mx.example.org/blocked/" })
 	x, err := NewOps(c)
 	must(t, err)
-	admin, err := control.Listen(c.o.Config.Socket)
+	admin, err := control.Listen(c.opts.Config.Socket)
 	must(t, err)
 	c.Resume(t.Context())
 	x.Resume()
-	start(t, c.Tasks(nil))
+	startTasks(t, c.Tasks(nil))
 
-	supervisor := health.NewSupervisor(c.o.Warnings, c.o.Log)
+	supervisor := health.NewSupervisor(c.opts.Warnings, c.opts.Log)
 	tasks := x.Tasks(admin)
 	var restarted atomic.Int32
 	for i, task := range tasks {
 		failed := false
-		start(t, []Task{{task.Name, func(ctx context.Context) error {
+		startTasks(t, []Task{{task.Name, func(ctx context.Context) error {
 			return supervisor.Run(ctx, task.Name, func(ctx context.Context) error {
 				if !failed {
 					failed = true
@@ -47,18 +47,18 @@ func TestPanicInEachOpsTaskIsSurvived(t *testing.T) {
 			return slices.ContainsFunc(x.Server.Status().Warnings, func(w string) bool { return strings.Contains(w, `"`+task.Name+`"`) })
 		})
 		attacker := fmt.Sprintf("198.18.%d.1", i)
-		attack(t, c, attacker)
+		logDictionaryAttack(t, c, attacker)
 		awaitBlock(t, c, attacker)
 	}
 	eventually(t, "all tasks are restarted", func() bool { return int(restarted.Load()) == len(tasks) })
 
 	var s control.Status
-	must(t, control.NewClient(c.o.Config.Socket, time.Minute).Get(t.Context(), "/v1/status", nil, &s))
+	must(t, control.NewClient(c.opts.Config.Socket, time.Minute).Get(t.Context(), "/v1/status", nil, &s))
 	if s.Blocks.Blocks != len(tasks) {
 		t.Errorf("the control socket reports %d blocks, want %d", s.Blocks.Blocks, len(tasks))
 	}
 	for _, socket := range []func(string) control.Socket{control.DeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket} {
-		path := socket(c.o.Config.Socket).Path
+		path := socket(c.opts.Config.Socket).Path
 		eventually(t, path+" accepts connections", func() bool {
 			conn, err := net.Dial("unix", path)
 			return err == nil && conn.Close() == nil

@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// The login is removed from memory and from the state file. Text about other accounts is kept.
+// The login must be erased from memory and from the state file, while text about other accounts is kept.
 func TestForgetAccountErasesLogin(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)

@@ -7,7 +7,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 )
 
-// ClusterHandler serves the requests about the cluster.
+// ClusterHandler serves the API requests about peers, cluster keys and origins.
 type ClusterHandler struct{ cluster *cluster.Cluster }
 
 // NewClusterHandler returns a handler for c.

@@ -21,8 +21,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file makes the changes that people order. Each change is in the table and in the kernel, then on disk, and then it is
-// answered.
+// This file applies manual changes. Each change is written to the blocklist and the BPF maps, then to disk, and only
+// then acknowledged.
 
 // EditorOptions holds the dependencies of Editor.
 type EditorOptions struct {
@@ -35,85 +35,85 @@ type EditorOptions struct {
 	Rules     *allowlist.Rules
 	Registry  *allowlist.Registry
 	Names     *allowlist.Names
-	Preaccept *preaccept.Checker // nil without dns.before_accept
+	Preaccept *preaccept.Checker // nil unless dns.before_accept is set
 	Alerts    *notify.Collector
 	Feeds     *feeds.Store
 }
 
 // Editor applies manual blocks, unblocks and allowlist changes.
-type Editor struct{ o EditorOptions }
+type Editor struct{ opts EditorOptions }
 
-// NewEditor returns a handler that uses the components in o.
+// NewEditor returns a new Editor that uses the dependencies in o.
 func NewEditor(o EditorOptions) *Editor { return &Editor{o} }
 
-// actions are the names of the changes in the audit trail.
-var actions = map[block.Kind]string{block.Block: "block", block.Allow: "allow", block.Clear: "unblock", block.Disallow: "disallow"}
+// auditActions maps each entry kind to its action name in the audit trail.
+var auditActions = map[block.Kind]string{block.Block: "block", block.Allow: "allow", block.Clear: "unblock", block.Disallow: "disallow"}
 
-// enter puts an order of a person into force and adds it to the audit trail. The entry needs a kind, a prefix, an end and a
-// reason. The caller must call finish, or State.Sync, afterwards.
-func (h *Editor) enter(who string, e block.Entry, at time.Time) (block.Result, error) {
+// applyEntry applies a manual change and records it in the audit trail. e must have its kind, prefix, expiry and reason
+// set. The caller must then call resetScoresAndSync or State.Sync.
+func (h *Editor) applyEntry(who string, e block.Entry, at time.Time) (block.Result, error) {
 	switch e.Kind {
 	case block.Block:
 		e.Cause, e.Scope = block.Manual, cmp.Or(e.Scope, block.Manual.Scope())
 	case block.Allow:
 		e.Cause = block.Manual
 	}
-	r, err := h.o.Table.Apply(e, at)
+	r, err := h.opts.Table.Apply(e, at)
 	if err != nil {
 		return r, err
 	}
 	switch e.Kind {
 	case block.Block:
-		h.o.Ports.Blocked(e.Prefix)
+		h.opts.Ports.Blocked(e.Prefix)
 	case block.Clear:
-		h.o.Preaccept.StopHolding(e.Prefix)
+		h.opts.Preaccept.StopHolding(e.Prefix)
 	case block.Allow:
-		h.o.Registry.Edit(e.Prefix.String(), func(n *allowlist.Note) { n.By, n.Used = who, n.Used+uint64(r.OverriddenTotal) })
+		h.opts.Registry.Edit(e.Prefix.String(), func(n *allowlist.Note) { n.By, n.Used = who, n.Used+uint64(r.OverriddenTotal) })
 	case block.Disallow:
-		h.o.Registry.Forget(e.Prefix.String())
+		h.opts.Registry.Forget(e.Prefix.String())
 	}
-	h.o.Alerts.LetIn(&r)
-	h.o.State.NoteHand(at, who, actions[e.Kind], e.Prefix, e.Reason)
+	h.opts.Alerts.LetIn(&r)
+	h.opts.State.NoteHand(at, who, auditActions[e.Kind], e.Prefix, e.Reason)
 	return r, nil
 }
 
-// finish resets the scores in the unblocked prefixes, and waits until the entries are on disk.
-func (h *Editor) finish(unblocked []netip.Prefix, entries []block.Entry) error {
-	h.o.Pipeline.Reset(unblocked)
-	return h.o.State.Sync(entries...)
+// resetScoresAndSync resets the scores within the unblocked prefixes, and waits until the entries are on disk.
+func (h *Editor) resetScoresAndSync(unblocked []netip.Prefix, entries []block.Entry) error {
+	h.opts.Pipeline.Reset(unblocked)
+	return h.opts.State.Sync(entries...)
 }
 
-// one carries out one order and waits until it is on disk.
-func (h *Editor) one(who string, e block.Entry) (block.Result, error) {
-	r, err := h.enter(who, e, time.Now())
+// applyAndSync applies a single manual change and waits until it is on disk.
+func (h *Editor) applyAndSync(who string, e block.Entry) (block.Result, error) {
+	r, err := h.applyEntry(who, e, time.Now())
 	if err != nil {
 		return r, err
 	}
-	h.o.State.LogHand(who, actions[e.Kind], e.Prefix, e.Reason)
-	return r, h.o.State.Sync(r.Entry)
+	h.opts.State.LogHand(who, auditActions[e.Kind], e.Prefix, e.Reason)
+	return r, h.opts.State.Sync(r.Entry)
 }
 
-// Block answers `block`.
+// Block serves `mxshieldctl block`.
 func (h *Editor) Block(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	if dur == 0 {
-		dur = h.o.Config.Block.For
+		dur = h.opts.Config.Block.For
 	}
-	return h.one(who, block.Entry{Prefix: p, Kind: block.Block, Until: endIn(dur, forever), Reason: reason})
+	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: expiryAfter(dur, forever), Reason: reason})
 }
 
-// Allow answers `allow add`.
+// Allow serves `mxshieldctl allow add` for a prefix.
 func (h *Editor) Allow(who string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
-	return h.one(who, block.Entry{Prefix: p, Kind: block.Allow, Until: endIn(dur, forever), Reason: reason})
+	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Allow, Until: expiryAfter(dur, forever), Reason: reason})
 }
 
-func endIn(d time.Duration, forever bool) time.Time {
+func expiryAfter(d time.Duration, forever bool) time.Time {
 	if forever {
 		return time.Time{}
 	}
 	return time.Now().Add(d)
 }
 
-// Unblock answers `unblock`.
+// Unblock serves `mxshieldctl unblock`.
 func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
 	now := time.Now()
 	results := []block.Result{}
@@ -121,27 +121,27 @@ func (h *Editor) Unblock(who string, list []netip.Prefix, hold time.Duration, re
 	var entries []block.Entry
 	var cleared []netip.Prefix
 	for _, p := range list {
-		r, err := h.enter(who, block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}, now)
+		r, err := h.applyEntry(who, block.Entry{Prefix: p, Kind: block.Clear, Until: now.Add(hold), Reason: reason}, now)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		h.o.State.LogHand(who, "unblock", p, reason)
+		h.opts.State.LogHand(who, "unblock", p, reason)
 		results, entries, cleared = append(results, r), append(entries, r.Entry), append(cleared, p)
 	}
-	return results, errors.Join(append(errs, h.finish(cleared, entries))...)
+	return results, errors.Join(append(errs, h.resetScoresAndSync(cleared, entries))...)
 }
 
-// Disallow answers `allow remove`.
+// Disallow serves `mxshieldctl allow remove` for a prefix.
 func (h *Editor) Disallow(who string, p netip.Prefix) (block.Result, error) {
 	now := time.Now()
-	for _, n := range h.o.Table.Never() {
+	for _, n := range h.opts.Table.Never() {
 		if n.Config && n.Prefix == p {
 			return block.Result{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s is allowed by the config: %s", p, n.Rule), Hint: "take the line out and reload the agent"}
 		}
 	}
-	if !h.o.Table.Allowed(p, now) {
+	if !h.opts.Table.Allowed(p, now) {
 		return block.Result{}, &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("%s is not allowed, so nothing was removed", p), Hint: "allow list shows what is; the prefix must be the same"}
 	}
-	return h.one(who, block.Entry{Prefix: p, Kind: block.Disallow})
+	return h.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Disallow})
 }

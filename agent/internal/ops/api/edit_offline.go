@@ -16,30 +16,30 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-const ordersEvery = 5 * time.Second // how often new ones are looked for
+const offlinePollInterval = 5 * time.Second // time between scans for new command files
 
-// OfflineOrders applies the commands that were given while no agent answered. It checks for them at the start, before
-// the BPF maps are filled, and periodically, because an agent may hang and recover.
-type OfflineOrders struct {
-	editor   *Editor
-	dir      string
-	log      *slog.Logger
-	warnings *health.Warnings
-	done     map[string]bool // files of orders that are in force but could not be stored or removed
+// OfflineCommands applies the commands that were issued while no agent was responding. It checks for them at startup,
+// before the BPF maps are filled, and periodically afterwards, because an agent may hang and recover.
+type OfflineCommands struct {
+	editor    *Editor
+	dir       string
+	log       *slog.Logger
+	warnings  *health.Warnings
+	processed map[string]bool // files that were processed but could not be persisted or removed
 }
 
-// NewOfflineOrders returns an OfflineOrders for the files in dir.
-func NewOfflineOrders(editor *Editor, dir string, warnings *health.Warnings, log *slog.Logger) *OfflineOrders {
-	return &OfflineOrders{editor: editor, dir: dir, log: log, warnings: warnings, done: map[string]bool{}}
+// NewOfflineCommands returns an OfflineCommands that reads command files from dir.
+func NewOfflineCommands(editor *Editor, dir string, warnings *health.Warnings, log *slog.Logger) *OfflineCommands {
+	return &OfflineCommands{editor: editor, dir: dir, log: log, warnings: warnings, processed: map[string]bool{}}
 }
 
-// Run looks for new orders until ctx ends.
-func (o *OfflineOrders) Run(ctx context.Context) {
-	task.Every(ctx, ordersEvery, func(time.Time) { o.CarryOut() })
+// Run polls for new command files until ctx is done.
+func (o *OfflineCommands) Run(ctx context.Context) {
+	task.Every(ctx, offlinePollInterval, func(time.Time) { o.ApplyPending() })
 }
 
-// CarryOut carries out all orders that wait. If one cannot be carried out, it warns and continues with the next.
-func (o *OfflineOrders) CarryOut() {
+// ApplyPending applies all pending commands. If one fails, it sets a warning and continues with the next.
+func (o *OfflineCommands) ApplyPending() {
 	list, err := offline.Orders(o.dir)
 	if err != nil {
 		o.warnings.Warn("orders", "orders that were given without an agent cannot be read", err)
@@ -47,86 +47,86 @@ func (o *OfflineOrders) CarryOut() {
 	}
 	o.warnings.Clear("orders")
 	for _, w := range list {
-		if o.done[w.Path] {
+		if o.processed[w.Path] {
 			continue
 		}
 		if w.Err != nil {
-			o.setAside(&w)
+			o.quarantineFile(&w)
 			continue
 		}
-		if err := o.Follow(w.Orders...); err != nil {
-			o.done[w.Path] = true // the next agent carries it out again
+		if err := o.Apply(w.Orders...); err != nil {
+			o.processed[w.Path] = true // keep the file, so that the next agent applies it again
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent could not be written to the state file", err)
 			continue
 		}
 		if err := w.Forget(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			o.done[w.Path] = true
+			o.processed[w.Path] = true
 			o.warnings.Warn("order "+w.Path, "an order that was given without an agent is carried out and cannot be removed", err)
 		}
 	}
 }
 
-func (o *OfflineOrders) setAside(w *offline.Waiting) {
-	aside, err := w.SetAside()
+func (o *OfflineCommands) quarantineFile(w *offline.Waiting) {
+	newPath, err := w.SetAside()
 	if err != nil {
-		o.done[w.Path], aside = true, w.Path
+		o.processed[w.Path], newPath = true, w.Path
 	}
-	o.warnings.Warn("order "+w.Path, "an order that was given without an agent cannot be read: give it again; the file is "+aside, w.Err)
+	o.warnings.Warn("order "+w.Path, "an order that was given without an agent cannot be read: give it again; the file is "+newPath, w.Err)
 }
 
-// maxOrdersTold is how many orders of a file are logged one by one, because there may be 200,000.
-const maxOrdersTold = 10
+// maxLoggedCommands limits how many commands of one file are logged individually, because a file may hold 200,000.
+const maxLoggedCommands = 10
 
-// Follow carries out orders as if the agent had got them when they were given. It returns an error if they are in force but may
-// be lost at a restart.
-func (o *OfflineOrders) Follow(orders ...offline.Order) error {
+// Apply applies commands as if the agent had received them when they were issued. It returns an error if they are in
+// effect but may be lost at a restart.
+func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	var entries []block.Entry
 	var cleared []netip.Prefix
-	refused := 0
+	rejected := 0
 	for i := range orders {
 		order := &orders[i]
 		for _, p := range order.Prefixes {
-			e, err := o.enter(order, p)
+			e, err := o.applyToPrefix(order, p)
 			if err == nil {
 				if e.Kind == block.Clear {
 					cleared = append(cleared, p)
 				}
-				if entries = append(entries, e); len(entries) <= maxOrdersTold {
+				if entries = append(entries, e); len(entries) <= maxLoggedCommands {
 					o.log.Info("by hand, while no agent answered", "action", order.Do, "who", order.Who, "prefix", p, "detail", order.Reason)
 				}
-			} else if refused++; refused <= maxOrdersTold {
+			} else if rejected++; rejected <= maxLoggedCommands {
 				what := fmt.Sprintf("%s %s, which %s ordered without an agent at %s, is not carried out", order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
 				o.warnings.Warn("order "+what, what, err)
 			}
 		}
 	}
-	if len(entries) > maxOrdersTold || refused > maxOrdersTold {
-		o.log.Info("a list by hand, while no agent answered", "orders", len(entries), "refused", refused)
+	if len(entries) > maxLoggedCommands || rejected > maxLoggedCommands {
+		o.log.Info("a list by hand, while no agent answered", "orders", len(entries), "refused", rejected)
 	}
 	if len(entries) == 0 {
 		return nil
 	}
-	return o.editor.finish(cleared, entries)
+	return o.editor.resetScoresAndSync(cleared, entries)
 }
 
-func (o *OfflineOrders) enter(order *offline.Order, p netip.Prefix) (block.Entry, error) {
-	if newer := newerByHand(o.editor.o.Table.About(p), p, order.Time); newer != nil {
+func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
+	if newer := newerManualEntry(o.editor.opts.Table.About(p), p, order.Time); newer != nil {
 		return *newer, fmt.Errorf("somebody said %q of it later, at %s", newer.Kind, control.LocalTime(newer.Since))
 	}
 	e := order.Entry(p)
 	if ended := !e.Until.IsZero() && !e.Until.After(time.Now()); ended && order.Do != offline.Unblock {
 		return e, fmt.Errorf("it ended at %s", control.LocalTime(e.Until))
 	}
-	r, err := o.editor.enter(order.Who, e, order.Time)
+	r, err := o.editor.applyEntry(order.Who, e, order.Time)
 	if err != nil {
 		return e, err
 	}
 	return r.Entry, nil
 }
 
-// newerByHand returns an order about exactly this prefix that a person gave after a time, or nil. It does not compare stamps,
-// because they may be ahead of the clock.
-func newerByHand(about []block.Entry, p netip.Prefix, at time.Time) *block.Entry {
+// newerManualEntry returns a manual entry for exactly the prefix p that was created after at, or nil. It does not
+// compare HLC timestamps, because they may be ahead of the wall clock.
+func newerManualEntry(about []block.Entry, p netip.Prefix, at time.Time) *block.Entry {
 	for i := range about {
 		if e := &about[i]; e.Prefix == p && !e.Automatic() && e.Since.After(at) {
 			return e

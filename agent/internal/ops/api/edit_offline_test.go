@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
-func TestOfflineOrderDoesNotUndoLaterBlock(t *testing.T) {
+func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	p := netip.MustParsePrefix("198.18.0.1/32")
@@ -18,10 +18,10 @@ func TestOfflineOrderDoesNotUndoLaterBlock(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := offline.Order{Time: time.Now().Add(-time.Minute), Who: "ann", Do: offline.Unblock, Prefixes: []netip.Prefix{p}, Until: time.Now()}
-	if err := agent.Orders.Follow(old); err != nil {
+	if err := agent.OfflineCommands.Apply(old); err != nil {
 		t.Fatal(err)
 	}
 	if got := agent.Table.Decide(p, time.Now()); got.Rule != block.RuleManualBlock {
-		t.Errorf("an order from before the block undid it: %+v", got)
+		t.Errorf("an earlier offline command undid the block: %+v", got)
 	}
 }

@@ -37,20 +37,20 @@ func TestUnblockAllMatchesCauseAndTime(t *testing.T) {
 			t.Fatalf("%d, %v", n, err)
 		}
 		if agent.Drops("198.18.0.7") != count {
-			t.Errorf("after counting %v: it is blocked %v", count, !count)
+			t.Errorf("with countOnly = %v: blocked = %v", count, !count)
 		}
 	}
 	if !agent.Drops("198.18.1.7") || !agent.Drops("198.18.2.7") {
 		t.Error("other blocks were removed too")
 	}
 	if n, err := agent.Server.UnblockAll("root", q, time.Hour, "", false); n != 0 || err != nil {
-		t.Errorf("again: %d, %v", n, err)
+		t.Errorf("second call: %d, %v", n, err)
 	}
 	if n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", false); n != 30 || err != nil || agent.Table.Count(now).Blocks != 0 {
-		t.Errorf("all: %d, %v", n, err)
+		t.Errorf("unblocking all: %d, %v", n, err)
 	}
 	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, true, ""); err != nil {
-		t.Errorf("no room for an allow afterwards: %v", err)
+		t.Errorf("cannot add an allowlist entry afterwards: %v", err)
 	}
 }
 

@@ -35,7 +35,7 @@ type ExplainerOptions struct {
 	Node       string
 	State      *store.Writer
 	Table      *block.Table
-	Shield     *bpf.Shield // nil in a dry run
+	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 	Ports      *datapath.Ports
 	Pipeline   *pipeline.Pipeline
@@ -46,51 +46,51 @@ type ExplainerOptions struct {
 	MTARejects *mtareject.Tracker // nil if dns.lists is set
 	Names      *allowlist.Names
 	MXs        *allowlist.OwnMXs
-	Preaccept  *preaccept.Checker // nil without dns.before_accept
-	Floods     flood.PortGroups   // nil without limits.flood
-	Probation  *probation.Tracker // nil in a dry run
+	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
+	Floods     flood.PortGroups   // nil if limits.flood is off
+	Probation  *probation.Tracker // nil in dry-run mode
 	Reporter   *abusereport.Reporter
-	Page       *responder.Page // nil without blocked_page
+	Page       *responder.Page // nil unless blocked_page is set
 	Networks   *Networks
 }
 
-// Explainer answers why, lookup and helpdesk questions.
-type Explainer struct{ o ExplainerOptions }
+// Explainer serves the why and lookup commands and helpdesk queries.
+type Explainer struct{ opts ExplainerOptions }
 
-// NewExplainer returns a handler that uses the components in o.
+// NewExplainer returns a new Explainer that uses the dependencies in o.
 func NewExplainer(o ExplainerOptions) *Explainer { return &Explainer{o} }
 
-// Why explains the decision about an address or prefix in words.
+// Why returns the decision for an address or prefix, with its evidence and a readable explanation.
 func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
-	w := control.Why{Prefix: p, Now: now.UTC(), Decision: h.o.Table.Decide(p, now), Entries: h.o.Table.About(p)}
+	w := control.Why{Prefix: p, Now: now.UTC(), Decision: h.opts.Table.Decide(p, now), Entries: h.opts.Table.About(p)}
 	w.Decision.Until = w.Decision.Until.UTC()
-	w.Owner = h.o.Networks.owner(p.Addr())
+	w.Owner = h.opts.Networks.lookupOwner(p.Addr())
 	if by := w.Decision.By; by != nil && by.Kind == block.Block {
-		w.Drops = datapath.DropsOf(h.o.Shield, by.Prefix)
-		w.Evidence, w.Grounds = h.o.Pipeline.EvidenceFor(by), h.o.Pipeline.Grounds(by, p.Addr())
+		w.Drops = datapath.DropsOf(h.opts.Shield, by.Prefix)
+		w.Evidence, w.Grounds = h.opts.Pipeline.EvidenceFor(by), h.opts.Pipeline.Grounds(by, p.Addr())
 	}
-	history, err := h.o.State.History(p, 20)
+	history, err := h.opts.State.History(p, 20)
 	if err != nil {
 		w.Warnings = append(w.Warnings, "the history cannot be read: "+err.Error())
 	}
 	for _, a := range history {
 		w.History = append(w.History, control.Audit(a))
 	}
-	off := h.scoreOf(&w, p, now)
-	w.Before = h.o.Preaccept.Why(p)
-	if w.NoWait = h.o.Floods.WhyKnown(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
-		w.Waits = h.o.Floods.Why(p.Addr())
+	off := h.addScoreDetails(&w, p, now)
+	w.Before = h.opts.Preaccept.Why(p)
+	if w.NoWait = h.opts.Floods.WhyKnown(p.Addr()); !w.Decision.Drop && w.NoWait == "" {
+		w.Waits = h.opts.Floods.Why(p.Addr())
 	}
-	w.Ports = h.o.Ports.Closed(&w.Decision)
-	w.Words = WhyWords(&w, h.o.Node, now)
-	w.Lists = h.o.Lists.Why(p.Addr())
-	if h.o.MTARejects != nil {
-		w.Lists = strings.TrimPrefix(w.Lists+"; "+h.o.MTARejects.Why(p.Addr()), "; ")
+	w.Ports = h.opts.Ports.Closed(&w.Decision)
+	w.Words = DescribeDecision(&w, h.opts.Node, now)
+	w.Lists = h.opts.Lists.Why(p.Addr())
+	if h.opts.MTARejects != nil {
+		w.Lists = strings.TrimPrefix(w.Lists+"; "+h.opts.MTARejects.Why(p.Addr()), "; ")
 		w.Lists = strings.TrimSuffix(w.Lists, "; ")
 	}
 	if !p.IsSingleIP() {
-		inside, n := h.o.Table.Inside(p, 5, now)
+		inside, n := h.opts.Table.Inside(p, 5, now)
 		w.Entries = append(w.Entries, inside...)
 		if n > 0 {
 			w.Words = fmt.Sprintf("%s inside %s (mxshieldctl list %s); the rest of it: %s", hint.Count(n, "block stands", "blocks stand"), p, p, w.Words)
@@ -100,15 +100,15 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 		w.Warnings = append(w.Warnings, "the kernel does not have this yet: "+w.Decision.Unenforced)
 	}
 	if w.Decision.Drop {
-		w.Passes(off != nil, h.o.Config.DryRun)
+		w.Passes(off != nil, h.opts.Config.DryRun)
 		if by := w.Decision.By; by != nil {
-			w.Parole = h.o.Probation.Words(by.Prefix, now)
+			w.Parole = h.opts.Probation.Words(by.Prefix, now)
 		}
-		if p.Bits() >= h.o.Config.SourceOf(p.Addr()).Bits() {
-			w.Page = h.o.Page.Link(p.Addr(), w.Decision.Until)
+		if p.Bits() >= h.opts.Config.SourceOf(p.Addr()).Bits() {
+			w.Page = h.opts.Page.Link(p.Addr(), w.Decision.Until)
 		}
 		everywhere := ""
-		if h.o.Config.Cluster != nil {
+		if h.opts.Config.Cluster != nil {
 			everywhere = " on all hosts"
 		}
 		w.Unblock = "mxshieldctl unblock " + control.ShortPrefix(p) + ": its packets pass at once" + everywhere + ", its score starts at 0, and no automatic block is made for an hour (--hold)"
@@ -116,14 +116,15 @@ func (h *Explainer) Why(p netip.Prefix) (control.Why, error) {
 	return w, nil
 }
 
-// scoreOf adds to w what the score knows about p. It returns who switched the shield off, or nil if it is on.
-func (h *Explainer) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
-	source := h.o.Config.SourceOf(p.Addr())
-	if a, ok := h.o.Pipeline.Lookup(p.Addr(), now); ok {
-		w.Known = policy.Evidence(source, &a.Evidence, h.o.Pipeline.SampleLines(p.Addr()))
+// addScoreDetails adds the scorer's data about p to w. It returns the off marker if filtering is switched off, and
+// otherwise nil.
+func (h *Explainer) addScoreDetails(w *control.Why, p netip.Prefix, now time.Time) *control.Marker {
+	source := h.opts.Config.SourceOf(p.Addr())
+	if a, ok := h.opts.Pipeline.Lookup(p.Addr(), now); ok {
+		w.Known = policy.Evidence(source, &a.Evidence, h.opts.Pipeline.SampleLines(p.Addr()))
 		c := w.Decision.Clear
 		if e := w.Evidence; e != nil && (c == nil || !c.OwnWish()) && e.Last.Equal(w.Known.Last) && maps.Equal(e.Counts, w.Known.Counts) {
-			w.Known = nil // nothing has happened since the block, so the evidence is the same
+			w.Known = nil // no events since the block, so this would repeat its evidence
 		} else if w.Known.Score == 0 && w.Known.Accepted == 0 && len(w.Known.Counts) == 0 {
 			w.Known = nil // the score was reset by an unblock
 		}
@@ -132,80 +133,82 @@ func (h *Explainer) scoreOf(w *control.Why, p netip.Prefix, now time.Time) *cont
 		}
 	}
 	if by := w.Decision.By; w.Decision.Drop && by != nil {
-		w.Shortened = h.shortened(by)
+		w.Shortened = h.explainShortenedBlock(by)
 	}
-	return h.o.Attachment.Off()
+	return h.opts.Attachment.Off()
 }
 
-// shortened explains an automatic block that a new installation has limited, and returns "" for any other entry.
-func (h *Explainer) shortened(e *block.Entry) string {
+// explainShortenedBlock explains an automatic block whose duration was capped because the installation is new. It
+// returns "" for any other entry.
+func (h *Explainer) explainShortenedBlock(e *block.Entry) string {
 	made := e.Stamp.Time()
-	limited := (e.Until.Sub(made)-score.NewInstallFor).Abs() < time.Minute && h.o.Config.Block.For > score.NewInstallFor
+	limited := (e.Until.Sub(made)-score.NewInstallFor).Abs() < time.Minute && h.opts.Config.Block.For > score.NewInstallFor
 	if !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !limited {
 		return ""
 	}
-	if e.Origin != h.o.Node {
+	if e.Origin != h.opts.Node {
 		return fmt.Sprintf("host %.64s blocked it for %s, as a new installation does: `mxshieldctl status` there shows its settings", e.Origin, control.Brief(score.NewInstallFor))
 	}
-	if n := pipeline.NewInstallation(h.o.Pipeline.Installed(), made); n != nil {
+	if n := pipeline.NewInstallation(h.opts.Pipeline.Installed(), made); n != nil {
 		return n.String()
 	}
 	return ""
 }
 
-// WhyWords returns the decision as a sentence that a helpdesk can read out, and what follows from it.
-func WhyWords(w *control.Why, node string, now time.Time) string {
-	d, who := &w.Decision, control.ShortPrefix(w.Prefix)
+// DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer.
+func DescribeDecision(w *control.Why, node string, now time.Time) string {
+	d, subject := &w.Decision, control.ShortPrefix(w.Prefix)
 	on := func(e *block.Entry) string {
 		if e.Origin == node {
 			return ""
 		}
 		return fmt.Sprintf(" on host %.64s", e.Origin)
 	}
-	const notUs = ". If its mail is refused, the mail server does that, and its log says why"
+	const seeMTALog = ". If its mail is refused, the mail server does that, and its log says why"
 	if w.Waits != "" {
-		return fmt.Sprintf("%s %s. Its server tries again by itself. To let it in at once: mxshieldctl allow add %s --for 1d", who, w.Waits, who)
+		return fmt.Sprintf("%s %s. Its server tries again by itself. To let it in at once: mxshieldctl allow add %s --for 1d", subject, w.Waits, subject)
 	}
 	switch d.Rule {
 	case block.RuleBlock, block.RuleManualBlock:
-		return w.Blocked(now) + besides(w, node)
+		return w.Blocked(now) + blockCaveats(w, node)
 	case block.RuleNever, block.RuleConfig:
-		return fmt.Sprintf("%s is never blocked: %s (%s)%s", who, d.Never.Rule, d.Never.Prefix, notUs)
+		return fmt.Sprintf("%s is never blocked: %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleSender:
-		if why := offending(w); why != "" {
-			return fmt.Sprintf("%s would be blocked because %s, but it is allowed by %s (%s)%s", who, why, d.Never.Rule, d.Never.Prefix, notUs)
+		if why := describeOffence(w); why != "" {
+			return fmt.Sprintf("%s would be blocked because %s, but it is allowed by %s (%s)%s", subject, why, d.Never.Rule, d.Never.Prefix, seeMTALog)
 		}
-		return fmt.Sprintf("%s is not blocked: allowed by %s (%s)%s", who, d.Never.Rule, d.Never.Prefix, notUs)
+		return fmt.Sprintf("%s is not blocked: allowed by %s (%s)%s", subject, d.Never.Rule, d.Never.Prefix, seeMTALog)
 	case block.RuleManualAllow:
 		by := "it is"
 		if d.By.Prefix != w.Prefix {
 			by = control.ShortPrefix(d.By.Prefix) + " is"
 		}
-		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", who, by, on(d.By), control.Clock(d.By.Since, now), afterLetIn(d, now, notUs))
+		return fmt.Sprintf("%s is not blocked: %s allowed%s since %s%s", subject, by, on(d.By), control.Clock(d.By.Since, now), retryNoticeOr(d, now, seeMTALog))
 	case block.RuleCleared:
 		hold := ""
 		if d.Clear.Until.After(now) {
 			hold = ", and will not be blocked automatically before " + control.Clock(d.Clear.Until, now)
 		}
-		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", who, on(d.Clear), control.Clock(d.Clear.Since, now), hold, afterLetIn(d, now, notUs))
+		return fmt.Sprintf("%s is not blocked any more: it was unblocked%s at %s%s%s", subject, on(d.Clear), control.Clock(d.Clear.Since, now), hold, retryNoticeOr(d, now, seeMTALog))
 	}
 	known := "nothing is known against it"
 	if w.Known != nil {
 		known = fmt.Sprintf("it has %.0f of the %.0f points that block it (%s)", w.Known.Score, w.Known.Threshold, w.Known.Words)
 	}
-	return fmt.Sprintf("%s is not blocked: %s%s", who, known, notUs)
+	return fmt.Sprintf("%s is not blocked: %s%s", subject, known, seeMTALog)
 }
 
-// afterLetIn says when mail comes that was refused before its sender was let in, or otherwise what else there is to know.
-func afterLetIn(d *block.Decision, now time.Time, otherwise string) string {
+// retryNoticeOr returns a sentence about when deferred mail will arrive if the sender was recently unblocked or
+// allowlisted, and fallback otherwise.
+func retryNoticeOr(d *block.Decision, now time.Time, fallback string) string {
 	if control.LetIn(d, now).IsZero() {
-		return otherwise
+		return fallback
 	}
 	return ". " + strings.TrimSuffix(control.NextTry, ".")
 }
 
-// offending says what a source does that is allowed all the same, or "".
-func offending(w *control.Why) string {
+// describeOffence returns the reason why an allowlisted source would otherwise be blocked, or "" if there is none.
+func describeOffence(w *control.Why) string {
 	switch {
 	case w.Because() != "":
 		return w.Because()
@@ -215,8 +218,8 @@ func offending(w *control.Why) string {
 	return ""
 }
 
-// besides says what else matters of a block: the ports that stay open, and on which host to ask for more.
-func besides(w *control.Why, node string) (words string) {
+// blockCaveats returns additional notes about a block: which ports stay open, and which host has more details.
+func blockCaveats(w *control.Why, node string) (words string) {
 	d := &w.Decision
 	if d.Never != nil && d.Never.Ports != 0 {
 		words = "; the other ports stay open to it because of " + d.Never.Rule

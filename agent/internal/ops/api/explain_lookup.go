@@ -13,39 +13,40 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// tellTime is how long lookup waits at most until the table has a new allow.
-const tellTime = time.Second
+// allowlistUpdateTimeout is how long Lookup waits for a new allowlist entry to reach the blocklist.
+const allowlistUpdateTimeout = time.Second
 
-// Lookup answers `lookup`: the table's decision, and what the DNS lists and the DNS say about an address now.
+// Lookup serves `mxshieldctl lookup`. It returns the blocklist decision together with fresh DNSBL and reverse DNS
+// results for the address.
 func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, error) {
 	p := netip.PrefixFrom(a, a.BitLen())
-	l := control.Lookup{Address: a, Node: h.o.Node, Now: time.Now().UTC(), Lists: []control.ListAnswer{}, Threshold: h.o.Config.Block.Threshold}
+	l := control.Lookup{Address: a, Node: h.opts.Node, Now: time.Now().UTC(), Lists: []control.ListAnswer{}, Threshold: h.opts.Config.Block.Threshold}
 	var lookups task.Group
-	news := false
+	newlyAllowed := false
 	lookups.Go(func() {
-		names := h.o.Resolver.FCrDNS(ctx, a)
-		_, news = h.o.Names.Learn(a, &names)
+		names := h.opts.Resolver.FCrDNS(ctx, a)
+		_, newlyAllowed = h.opts.Names.Learn(a, &names)
 		l.RDNS = names.State.String()
 		for _, n := range names.Claimed {
 			l.Names = append(l.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
 		}
 	})
-	lookups.Go(func() { l.AbuseIPDB = h.o.Reporter.Score(ctx, a) })
-	if h.o.Lists.Engine() != nil {
-		for _, r := range h.o.Lists.Engine().Report(ctx, a) {
+	lookups.Go(func() { l.AbuseIPDB = h.opts.Reporter.Score(ctx, a) })
+	if h.opts.Lists.Engine() != nil {
+		for _, r := range h.opts.Lists.Engine().Report(ctx, a) {
 			l.Lists = append(l.Lists, policy.ListAnswer(r))
 			l.Sum += r.Points
 		}
 	}
-	if h.o.MTARejects != nil {
-		for _, r := range h.o.MTARejects.Report(ctx, a) {
+	if h.opts.MTARejects != nil {
+		for _, r := range h.opts.MTARejects.Report(ctx, a) {
 			l.Lists = append(l.Lists, policy.ListAnswer(r))
 		}
 	}
 	lookups.Wait()
-	// If the lookup has just shown that the address is allowed, wait until the maintenance loop has added the allow to the table.
-	// Then the answer shows it.
-	for end := time.Now().Add(tellTime); news && h.o.Table.Decide(p, time.Now()).Never == nil && time.Now().Before(end) && ctx.Err() == nil; {
+	// If the reverse lookup has just matched an allowlist entry, wait until the maintenance loop has added it to the
+	// blocklist, so that the response reflects it.
+	for end := time.Now().Add(allowlistUpdateTimeout); newlyAllowed && h.opts.Table.Decide(p, time.Now()).Never == nil && time.Now().Before(end) && ctx.Err() == nil; {
 		time.Sleep(10 * time.Millisecond)
 	}
 	w, err := h.Why(p)
@@ -54,12 +55,12 @@ func (h *Explainer) Lookup(ctx context.Context, a netip.Addr) (control.Lookup, e
 	}
 	l.Decision, l.Words, l.Warnings, l.Owner = w.Decision, w.Words, w.Warnings, w.Owner
 	switch {
-	case !h.o.Lists.Listed() && len(l.Lists) == 0:
+	case !h.opts.Lists.Listed() && len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNS list was asked: the config names none (dns.lists), and no log line says that the mail server refuses by one")
 	case len(l.Lists) == 0:
 		l.Warnings = append(l.Warnings, "no DNS list can know this address, so none was asked")
 	}
-	if rule, ok := h.o.Names.Allowed(a); ok {
+	if rule, ok := h.opts.Names.Allowed(a); ok {
 		l.Allowed = rule
 	}
 	if n := l.Decision.Never; n != nil && (l.Allowed == "" || l.Decision.Rule != block.RuleSender) {

@@ -17,9 +17,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
-// The reply has the result of each DNSBL, whether the reverse names are forward-confirmed, and why the address is not
-// blocked. It does not contain the key of a DNSBL.
-func TestLookupExplainsListsAndNames(t *testing.T) {
+// The response must include the result of each DNSBL, whether the reverse names are forward-confirmed, and why the
+// address is not blocked. It must not contain a DNSBL access key.
+func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 	t.Parallel()
 	const key = "q7secretq7secretq7"
 	n, r, _ := resolvetest.Serve(t)
@@ -42,7 +42,7 @@ func TestLookupExplainsListsAndNames(t *testing.T) {
 			n.Set("1.0.18.198."+suffix, "A", "127.0.0.4")
 			n.Set("1.0.18.198."+suffix, "TXT", fmt.Sprintf("%q", "see https://"+suffix+"/198.18.0.1"))
 		}
-		if zone != "bl.spamcop.net" { // this list is out of service
+		if zone != "bl.spamcop.net" { // this DNSBL lacks its test entry, so it is out of service
 			n.Set("2.0.0.127."+suffix, "A", "127.0.0.2")
 		}
 		lists = append(lists, l)

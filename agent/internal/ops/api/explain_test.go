@@ -26,7 +26,7 @@ func TestWhyMentionsDryRunInFirstLine(t *testing.T) {
 	}
 }
 
-func TestWhyWordsAfterUnblockAndDuringFlood(t *testing.T) {
+func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	t.Parallel()
 	now, p := time.Date(2026, 12, 24, 2, 10, 0, 0, time.Local), netip.MustParsePrefix("198.18.1.165/32")
 	cleared := block.Decision{Rule: block.RuleCleared, Clear: &block.Entry{Kind: block.Clear, Origin: "mx1", Since: now.Add(-time.Minute), Until: now.Add(time.Hour)}}
@@ -43,7 +43,7 @@ func TestWhyWordsAfterUnblockAndDuringFlood(t *testing.T) {
 		{control.Why{}, "198.18.1.165 is not blocked: nothing is known against it. If its mail is refused, the mail server does that, and its log says why"},
 	} {
 		c.w.Prefix = p
-		if got := api.WhyWords(&c.w, "mx1", now); got != c.want {
+		if got := api.DescribeDecision(&c.w, "mx1", now); got != c.want {
 			t.Errorf("%s\nwant %s", got, c.want)
 		}
 	}

@@ -6,13 +6,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
 )
 
-// FeedHandler serves the requests about feeds. It implements control.FeedAgent.
+// FeedHandler serves the API requests about feeds. It implements control.FeedAgent.
 type FeedHandler struct{ store *feeds.Store }
 
 // NewFeedHandler returns a handler for s.
 func NewFeedHandler(s *feeds.Store) *FeedHandler { return &FeedHandler{s} }
 
-// Feeds lists the feeds.
+// Feeds returns the status of every feed.
 func (h *FeedHandler) Feeds() []control.Feed { return h.store.Feeds() }
 
 // SetFeed adds or replaces a feed.
@@ -20,10 +20,10 @@ func (h *FeedHandler) SetFeed(who string, r control.FeedRequest, list block.Pref
 	return h.store.SetFeed(who, r, list)
 }
 
-// RemoveFeed removes a feed.
+// RemoveFeed removes the named feed.
 func (h *FeedHandler) RemoveFeed(who, name string) error { return h.store.RemoveFeed(who, name) }
 
-// AcceptFeed applies an update of a feed that was held back.
+// AcceptFeed applies a feed update that was held back.
 func (h *FeedHandler) AcceptFeed(who, name string) (control.Done, error) {
 	return h.store.AcceptFeed(who, name)
 }

@@ -18,21 +18,21 @@ type HistoryOptions struct {
 	Log      *slog.Logger
 	State    *store.Writer
 	Table    *block.Table
-	Shield   *bpf.Shield // nil in a dry run
+	Shield   *bpf.Shield // nil in dry-run mode
 	Pipeline *pipeline.Pipeline
 }
 
-// DropHistory records the number of drops and blocks for a month.
+// DropHistory records the numbers of dropped packets and blocks, and retains them for a month.
 type DropHistory struct {
-	o    HistoryOptions
-	past *History
+	opts   HistoryOptions
+	series *TimeSeries
 }
 
-// NewDropHistory returns a handler that uses the components in o.
+// NewDropHistory returns a DropHistory that continues the history saved in the state file.
 func NewDropHistory(o HistoryOptions) *DropHistory {
-	c := &DropHistory{o, NewHistory()}
+	c := &DropHistory{o, NewTimeSeries()}
 	if b := o.State.Saved(historyKey); b != nil {
-		if err := c.past.Decode(b); err != nil {
+		if err := c.series.Decode(b); err != nil {
 			o.Log.Warn("the history of what was dropped begins anew", "error", err)
 		}
 	}
@@ -40,48 +40,50 @@ func NewDropHistory(o HistoryOptions) *DropHistory {
 }
 
 const (
-	historyKey   = "history"        // in the state file; release 0.1.0 ignores it
-	countEvery   = 10 * time.Second // how often the totals are read
-	historyEvery = 10 * time.Minute // how often the history is written: a crash loses so much of it at most
+	historyKey            = "history"        // state file key; release 0.1.0 ignores it
+	historySampleInterval = 10 * time.Second // time between readings of the counters
+	historySaveInterval   = 10 * time.Minute // time between saves, and thus the most that a crash loses
 )
 
-// Run counts until ctx ends.
+// Run samples the counters and saves the history periodically until ctx is done.
 func (c *DropHistory) Run(ctx context.Context) {
-	count, store := time.NewTicker(countEvery), time.NewTicker(historyEvery)
+	count, store := time.NewTicker(historySampleInterval), time.NewTicker(historySaveInterval)
 	defer count.Stop()
 	defer store.Stop()
-	c.Note(time.Now())
+	c.RecordTotals(time.Now())
 	for {
 		select {
 		case <-ctx.Done():
-			c.Store()
+			c.SaveHistory()
 			return
 		case now := <-count.C:
-			c.Note(now)
+			c.RecordTotals(now)
 		case <-store.C:
-			c.Store()
+			c.SaveHistory()
 		}
 	}
 }
 
-func (c *DropHistory) Store() { c.o.State.Put(historyKey, c.past.Encode()) }
+// SaveHistory queues the history for writing to the state file.
+func (c *DropHistory) SaveHistory() { c.opts.State.Put(historyKey, c.series.Encode()) }
 
-func (c *DropHistory) Note(now time.Time) {
-	drops, err := c.drops()
+// RecordTotals reads the current counters and adds them to the history.
+func (c *DropHistory) RecordTotals(now time.Time) {
+	drops, err := c.totalDrops()
 	if err != nil {
-		return // status warns of it
+		return // the status already reports this error
 	}
-	t := Totals{Drops: drops, Blocks: c.o.Table.Count(now).Blocks}
-	t.Made = c.o.Pipeline.BlocksMade()
-	c.past.Note(c.o.Table.Steady(now), t)
+	t := Totals{Drops: drops, ActiveBlocks: c.opts.Table.Count(now).Blocks}
+	t.BlocksCreated = c.opts.Pipeline.BlocksMade()
+	c.series.Record(c.opts.Table.Steady(now), t)
 }
 
-// drops returns how many packets the kernel has dropped.
-func (c *DropHistory) drops() (sum uint64, err error) {
-	if c.o.Shield == nil {
+// totalDrops returns the total number of packets that the eBPF program has dropped.
+func (c *DropHistory) totalDrops() (sum uint64, err error) {
+	if c.opts.Shield == nil {
 		return 0, nil // a dry run drops nothing
 	}
-	counters, err := c.o.Shield.Counters()
+	counters, err := c.opts.Shield.Counters()
 	for r, n := range counters {
 		if strings.HasPrefix(bpf.Reason(r).String(), "drop") {
 			sum += n
@@ -90,5 +92,7 @@ func (c *DropHistory) drops() (sum uint64, err error) {
 	return sum, err
 }
 
-// History answers `history`.
-func (c *DropHistory) History() control.History { return c.past.Get(c.o.Table.Steady(time.Now())) }
+// History serves `mxshieldctl history`.
+func (c *DropHistory) History() control.History {
+	return c.series.Snapshot(c.opts.Table.Steady(time.Now()))
+}

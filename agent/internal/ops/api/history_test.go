@@ -12,12 +12,12 @@ func TestHistorySurvivesRestart(t *testing.T) {
 	now := time.Now()
 	agent := agenttest.New(t)
 	c := agent.Server.DropHistory
-	c.Note(now.Add(-time.Hour))
-	c.Store()
+	c.RecordTotals(now.Add(-time.Hour))
+	c.SaveHistory()
 	agent.Commit(t)
 
 	next := agent.Restart(t).Server
-	next.DropHistory.Note(now)
+	next.DropHistory.RecordTotals(now)
 	if h := next.History(); len(h.Day) != 2 || len(h.Month) != 2 {
 		t.Errorf("%+v", h)
 	}

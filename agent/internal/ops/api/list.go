@@ -14,25 +14,26 @@ import (
 // ListOptions holds the dependencies of ListHandler.
 type ListOptions struct {
 	Table    *block.Table
-	Shield   *bpf.Shield // nil in a dry run
+	Shield   *bpf.Shield // nil in dry-run mode
 	Pipeline *pipeline.Pipeline
 	Registry *allowlist.Registry
 }
 
-// ListHandler serves list and watch.
-type ListHandler struct{ o ListOptions }
+// ListHandler serves the list and watch commands.
+type ListHandler struct{ opts ListOptions }
 
-// NewListHandler returns a handler that uses the components in o.
+// NewListHandler returns a new ListHandler that uses the dependencies in o.
 func NewListHandler(o ListOptions) *ListHandler { return &ListHandler{o} }
 
-// maxChanges is how many changes one answer to watch has, about.
-const maxChanges = 5000
+// maxChangesPerResponse is the approximate maximum number of changes in one watch response.
+const maxChangesPerResponse = 5000
 
-// Watch answers `watch`.
+// Watch serves `mxshieldctl watch`. It returns the changes after the given cursor, and a channel that signals further
+// changes.
 func (h *ListHandler) Watch(after string) (control.Watched, <-chan struct{}) {
 	now := time.Now()
-	changes, place, more := h.o.Table.Watch(after, maxChanges, now)
-	w := control.Watched{Changes: make([]control.Change, len(changes)), Place: place, Now: now.UTC()}
+	changes, cursor, more := h.opts.Table.Watch(after, maxChangesPerResponse, now)
+	w := control.Watched{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
 	rows := make([]control.Listed, len(changes))
 	for i, c := range changes {
 		rows[i].Listed = block.Listed{Entry: c.Entry, Effective: c.What != block.WatchClear, Rule: c.Rule}
@@ -41,19 +42,19 @@ func (h *ListHandler) Watch(after string) (control.Watched, <-chan struct{}) {
 			w.Changes[i].Listed = &rows[i]
 		}
 	}
-	h.o.Pipeline.Reasons(rows)
-	h.o.Registry.Describe(rows)
+	h.opts.Pipeline.Reasons(rows)
+	h.opts.Registry.Describe(rows)
 	return w, more
 }
 
-// List answers `list`.
+// List serves `mxshieldctl list`.
 func (h *ListHandler) List(q block.Query) control.List {
-	rows, total := h.o.Table.List(q, time.Now())
+	rows, total := h.opts.Table.List(q, time.Now())
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
 	for i := range rows {
-		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropsOf(h.o.Shield, rows[i].Prefix)}
+		l.Entries[i] = control.Listed{Listed: rows[i], Drops: datapath.DropsOf(h.opts.Shield, rows[i].Prefix)}
 	}
-	h.o.Pipeline.Reasons(l.Entries)
-	h.o.Registry.Describe(l.Entries)
+	h.opts.Pipeline.Reasons(l.Entries)
+	h.opts.Registry.Describe(l.Entries)
 	return l
 }

@@ -24,7 +24,7 @@ import (
 type NetworkOptions struct {
 	Config   *config.Config
 	Table    *block.Table
-	Shield   *bpf.Shield // nil in a dry run
+	Shield   *bpf.Shield // nil in dry-run mode
 	Resolver *resolve.Resolver
 	Known    *known.Sources
 	Feeds    *feeds.Store
@@ -32,140 +32,143 @@ type NetworkOptions struct {
 }
 
 // Networks groups blocks by network, AS and country. It implements control.NetworkAgent.
-type Networks struct{ o NetworkOptions }
+type Networks struct{ opts NetworkOptions }
 
-// NewNetworks returns a handler that uses the components in o.
+// NewNetworks returns a new Networks that uses the dependencies in o.
 func NewNetworks(o NetworkOptions) *Networks { return &Networks{o} }
 
-// databasesEvery is how often the databases are compared with the files.
-const databasesEvery = time.Minute
+// geoIPRefreshInterval is how often the GeoIP database files are checked for changes.
+const geoIPRefreshInterval = time.Minute
 
+// Run loads the GeoIP databases and reloads them when they change, until ctx is done.
 func (n *Networks) Run(ctx context.Context) {
-	n.o.GeoIP.Refresh() // this may take seconds, so the start does not wait for it
-	task.Every(ctx, databasesEvery, func(time.Time) { n.o.GeoIP.Refresh() })
+	n.opts.GeoIP.Refresh() // loading can take seconds, so it is done here and not during startup
+	task.Every(ctx, geoIPRefreshInterval, func(time.Time) { n.opts.GeoIP.Refresh() })
 }
 
-// ReportStatus warns about databases that cannot be read.
+// ReportStatus adds a warning for each GeoIP database that cannot be read.
 func (n *Networks) ReportStatus(_ *control.Status, warnings map[string]string) {
-	for path, trouble := range n.o.GeoIP.Troubles(time.Now()) {
-		warnings["geoip "+path] = "geoip: " + trouble
+	for path, problem := range n.opts.GeoIP.Troubles(time.Now()) {
+		warnings["geoip "+path] = "geoip: " + problem
 	}
 }
 
-// noDatabase is the answer to a question that takes a database.
-func (n *Networks) noDatabase(knows string) error {
+// missingDatabaseError returns the error for a request that needs GeoIP data that is not available.
+func (n *Networks) missingDatabaseError(needed string) error {
 	e := &control.Error{
-		Status: http.StatusConflict, Text: "no database here knows " + knows,
+		Status: http.StatusConflict, Text: "no database here knows " + needed,
 		Hint: "name one in the config, such as geoip: [/var/lib/GeoIP/GeoLite2-ASN.mmdb], and restart the agent",
 	}
-	if !n.o.GeoIP.Empty() {
+	if !n.opts.GeoIP.Empty() {
 		e.Hint = "the config names others, or the agent has just begun to read them; `mxshieldctl status` says whether one is broken"
 	}
 	return e
 }
 
-// owner says to whom the network of an address belongs; nil if nothing is known.
-func (n *Networks) owner(a netip.Addr) *control.Owner {
-	if o := control.Owner(n.o.GeoIP.Of(a)); o != (control.Owner{}) {
+// lookupOwner returns the AS and country of an address, or nil if they are unknown.
+func (n *Networks) lookupOwner(a netip.Addr) *control.Owner {
+	if o := control.Owner(n.opts.GeoIP.Of(a)); o != (control.Owner{}) {
 		return &o
 	}
 	return nil
 }
 
-// Groups answers `list --by`.
+// Groups serves `mxshieldctl list --by`.
 func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.Groups, error) {
 	now := time.Now()
-	g, err := n.grouping(by)
+	g, err := n.newGrouper(by)
 	if err != nil {
 		return control.Groups{}, err
 	}
-	n.o.Table.Walk(q, now, func(part []block.Blocked) {
+	n.opts.Table.Walk(q, now, func(part []block.Blocked) {
 		for i := range part {
-			g.block(&part[i], datapath.DropsOf(n.o.Shield, part[i].Prefix))
+			g.addBlock(&part[i], datapath.DropsOf(n.opts.Shield, part[i].Prefix))
 		}
 	})
-	groups := g.sums()
-	n.eachMailer(now, func(m *known.Mailer) {
-		group, ok := g.ofSender(m.Source)
+	groups := g.totals()
+	n.forEachKnownSender(now, func(m *known.Mailer) {
+		group, ok := g.groupOfSender(m.Source)
 		if _, blocks := groups[group]; ok && blocks {
-			groups.add(group, groupSums{known: 1})
+			groups.add(group, groupCounts{knownSenders: 1})
 		}
 	})
-	all := groups.largest(g, order, limit)
+	all := groups.topGroups(g, order, limit)
 	all.By = by
 	return all, nil
 }
 
-func (n *Networks) grouping(by string) (grouping, error) {
-	of := n.o.GeoIP.Reader()
-	ases, countries := n.o.GeoIP.Knows()
+func (n *Networks) newGrouper(by string) (grouper, error) {
+	geo := n.opts.GeoIP.Reader()
+	ases, countries := n.opts.GeoIP.Knows()
 	switch by {
 	case "net":
-		room := make([]netBlock, 0, n.o.Table.Count(time.Now()).Blocks)
-		return &byNet{blocks: room, groups: tally{}, of: of, broken: map[uint64]bool{}}, nil
+		blocks := make([]netBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
+		return &networkGrouper{blocks: blocks, groups: groupTotals{}, geo: geo, splitNetworks: map[uint64]bool{}}, nil
 	case "as":
 		if !ases {
-			return nil, n.noDatabase("the AS of a network")
+			return nil, n.missingDatabaseError("the AS of a network")
 		}
-		return byAS{tally{}, of, map[uint64]string{}}, nil
+		return asGrouper{groupTotals{}, geo, map[uint64]string{}}, nil
 	case "country":
 		if !countries {
-			return nil, n.noDatabase("the country of a network")
+			return nil, n.missingDatabaseError("the country of a network")
 		}
-		return byCountry{tally{}, of}, nil
+		return countryGrouper{groupTotals{}, geo}, nil
 	}
-	return byCause{tally{}, func(a netip.Addr) block.Decision { return n.o.Table.Decide(n.o.Config.SourceOf(a), time.Now()) }}, nil
+	return causeGrouper{groupTotals{}, func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Config.SourceOf(a), time.Now()) }}, nil
 }
 
-// eachMailer calls visit for the sources whose mail was accepted in the last four weeks.
-func (n *Networks) eachMailer(now time.Time, visit func(*known.Mailer)) {
+// forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
+func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Mailer)) {
 	for part, more := 0, true; more; more = part != 0 {
 		var list []known.Mailer
-		list, part = n.o.Known.Mailers(part, n.o.Table.Steady(now))
+		list, part = n.opts.Known.Mailers(part, n.opts.Table.Steady(now))
 		for i := range list {
 			visit(&list[i])
 		}
 	}
 }
 
-// latestWriters is how many senders Writers names, and nameTime how long it asks for their names.
+// maxRecentSenders is the number of senders that Writers lists, and reverseLookupTimeout limits the lookup of their
+// hostnames.
 const (
-	latestWriters = 5
-	nameTime      = time.Second
+	maxRecentSenders     = 5
+	reverseLookupTimeout = time.Second
 )
 
-// Writers says whose mail it would cost to close an area.
-func (n *Networks) Writers(ctx context.Context, of control.Area) (w control.Writers, err error) {
+// Writers returns the known senders in a network or AS, whose mail would be affected if it were blocked.
+func (n *Networks) Writers(ctx context.Context, area control.Area) (w control.Writers, err error) {
 	var nets block.Prefixes
-	if of.Prefix.IsValid() {
-		err = nets.Add(of.Prefix)
+	if area.Prefix.IsValid() {
+		err = nets.Add(area.Prefix)
 	} else {
-		nets, w.Name, err = n.networksOf(of.AS)
+		nets, w.Name, err = n.prefixesOfAS(area.AS)
 		w.Networks = nets.Len()
 	}
 	if err != nil {
 		return w, err
 	}
-	n.eachMailer(time.Now(), func(m *known.Mailer) {
-		source := n.o.Config.SourceOf(m.Source)
+	n.forEachKnownSender(time.Now(), func(m *known.Mailer) {
+		source := n.opts.Config.SourceOf(m.Source)
 		if !nets.Covers(source) {
 			return
 		}
 		w.Senders++
 		w.Latest = append(w.Latest, control.Writer{Source: source, Days: m.Days, Last: m.Last})
-		if len(w.Latest) >= 100*latestWriters {
-			w.Latest = latest(w.Latest)
+		if len(w.Latest) >= 100*maxRecentSenders {
+			w.Latest = mostRecentSenders(w.Latest)
 		}
 	})
-	if w.Latest = latest(w.Latest); len(w.Latest) > 0 {
+	if w.Latest = mostRecentSenders(w.Latest); len(w.Latest) > 0 {
 		w.Last = w.Latest[0].Last
 	}
-	n.nameWriters(ctx, w.Latest)
+	n.resolveSenderNames(ctx, w.Latest)
 	return w, nil
 }
 
-// latest returns the writers who matter most: those of the last day, and of these the most faithful.
-func latest(list []control.Writer) []control.Writer {
+// mostRecentSenders returns the first maxRecentSenders senders, ordered by their last delivery and then by the number
+// of days with deliveries.
+func mostRecentSenders(list []control.Writer) []control.Writer {
 	slices.SortFunc(list, func(a, b control.Writer) int {
 		if c := b.Last.Compare(a.Last); c != 0 {
 			return c
@@ -175,17 +178,17 @@ func latest(list []control.Writer) []control.Writer {
 		}
 		return a.Source.Compare(b.Source)
 	})
-	return list[:min(len(list), latestWriters)]
+	return list[:min(len(list), maxRecentSenders)]
 }
 
-// nameWriters looks up the reverse names of writers, all at once.
-func (n *Networks) nameWriters(ctx context.Context, list []control.Writer) {
-	ctx, cancel := context.WithTimeout(ctx, nameTime)
+// resolveSenderNames looks up the forward-confirmed reverse DNS names of the senders concurrently.
+func (n *Networks) resolveSenderNames(ctx context.Context, list []control.Writer) {
+	ctx, cancel := context.WithTimeout(ctx, reverseLookupTimeout)
 	defer cancel()
 	var lookups task.Group
 	for i := range list {
 		lookups.Go(func() {
-			if n := n.o.Resolver.FCrDNS(ctx, list[i].Source.Addr()); len(n.Verified) > 0 {
+			if n := n.opts.Resolver.FCrDNS(ctx, list[i].Source.Addr()); len(n.Verified) > 0 {
 				list[i].Name = n.Verified[0]
 			}
 		})
@@ -193,12 +196,12 @@ func (n *Networks) nameWriters(ctx context.Context, list []control.Writer) {
 	lookups.Wait()
 }
 
-// networksOf returns the networks of an AS, which must not be wider than a feed's.
-func (n *Networks) networksOf(as uint32) (nets block.Prefixes, name string, err error) {
-	if ases, _ := n.o.GeoIP.Knows(); !ases {
-		return nets, "", n.noDatabase("the networks of an AS")
+// prefixesOfAS returns the prefixes and the name of an AS. It fails if a prefix is wider than a feed permits.
+func (n *Networks) prefixesOfAS(as uint32) (nets block.Prefixes, name string, err error) {
+	if ases, _ := n.opts.GeoIP.Knows(); !ases {
+		return nets, "", n.missingDatabaseError("the networks of an AS")
 	}
-	name = n.o.GeoIP.NetworksOf(as, func(p netip.Prefix) {
+	name = n.opts.GeoIP.NetworksOf(as, func(p netip.Prefix) {
 		if e := nets.Add(p); e != nil && err == nil {
 			err = &control.Error{
 				Status: http.StatusConflict, Text: fmt.Sprintf("AS%d cannot be closed as a whole: %v", as, e),
@@ -212,17 +215,17 @@ func (n *Networks) networksOf(as uint32) (nets block.Prefixes, name string, err 
 	return nets, name, err
 }
 
-// BlockAS closes the networks of an AS. They become one feed, so that one command opens them again. Like any feed it blocks no known
-// sender, and other hosts do not hear of it.
+// BlockAS blocks all prefixes of an AS. They are stored as one feed, so that one command can unblock them. Like any
+// feed, it exempts known senders and is not replicated to peers.
 func (n *Networks) BlockAS(who string, as uint32, dur time.Duration, forever bool, reason string) (done control.ASDone, err error) {
-	nets, name, err := n.networksOf(as)
+	nets, name, err := n.prefixesOfAS(as)
 	if err != nil {
 		return done, err
 	}
 	if dur == 0 && !forever {
-		dur = n.o.Config.Block.For
+		dur = n.opts.Config.Block.For
 	}
 	done.AS, done.Name = as, name
-	done.FeedDone, err = n.o.Feeds.SetFeed(who, control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: dur, Reason: reason}, nets)
+	done.FeedDone, err = n.opts.Feeds.SetFeed(who, control.FeedRequest{Name: fmt.Sprintf("as%d", as), For: dur, Reason: reason}, nets)
 	return done, err
 }

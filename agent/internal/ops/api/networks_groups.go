@@ -11,40 +11,41 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/geoip"
 )
 
-// This file counts blocks by group. There may be a million blocks, so a group is a number until the end.
+// This file aggregates blocks by group. There may be a million blocks, so groups are represented as integers until the
+// result is built.
 
-// A grouping counts blocks by group.
-type grouping interface {
-	block(b *block.Blocked, drops uint64)
-	sums() tally                                   // of all blocks, after the last one
-	ofSender(a netip.Addr) (group uint64, ok bool) // is called after sums
+// A grouper assigns blocks and known senders to groups and counts the blocks.
+type grouper interface {
+	addBlock(b *block.Blocked, drops uint64)
+	totals() groupTotals                                // called after the last addBlock
+	groupOfSender(a netip.Addr) (group uint64, ok bool) // called after totals
 	describe(group uint64) control.Group
 }
 
-// groupSums are the figures of a group.
-type groupSums struct {
-	blocks, known uint32
-	drops         uint64
+// groupCounts holds the counters of one group.
+type groupCounts struct {
+	blocks, knownSenders uint32
+	drops                uint64
 }
 
-func (s *groupSums) add(o groupSums) {
-	s.blocks, s.known, s.drops = s.blocks+o.blocks, s.known+o.known, s.drops+o.drops
+func (s *groupCounts) add(o groupCounts) {
+	s.blocks, s.knownSenders, s.drops = s.blocks+o.blocks, s.knownSenders+o.knownSenders, s.drops+o.drops
 }
 
-// tally has the sums of all groups.
-type tally map[uint64]groupSums
+// groupTotals maps each group key to its counters.
+type groupTotals map[uint64]groupCounts
 
-func (t tally) add(group uint64, more groupSums) {
+func (t groupTotals) add(group uint64, more groupCounts) {
 	s := t[group]
 	s.add(more)
 	t[group] = s
 }
 
-// sums is for groupings that have their tally from the beginning.
-func (t tally) sums() tally { return t }
+// totals returns t. It implements that method of grouper for the types that embed a groupTotals.
+func (t groupTotals) totals() groupTotals { return t }
 
-// largest returns the groups, the largest first.
-func (t tally) largest(by grouping, order string, limit int) control.Groups {
+// topGroups returns up to limit groups in descending order.
+func (t groupTotals) topGroups(by grouper, order string, limit int) control.Groups {
 	g := control.Groups{Groups: []control.Group{}}
 	groups := make([]uint64, 0, len(t))
 	for group, s := range t {
@@ -58,7 +59,7 @@ func (t tally) largest(by grouping, order string, limit int) control.Groups {
 		case "drops":
 			first = cmp.Compare(y.drops, x.drops)
 		case "senders":
-			first = cmp.Compare(y.known, x.known)
+			first = cmp.Compare(y.knownSenders, x.knownSenders)
 		}
 		return cmp.Or(first, cmp.Compare(y.blocks, x.blocks), cmp.Compare(y.drops, x.drops), cmp.Compare(a, b))
 	})
@@ -67,23 +68,23 @@ func (t tally) largest(by grouping, order string, limit int) control.Groups {
 	}
 	for _, group := range groups {
 		s, row := t[group], by.describe(group)
-		row.Blocks, row.Drops, row.Known, row.Share = int(s.blocks), s.drops, int(s.known), float64(s.blocks)/float64(g.Blocks)
+		row.Blocks, row.Drops, row.Known, row.Share = int(s.blocks), s.drops, int(s.knownSenders), float64(s.blocks)/float64(g.Blocks)
 		g.Groups = append(g.Groups, row)
 	}
 	return g
 }
 
-// byCause groups by cause. A known sender belongs to the cause for which it is blocked.
-type byCause struct {
-	tally
+// causeGrouper groups blocks by cause. A known sender counts toward the cause of the block that affects it.
+type causeGrouper struct {
+	groupTotals
 	decide func(netip.Addr) block.Decision
 }
 
-func (g byCause) block(b *block.Blocked, drops uint64) {
-	g.add(uint64(b.Cause), groupSums{blocks: 1, drops: drops})
+func (g causeGrouper) addBlock(b *block.Blocked, drops uint64) {
+	g.add(uint64(b.Cause), groupCounts{blocks: 1, drops: drops})
 }
 
-func (g byCause) ofSender(a netip.Addr) (uint64, bool) {
+func (g causeGrouper) groupOfSender(a netip.Addr) (uint64, bool) {
 	d := g.decide(a)
 	if !d.Drop || d.By == nil {
 		return 0, false
@@ -91,76 +92,81 @@ func (g byCause) ofSender(a netip.Addr) (uint64, bool) {
 	return uint64(d.By.Cause), true
 }
 
-func (byCause) describe(group uint64) control.Group { return control.Group{Cause: block.Cause(group)} }
+func (causeGrouper) describe(group uint64) control.Group {
+	return control.Group{Cause: block.Cause(group)}
+}
 
-// byAS groups by AS.
-type byAS struct {
-	tally
-	of    *geoip.Reader
+// asGrouper groups blocks by autonomous system.
+type asGrouper struct {
+	groupTotals
+	geo   *geoip.Reader
 	names map[uint64]string
 }
 
-func (g byAS) group(a netip.Addr) uint64 {
-	n := g.of.Of(a)
+func (g asGrouper) groupKey(a netip.Addr) uint64 {
+	n := g.geo.Of(a)
 	if _, named := g.names[uint64(n.AS)]; !named {
 		g.names[uint64(n.AS)] = n.Name
 	}
 	return uint64(n.AS)
 }
 
-func (g byAS) block(b *block.Blocked, drops uint64) {
-	g.add(g.group(b.Prefix.Addr()), groupSums{blocks: 1, drops: drops})
+func (g asGrouper) addBlock(b *block.Blocked, drops uint64) {
+	g.add(g.groupKey(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
 }
 
-func (g byAS) ofSender(a netip.Addr) (group uint64, ok bool) { return g.group(a), true }
+func (g asGrouper) groupOfSender(a netip.Addr) (group uint64, ok bool) { return g.groupKey(a), true }
 
-func (g byAS) describe(group uint64) control.Group {
+func (g asGrouper) describe(group uint64) control.Group {
 	return control.Group{Owner: control.Owner{AS: uint32(group), Name: g.names[group]}}
 }
 
-// byCountry groups by country.
-type byCountry struct {
-	tally
-	of *geoip.Reader
+// countryGrouper groups blocks by country.
+type countryGrouper struct {
+	groupTotals
+	geo *geoip.Reader
 }
 
-func (g byCountry) group(a netip.Addr) uint64 {
-	if c := g.of.Of(a).Country; c != "" {
+func (g countryGrouper) groupKey(a netip.Addr) uint64 {
+	if c := g.geo.Of(a).Country; c != "" {
 		return uint64(c[0])<<8 | uint64(c[1])
 	}
 	return 0
 }
 
-func (g byCountry) block(b *block.Blocked, drops uint64) {
-	g.add(g.group(b.Prefix.Addr()), groupSums{blocks: 1, drops: drops})
+func (g countryGrouper) addBlock(b *block.Blocked, drops uint64) {
+	g.add(g.groupKey(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
 }
 
-func (g byCountry) ofSender(a netip.Addr) (group uint64, ok bool) { return g.group(a), true }
+func (g countryGrouper) groupOfSender(a netip.Addr) (group uint64, ok bool) {
+	return g.groupKey(a), true
+}
 
-func (g byCountry) describe(group uint64) control.Group {
+func (g countryGrouper) describe(group uint64) control.Group {
 	if group == 0 {
 		return control.Group{}
 	}
 	return control.Group{Owner: control.Owner{Country: string([]byte{byte(group >> 8), byte(group)})}}
 }
 
-// byNet groups by network: IPv4 /24 and /16, IPv6 /48. Wider blocks are groups of their own. It sorts the blocks, because a map of a
-// million networks takes three times as long.
-type byNet struct {
-	blocks  []netBlock
-	groups  tally
-	of      *geoip.Reader
-	lengths [49]bool        // of the groups
-	broken  map[uint64]bool // /16s of which some /24s are groups of their own
+// networkGrouper groups blocks by network: /24 or /16 for IPv4, and /48 for IPv6. A wider block forms its own group. It
+// sorts the blocks, because a map of a million networks takes three times as long.
+type networkGrouper struct {
+	blocks        []netBlock
+	groups        groupTotals
+	geo           *geoip.Reader
+	prefixLengths [49]bool        // prefix lengths that occur among the groups
+	splitNetworks map[uint64]bool // /16s in which some /24s form separate groups
 }
 
 type netBlock struct{ group, drops uint64 }
 
-// ownGroup is how many blocks make a /24 a group of its own. One with fewer is a part of a large network.
-const ownGroup = 8
+// minBlocksPerSlash24 is the number of blocks at which a /24 forms its own group. A /24 with fewer counts toward its
+// /16.
+const minBlocksPerSlash24 = 8
 
-// netGroup is a network as a number: a mark for IPv6, its length, and its first 48 bits.
-func netGroup(a netip.Addr, bits int) uint64 {
+// encodeNetworkKey packs a network into an integer: an IPv6 flag, the prefix length, and up to 48 address bits.
+func encodeNetworkKey(a netip.Addr, bits int) uint64 {
 	p, _ := a.Prefix(bits)
 	if a.Is4() {
 		b := p.Addr().As4()
@@ -170,7 +176,7 @@ func netGroup(a netip.Addr, bits int) uint64 {
 	return 1<<63 | uint64(bits)<<48 | binary.BigEndian.Uint64(b[:])>>16
 }
 
-func netOf(group uint64) netip.Prefix {
+func decodeNetworkKey(group uint64) netip.Prefix {
 	bits := int(group >> 48 & 0xff)
 	if group>>63 == 0 {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(group)))), bits)
@@ -180,49 +186,51 @@ func netOf(group uint64) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(b), bits)
 }
 
-func longest(a netip.Addr) int {
+func maxGroupBits(a netip.Addr) int {
 	if a.Is4() {
 		return 24
 	}
 	return 48
 }
 
-func (g *byNet) block(b *block.Blocked, drops uint64) {
-	bits := min(longest(b.Prefix.Addr()), b.Prefix.Bits())
-	g.blocks = append(g.blocks, netBlock{netGroup(b.Prefix.Addr(), bits), drops})
+func (g *networkGrouper) addBlock(b *block.Blocked, drops uint64) {
+	bits := min(maxGroupBits(b.Prefix.Addr()), b.Prefix.Bits())
+	g.blocks = append(g.blocks, netBlock{encodeNetworkKey(b.Prefix.Addr(), bits), drops})
 }
 
-// sums makes the groups. Those /24s of a /16 that have few blocks are one group, unless there is only one of them.
-func (g *byNet) sums() tally {
+// totals builds the groups. The /24s with few blocks in one /16 are merged into a single group, unless there is only
+// one of them.
+func (g *networkGrouper) totals() groupTotals {
 	slices.SortFunc(g.blocks, func(a, b netBlock) int { return cmp.Compare(a.group, b.group) })
-	var wide, few, last uint64 // the /16 at hand, how many /24s of it have few blocks, and the last of these
-	var rest groupSums
+	// wide is the current /16, few is the number of its /24s that have few blocks, and last is the last of those.
+	var wide, few, last uint64
+	var rest groupCounts
 	finish := func() {
 		switch few {
 		case 0:
 		case 1:
-			g.note(last, rest)
+			g.addToGroup(last, rest)
 		default:
-			g.note(wide, rest)
+			g.addToGroup(wide, rest)
 		}
-		few, rest = 0, groupSums{}
+		few, rest = 0, groupCounts{}
 	}
 	for i := 0; i < len(g.blocks); {
-		group, s := g.blocks[i].group, groupSums{}
+		group, s := g.blocks[i].group, groupCounts{}
 		for ; i < len(g.blocks) && g.blocks[i].group == group; i++ {
-			s.add(groupSums{blocks: 1, drops: g.blocks[i].drops})
+			s.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
 		}
 		if group>>48 != 24 {
-			g.note(group, s)
+			g.addToGroup(group, s)
 			continue
 		}
 		if around := 16<<48 | group&0xffff0000; around != wide {
 			finish()
 			wide = around
 		}
-		if s.blocks >= ownGroup {
-			g.broken[wide] = true
-			g.note(group, s)
+		if s.blocks >= minBlocksPerSlash24 {
+			g.splitNetworks[wide] = true
+			g.addToGroup(group, s)
 			continue
 		}
 		few, last = few+1, group
@@ -233,18 +241,18 @@ func (g *byNet) sums() tally {
 	return g.groups
 }
 
-func (g *byNet) note(group uint64, s groupSums) {
-	g.lengths[group>>48&0xff] = true
+func (g *networkGrouper) addToGroup(group uint64, s groupCounts) {
+	g.prefixLengths[group>>48&0xff] = true
 	g.groups.add(group, s)
 }
 
-// ofSender returns the narrowest group around an address.
-func (g *byNet) ofSender(a netip.Addr) (uint64, bool) {
-	for bits := longest(a); bits > 0; bits-- {
-		if !g.lengths[bits] {
+// groupOfSender returns the most specific group that contains the address.
+func (g *networkGrouper) groupOfSender(a netip.Addr) (uint64, bool) {
+	for bits := maxGroupBits(a); bits > 0; bits-- {
+		if !g.prefixLengths[bits] {
 			continue
 		}
-		group := netGroup(a, bits)
+		group := encodeNetworkKey(a, bits)
 		if _, ok := g.groups[group]; ok {
 			return group, true
 		}
@@ -252,7 +260,7 @@ func (g *byNet) ofSender(a netip.Addr) (uint64, bool) {
 	return 0, false
 }
 
-func (g *byNet) describe(group uint64) control.Group {
-	p := netOf(group)
-	return control.Group{Network: p, Rest: g.broken[group], Owner: control.Owner(g.of.Of(p.Addr()))}
+func (g *networkGrouper) describe(group uint64) control.Group {
+	p := decodeNetworkKey(group)
+	return control.Group{Network: p, Rest: g.splitNetworks[group], Owner: control.Owner(g.geo.Of(p.Addr()))}
 }

@@ -107,7 +107,7 @@ func formatGroups(g control.Groups) string {
 	return strings.Join(all, "; ")
 }
 
-func TestGroupsNeedsGeoIP(t *testing.T) {
+func TestGroupingByASOrCountryRequiresGeoIP(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	for _, by := range []string{"as", "country"} {
@@ -123,12 +123,18 @@ func TestGroupsCountsBlocksAndKnownSenders(t *testing.T) {
 	if w, err := agent.Server.Why(netip.MustParsePrefix("198.18.1.1/32")); err != nil || w.Owner.Words() != "AS64497 Net 64497, FR" {
 		t.Errorf("owner = %+v, %v", w.Owner, err)
 	}
-	blockAll(t, agent, block.Dictionary, addresses("198.51.100.", 12)...)                                    // a network of attackers
-	blockAll(t, agent, block.AuthBrute, "198.18.1.1", "198.18.2.1", "198.18.3.1", "198.18.3.2")              // infected machines at a provider
-	blockAll(t, agent, block.Dictionary, addresses("198.18.9.", 8)...)                                       // and one of its customers
-	blockAll(t, agent, block.Dictionary, "203.0.113.7", "2001:db8:1:1::/64", "2001:db8:1:2::/64")            // single ones
-	blockAll(t, agent, block.Manual, "192.0.0.0/20")                                                         // wider than a row
-	mailFrom(agent, "198.51.100.1", "198.51.100.200", "198.18.2.2", "192.0.2.1", "2001:db8:1::1", "9.9.9.9") // the last one is in no group
+	// A /24 is full of attackers.
+	blockAll(t, agent, block.Dictionary, addresses("198.51.100.", 12)...)
+	// An ISP has a few infected hosts.
+	blockAll(t, agent, block.AuthBrute, "198.18.1.1", "198.18.2.1", "198.18.3.1", "198.18.3.2")
+	// One customer of that ISP has many.
+	blockAll(t, agent, block.Dictionary, addresses("198.18.9.", 8)...)
+	// These sources are isolated.
+	blockAll(t, agent, block.Dictionary, "203.0.113.7", "2001:db8:1:1::/64", "2001:db8:1:2::/64")
+	// This block is wider than a /24 group.
+	blockAll(t, agent, block.Manual, "192.0.0.0/20")
+	// The last of these senders is in no group.
+	mailFrom(agent, "198.51.100.1", "198.51.100.200", "198.18.2.2", "192.0.2.1", "2001:db8:1::1", "9.9.9.9")
 	for _, c := range []struct {
 		by, order, want string
 		q               block.Query

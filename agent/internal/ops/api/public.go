@@ -25,8 +25,8 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file answers the front of the page for blocked senders, which anybody may read. It says nothing that the operator did not write for it,
-// or that everybody can find out.
+// This file serves the public page for blocked senders. Its responses contain only what the operator configured for
+// that page and information that is public anyway.
 
 // PublicOptions holds the dependencies of PublicHandler.
 type PublicOptions struct {
@@ -34,32 +34,32 @@ type PublicOptions struct {
 	Log        *slog.Logger
 	State      *store.Writer
 	Table      *block.Table
-	Shield     *bpf.Shield // nil in a dry run
+	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 	Pipeline   *pipeline.Pipeline
 	Resolver   *resolve.Resolver
 	Lists      *pipeline.DNSLists
 	MTARejects *mtareject.Tracker // nil if dns.lists is set
 	MXs        *allowlist.OwnMXs
-	Page       *responder.Page // nil without blocked_page
+	Page       *responder.Page // nil unless blocked_page is set
 	Editor     *Editor
 }
 
 // PublicHandler serves the page for blocked senders.
-type PublicHandler struct{ o PublicOptions }
+type PublicHandler struct{ opts PublicOptions }
 
-// NewPublicHandler returns a handler that uses the components in o.
+// NewPublicHandler returns a new PublicHandler that uses the dependencies in o.
 func NewPublicHandler(o PublicOptions) *PublicHandler { return &PublicHandler{o} }
 
-// Policy says what this host refuses, as its config has it now.
+// Policy returns the public summary of this host's blocking policy, based on its config.
 func (h *PublicHandler) Policy() (control.Policy, error) {
-	c := h.o.Config
-	if err := h.o.Page.There(); err != nil {
+	c := h.opts.Config
+	if err := h.opts.Page.There(); err != nil {
 		return control.Policy{}, err
 	}
 	p := control.Policy{
 		Page: c.BlockedPage, Contact: c.TellBlocked.Contact, Spam: c.Report.From, Reports: c.Report.From != "" || c.AbuseIPDB.Report,
-		Passes: h.o.Attachment.Off() != nil || c.DryRun, First: int(c.Block.For.Hours()), Longest: int(c.Block.Max.Hours()),
+		Passes: h.opts.Attachment.Off() != nil || c.DryRun, First: int(c.Block.For.Hours()), Longest: int(c.Block.Max.Hours()),
 		Longer: len(c.Feeds) > 0 || c.DNS.BeforeAccept,
 	}
 	add := func(zone string) {
@@ -67,15 +67,15 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 			p.Lists = append(p.Lists, control.PublicList{Name: name, URL: page})
 		}
 	}
-	if e := h.o.Lists.Engine(); e != nil {
+	if e := h.opts.Lists.Engine(); e != nil {
 		for _, z := range e.Status().Zones {
 			if z.IPv4.State != dnslist.Suspended {
 				add(z.Zone)
 			}
 		}
 	}
-	if h.o.MTARejects != nil {
-		for _, l := range h.o.MTARejects.Status() {
+	if h.opts.MTARejects != nil {
+		for _, l := range h.opts.MTARejects.Status() {
 			if l.Blocks {
 				add(l.Zone)
 			}
@@ -91,21 +91,21 @@ func (h *PublicHandler) Policy() (control.Policy, error) {
 	return p, nil
 }
 
-// ReadMessage says who refused a mail, by the error message alone. It asks neither the DNS nor the logs, and so tells nobody anything about an
-// address that he names.
+// ReadMessage determines from a bounce message which server rejected the mail. It queries neither DNS nor the logs, so
+// it reveals nothing about the addresses that a visitor submits.
 func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err error) {
-	if err := h.o.Page.There(); err != nil {
+	if err := h.opts.Page.There(); err != nil {
 		return m, err
 	}
 	m.Verdict = control.VerdictUnclear
 	q := diagnose.ParseQuestion(text)
-	domains, addrs := h.o.MXs.Ours()
-	hosts := h.o.MXs.Hosts()
+	domains, addrs := h.opts.MXs.Ours()
+	hosts := h.opts.MXs.Hosts()
 	takesMail := func(name string) bool {
 		return slices.ContainsFunc(domains, func(own string) bool { return diagnose.Under(name, own) })
 	}
-	if word := h.o.Page.LinkIn(text); word != "" {
-		m.Verdict, m.Link = control.VerdictLink, word
+	if token := h.opts.Page.LinkIn(text); token != "" {
+		m.Verdict, m.Link = control.VerdictLink, token
 		if len(q.From) > 0 {
 			if domain, ok := diagnose.DomainOf(q.From[0]); ok && !takesMail(domain) {
 				m.Domain = domain
@@ -115,12 +115,12 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 	}
 	forUs := func(mailbox string) bool { domain, ok := diagnose.DomainOf(mailbox); return ok && takesMail(domain) }
 	toUs := slices.ContainsFunc(q.To, forUs)
-	if len(q.To) == 0 { // it does not say who sends and who receives
+	if len(q.To) == 0 { // the text does not distinguish senders from recipients
 		toUs = slices.ContainsFunc(q.Others, forUs) || slices.ContainsFunc(q.Names, takesMail)
 	}
 	for _, r := range q.Refusals {
 		if r.By.Name != "" && !strings.Contains(r.By.Name, ".") || r.Reply == "" && !r.Silent {
-			continue // a line of a log, which could be anybody's
+			continue // a log line, which could come from any server
 		}
 		ours := slices.Contains(addrs, r.By.Addr) || r.By.Name != "" && (takesMail(r.By.Name) || slices.Contains(hosts, r.By.Name)) || !r.By.Known() && toUs
 		switch {
@@ -132,7 +132,7 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 			m.Verdict, m.Reply = control.VerdictReply, r.Reply
 		case r.By.Known() && m.Verdict == control.VerdictUnclear:
 			m.Verdict, m.By = control.VerdictElsewhere, r.By.String()
-			continue // the text may tell of several tries
+			continue // the text may describe several delivery attempts
 		default:
 			continue
 		}
@@ -142,24 +142,25 @@ func (h *PublicHandler) ReadMessage(text string) (m control.MessageAnswer, err e
 	return m, nil
 }
 
-// AboutVisitor says whether the address of who reads the page is blocked.
+// AboutVisitor reports whether the IP address of the page's visitor is blocked.
 func (h *PublicHandler) AboutVisitor(a netip.Addr) (v control.VisitorAnswer, err error) {
-	if err := h.o.Page.There(); err != nil {
+	if err := h.opts.Page.There(); err != nil {
 		return v, err
 	}
 	now := time.Now()
-	source := h.o.Page.SourceOf(a)
-	if v.OwnBlock = h.o.Page.About(source, now); v.Blocked && !v.Passes {
-		link := h.o.Page.Link(a, v.Until)
+	source := h.opts.Page.SourceOf(a)
+	if v.OwnBlock = h.opts.Page.About(source, now); v.Blocked && !v.Passes {
+		link := h.opts.Page.Link(a, v.Until)
 		v.Link = link[strings.LastIndexByte(link, '/')+1:]
 	}
 	return v, nil
 }
 
-// CheckSender says what others see of a blocked mail server. If only a DNS list led to its block, and does not name it any more, the block ends.
-func (h *PublicHandler) CheckSender(ctx context.Context, word, domain string) (c control.SenderCheck, err error) {
+// CheckSender returns the public DNS data of a blocked mail server: DNSBL listings, reverse DNS and SPF. If the block
+// was caused solely by a DNSBL that no longer lists the server, CheckSender removes it.
+func (h *PublicHandler) CheckSender(ctx context.Context, token, domain string) (c control.SenderCheck, err error) {
 	now := time.Now()
-	t, err := h.o.Page.TokenOf(word, now)
+	t, err := h.opts.Page.TokenOf(token, now)
 	if err != nil {
 		return c, err
 	}
@@ -168,14 +169,14 @@ func (h *PublicHandler) CheckSender(ctx context.Context, word, domain string) (c
 	} else {
 		domain = ""
 	}
-	return h.o.Page.Check(t.Source, domain, now, func() control.SenderCheck { return h.checkSender(ctx, t.Source, domain) })
+	return h.opts.Page.Check(t.Source, domain, now, func() control.SenderCheck { return h.checkSender(ctx, t.Source, domain) })
 }
 
 func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, domain string) (c control.SenderCheck) {
 	a := source.Addr()
 	var lookups task.Group
 	lookups.Go(func() {
-		names := h.o.Resolver.FCrDNS(ctx, a)
+		names := h.opts.Resolver.FCrDNS(ctx, a)
 		if c.RDNS = names.State.String(); len(names.Verified) > 0 {
 			c.Name = names.Verified[0]
 		} else if len(names.Claimed) > 0 {
@@ -183,20 +184,20 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 		}
 		if domain != "" {
 			c.Domain = domain
-			c.SPF, _ = reputation.SPF(ctx, h.o.Resolver, a, domain)
+			c.SPF, _ = reputation.SPF(ctx, h.opts.Resolver, a, domain)
 		}
 	})
 	var answers []dnslist.Answer
-	if e := h.o.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.Left < z.Daily }) {
-		answers = e.Report(ctx, a) // half of what a list allows is for the shield
+	if e := h.opts.Lists.Engine(); e != nil && !slices.ContainsFunc(e.Status().Zones, func(z dnslist.ZoneStatus) bool { return 2*z.Left < z.Daily }) {
+		answers = e.Report(ctx, a) // half of each daily query quota is reserved for filtering
 	}
-	if h.o.MTARejects != nil {
-		answers = append(answers, h.o.MTARejects.Report(ctx, a)...)
+	if h.opts.MTARejects != nil {
+		answers = append(answers, h.opts.MTARejects.Report(ctx, a)...)
 	}
 	var lists []control.PublicList
-	asked, clean := false, map[uint16]bool{}
+	queried, clean := false, map[uint16]bool{}
 	for _, r := range answers {
-		asked = asked || r.Says != dnslist.Unknown
+		queried = queried || r.Says != dnslist.Unknown
 		n := dnslist.ListNumber(r.Zone)
 		was, again := clean[n]
 		clean[n] = r.Says == dnslist.Clean && (was || !again)
@@ -207,22 +208,22 @@ func (h *PublicHandler) checkSender(ctx context.Context, source netip.Prefix, do
 			lists = append(lists, control.PublicList{Name: name, URL: page})
 		}
 	}
-	c.Helo = heloIn(h.o.Pipeline.SampleLines(a))
+	c.Helo = lastHeloName(h.opts.Pipeline.SampleLines(a))
 	lookups.Wait()
-	c.Asked, c.Lists = asked, lists
+	c.Asked, c.Lists = queried, lists
 	now := time.Now()
-	by := h.o.Table.Decide(source, now)
+	by := h.opts.Table.Decide(source, now)
 	if by.Drop && by.By != nil {
-		c.Tries = datapath.DropsOf(h.o.Shield, by.By.Prefix) > 0
+		c.Tries = datapath.DropsOf(h.opts.Shield, by.By.Prefix) > 0
 		if by.By.List != 0 && clean[by.By.List] {
-			c.Ended = h.endListed(source, by.By, now)
+			c.Ended = h.unblockDelisted(source, by.By, now)
 		}
 	}
 	return c
 }
 
-// heloIn returns the name that a mail server said, if one of the log lines about it has it as Postfix writes it.
-func heloIn(lines []string) (name string) {
+// lastHeloName returns the HELO name from the last log line that has one in Postfix's format.
+func lastHeloName(lines []string) (name string) {
 	for _, line := range lines {
 		if i := strings.LastIndex(line, " helo=<"); i >= 0 && strings.HasSuffix(line, ">") {
 			name = line[i+len(" helo=<") : len(line)-1]
@@ -231,16 +232,18 @@ func heloIn(lines []string) (name string) {
 	return name
 }
 
-// endListed ends a block that rested on a DNS list alone.
-func (h *PublicHandler) endListed(source netip.Prefix, by *block.Entry, now time.Time) bool {
+// unblockDelisted removes a block that was based solely on a DNSBL listing, and reports whether the source is now
+// unblocked.
+func (h *PublicHandler) unblockDelisted(source netip.Prefix, by *block.Entry, now time.Time) bool {
 	const who, why = "the check of the blocked sender", "the DNS list does not name it any more"
-	r, err := h.o.Editor.enter(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: source, Kind: block.Clear, Cause: by.Cause, Hits: 1, Until: now, Reason: why}, now)
 	if err != nil {
 		return false
 	}
-	h.o.State.LogHand(who, "unblock", source, why)
-	if err := h.o.State.Sync(r.Entry); err != nil {
-		h.o.Log.Warn("a sender was let in, because the list does not name it any more", "error", err) // it is in force
+	h.opts.State.LogHand(who, "unblock", source, why)
+	if err := h.opts.State.Sync(r.Entry); err != nil {
+		// The unblock is in effect even though it was not persisted.
+		h.opts.Log.Warn("a sender was let in, because the list does not name it any more", "error", err)
 	}
-	return !h.o.Table.Decide(source, time.Now()).Drop
+	return !h.opts.Table.Decide(source, time.Now()).Drop
 }

@@ -8,39 +8,41 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// OwnBlock tells a blocked sender about his block.
-func (h *PublicHandler) OwnBlock(word string) (o control.OwnBlock, err error) {
+// OwnBlock returns the details of the block that a sender's link token refers to.
+func (h *PublicHandler) OwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
-	t, err := h.o.Page.TokenOf(word, now)
+	t, err := h.opts.Page.TokenOf(token, now)
 	if err != nil {
 		return o, err
 	}
-	return h.o.Page.About(t.Source, now), nil
+	return h.opts.Page.About(t.Source, now), nil
 }
 
-// EndOwnBlock lets a blocked sender in who wishes it. Unlike an unblock by hand it holds off no new block, and half of the points stay.
-func (h *PublicHandler) EndOwnBlock(word string) (o control.OwnBlock, err error) {
+// EndOwnBlock performs self-service delisting for a blocked sender. Unlike a manual unblock, it grants no grace period,
+// and the source keeps half of its score.
+func (h *PublicHandler) EndOwnBlock(token string) (o control.OwnBlock, err error) {
 	now := time.Now()
-	t, err := h.o.Page.TokenOf(word, now)
+	t, err := h.opts.Page.TokenOf(token, now)
 	if err != nil {
 		return o, err
 	}
-	o = h.o.Page.About(t.Source, now)
+	o = h.opts.Page.About(t.Source, now)
 	if !o.Blocked || o.Stays != "" {
 		return o, nil
 	}
-	if o.Stays = h.o.Page.Take(t.Source, now); o.Stays != "" {
+	if o.Stays = h.opts.Page.Take(t.Source, now); o.Stays != "" {
 		return o, nil
 	}
 	const who = "the blocked sender"
-	r, err := h.o.Editor.enter(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.ByOwnWish}, now)
+	r, err := h.opts.Editor.applyEntry(who, block.Entry{Prefix: t.Source, Kind: block.Clear, Cause: o.Cause, Until: now, Reason: pipeline.ByOwnWish}, now)
 	if err != nil {
 		return o, err
 	}
-	h.o.Pipeline.HalveScore(t.Source, now)
-	h.o.State.LogHand(who, "unblock", t.Source, pipeline.ByOwnWish)
-	if err := h.o.State.Sync(r.Entry); err != nil {
-		h.o.Log.Warn("a blocked sender was let in by his own wish", "error", err) // it is in force
+	h.opts.Pipeline.HalveScore(t.Source, now)
+	h.opts.State.LogHand(who, "unblock", t.Source, pipeline.ByOwnWish)
+	if err := h.opts.State.Sync(r.Entry); err != nil {
+		// The unblock is in effect even though it was not persisted.
+		h.opts.Log.Warn("a blocked sender was let in by his own wish", "error", err)
 	}
-	return h.o.Page.About(t.Source, time.Now()), nil
+	return h.opts.Page.About(t.Source, time.Now()), nil
 }

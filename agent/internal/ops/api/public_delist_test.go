@@ -41,7 +41,7 @@ func TestOwnBlockRejectsInvalidLinks(t *testing.T) {
 	}
 }
 
-func TestSenderCannotEndManualOrLoginBlock(t *testing.T) {
+func TestSelfDelistingCannotRemoveManualOrLoginBlock(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	for source, x := range map[string]struct {
@@ -60,9 +60,9 @@ func TestSenderCannotEndManualOrLoginBlock(t *testing.T) {
 	}
 }
 
-// The page does not claim that mail is rejected while nothing is dropped. It names a network that is blocked as a
-// whole, because the reader's own server may have done nothing.
-func TestOwnBlockReportsNetworkAndPassing(t *testing.T) {
+// The page must not claim that mail is rejected while nothing is dropped. If a whole network is blocked, the page must
+// name it, because the visitor's own server may have done nothing wrong.
+func TestOwnBlockReportsBlockedNetworkAndDisabledFiltering(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)
@@ -92,7 +92,7 @@ func TestOwnBlockReportsNetworkAndPassing(t *testing.T) {
 	reads("198.18.0.1", "", true)
 }
 
-func TestSenderCannotEndBlockThatContainsManualBlock(t *testing.T) {
+func TestSelfDelistingCannotRemoveBlockThatContainsManualBlock(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	until := time.Now().Add(time.Hour)

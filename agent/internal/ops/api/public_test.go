@@ -27,7 +27,7 @@ func newPageAgent(t *testing.T, options ...agenttest.Option) *agenttest.Agent {
 }
 
 // Each sample bounce gets the verdict in its "page:" header, or "unclear" without one. No DNS query is needed.
-func TestReadMessageTellsWhoRejected(t *testing.T) {
+func TestReadMessageIdentifiesRejectingServer(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("ours.example.", "MX", "10 mx1.ours.example.")
@@ -58,14 +58,14 @@ func TestReadMessageTellsWhoRejected(t *testing.T) {
 		}
 	}
 	if len(verdicts) != 5 {
-		t.Errorf("the texts have these verdicts: %v", verdicts)
+		t.Errorf("got verdicts %v, want five different ones", verdicts)
 	}
 	if now := n.Asked(""); now != asked {
 		t.Errorf("%d DNS queries, want none", now-asked)
 	}
 }
 
-// The link in a bounce is found even if a mail program has wrapped, quoted or encoded it.
+// The link in a bounce must be found even if a mail client has wrapped, quoted or encoded it.
 func TestReadMessageFindsLink(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
@@ -86,7 +86,7 @@ func TestReadMessageFindsLink(t *testing.T) {
 		}
 	}
 	if m, _ := newPageAgent(t).Server.ReadMessage(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)); m.Verdict == control.VerdictLink {
-		t.Errorf("a link of another site: %+v", m)
+		t.Errorf("accepted a link from another site: %+v", m)
 	}
 }
 
@@ -122,14 +122,14 @@ func TestPolicyReflectsConfigWithoutSecrets(t *testing.T) {
 		for _, l := range p.Lists {
 			list = append(list, l.Name)
 			if !strings.HasPrefix(l.URL, "https://") {
-				t.Errorf("%s has the page %s", l.Name, l.URL)
+				t.Errorf("%s has the URL %s, want https", l.Name, l.URL)
 			}
 		}
 		return list
 	}
 	bare := policy("dns:\n  lists: []\n")
 	if len(bare.Lists) > 0 || bare.OwnList || bare.Longer || bare.Reports || bare.Passes || bare.Spam != "" || bare.Contact != "" || bare.First != 72 || bare.Longest != 168 {
-		t.Errorf("with few keys: %+v", bare)
+		t.Errorf("minimal config: %+v", bare)
 	}
 	whole := policy(`dry_run: true
 traps: [hidden-trap@ours.example]
@@ -146,7 +146,7 @@ dns:
 `)
 	if got := names(whole); !slices.Equal(got, []string{"PSBL", "Spamhaus"}) || !whole.OwnList || !whole.Longer || !whole.Reports || !whole.Passes ||
 		whole.Spam != "abuse@ours.example" || whole.Contact != "postmaster@ours.example" || whole.First != 5 || whole.Longest != 50 {
-		t.Errorf("with all keys: %+v", whole)
+		t.Errorf("full config: %+v", whole)
 	}
 	text, err := json.Marshal(whole)
 	if err != nil {
@@ -159,8 +159,8 @@ dns:
 	}
 }
 
-// A blocked sender sees the DNSBLs that list its server, and the reverse name. If a DNSBL caused the block and none
-// lists the server any more, the block ends.
+// A blocked sender sees its server's DNSBL listings and reverse DNS name. If a DNSBL caused the block and no longer
+// lists the server, the block is removed.
 func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
@@ -177,7 +177,7 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 	agent := newPageAgent(t, agenttest.Resolver(r), agenttest.Config(func(c *config.Config) { c.DNS.Lists = []dnslist.List{l} }))
 	agent.RunLookups(t)
 	psbl, until := dnslist.ListNumber("psbl.surriel.com"), time.Now().Add(time.Hour)
-	agent.Table.SetRefusing([]uint16{psbl}, time.Now()) // otherwise its blocks do not apply
+	agent.Table.SetRefusing([]uint16{psbl}, time.Now()) // blocks from this DNSBL are otherwise not enforced
 	check := func(source, domain string, cause block.Cause, by uint16) control.SenderCheck {
 		t.Helper()
 		a := netip.MustParseAddr(source)
@@ -199,10 +199,10 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 		t.Errorf("a listed sender: %+v", listed)
 	}
 	if c := check("198.18.0.2", "partner.example", block.DNSBL, psbl); len(c.Lists) != 0 || !c.Asked || c.RDNS != "mismatch" || c.SPF != "fail" || !c.Ended {
-		t.Errorf("a sender that was taken off the list: %+v", c)
+		t.Errorf("delisted sender: %+v", c)
 	}
 	if c := check("198.18.0.3", "<evil>", block.Dictionary, 0); c.RDNS != "none" || c.SPF != "" || c.Domain != "" || c.Ended {
-		t.Errorf("a sender that guesses recipients: %+v", c)
+		t.Errorf("sender blocked for a dictionary attack: %+v", c)
 	}
 	asked := n.Asked("")
 	if again, err := agent.Server.CheckSender(t.Context(), path.Base(agent.Page.Link(netip.MustParseAddr("198.18.0.1"), until)), ""); err != nil || len(again.Lists) != 1 || n.Asked("") != asked {

@@ -23,47 +23,47 @@ type ReportOptions struct {
 }
 
 // ReportHandler serves reputation, notification tests, abuse reports and complaints.
-type ReportHandler struct{ o ReportOptions }
+type ReportHandler struct{ opts ReportOptions }
 
-// NewReportHandler returns a handler that uses the components in o.
+// NewReportHandler returns a new ReportHandler that uses the dependencies in o.
 func NewReportHandler(o ReportOptions) *ReportHandler { return &ReportHandler{o} }
 
-// Reputation answers `reputation`, for one own address or for all.
+// Reputation serves `mxshieldctl reputation`, for one or all of the operator's own addresses.
 func (h *ReportHandler) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
-	return h.o.Reputation.About(a, limit)
+	return h.opts.Reputation.About(a, limit)
 }
 
-// TestNotify answers `notify test`.
+// TestNotify serves `mxshieldctl notify test`.
 func (h *ReportHandler) TestNotify(ctx context.Context) (control.NotifyTest, error) {
-	return h.o.Alerts.Test(ctx)
+	return h.opts.Alerts.Test(ctx)
 }
 
-// AboutOwn answers the part of `reputation ADDR` for which the DNS must be asked.
+// AboutOwn serves the part of `mxshieldctl reputation ADDR` that requires DNS queries.
 func (h *ReportHandler) AboutOwn(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
-	return h.o.Reputation.AboutOne(ctx, a)
+	return h.opts.Reputation.AboutOne(ctx, a)
 }
 
-// WriteReport answers `report`.
+// WriteReport serves `mxshieldctl report`, which drafts an abuse report about an address.
 func (h *ReportHandler) WriteReport(ctx context.Context, a netip.Addr, to string) (control.AbuseReport, error) {
-	return h.o.Reporter.Write(ctx, a, to, time.Now())
+	return h.opts.Reporter.Write(ctx, a, to, time.Now())
 }
 
-// WriteSpamReport answers `report FILE`.
+// WriteSpamReport serves `mxshieldctl report FILE`, which drafts an abuse report about a spam message.
 func (h *ReportHandler) WriteSpamReport(ctx context.Context, text []byte, to string) (control.AbuseReport, error) {
-	source, at, err := h.o.Inbox.SenderOf(ctx, text)
+	source, at, err := h.opts.Inbox.SenderOf(ctx, text)
 	if err != nil {
 		return control.AbuseReport{}, err
 	}
-	domains, _ := h.o.MXs.Ours()
-	return h.o.Reporter.WriteSpam(ctx, source, at, complaints.ForOutside(text, domains), to, time.Now())
+	domains, _ := h.opts.MXs.Ours()
+	return h.opts.Reporter.WriteSpam(ctx, source, at, complaints.ForOutside(text, domains), to, time.Now())
 }
 
-// SendReport answers `report --send`.
+// SendReport serves `mxshieldctl report --send`.
 func (h *ReportHandler) SendReport(ctx context.Context, who, name string) (control.AbuseReport, error) {
-	return h.o.Reporter.Send(ctx, who, name, time.Now())
+	return h.opts.Reporter.Send(ctx, who, name, time.Now())
 }
 
-// Complain answers `complain`.
+// Complain serves `mxshieldctl complain`.
 func (h *ReportHandler) Complain(ctx context.Context, who string, r control.Complaint) (control.Complained, error) {
-	return h.o.Inbox.Complain(ctx, who, r)
+	return h.opts.Inbox.Complain(ctx, who, r)
 }

@@ -1,17 +1,18 @@
 // Package api implements the control API. Each group of routes has a handler with only the components that it needs,
 // and Server combines them into a control.Agent.
 //
-//	status.go     status and live figures; watchers.go tracks the clients of watch
+//	status.go     status and the live view; watchers.go tracks watch clients
 //	list.go       list and watch
-//	explain.go    why; explain_lookup.go and explain_ask.go for lookup and helpdesk questions
-//	edit.go       block, unblock and allow; edit_offline.go for commands that were given without an agent
-//	switch.go     off and on
+//	explain.go    why; explain_lookup.go and explain_helpdesk.go serve lookup and helpdesk queries
+//	edit.go       block, unblock and allow; edit_offline.go applies commands issued while no agent ran
+//	switch.go     switching filtering off and on
 //	networks.go   blocks by network, AS and country
-//	top.go        top talkers; history.go has the drops and blocks over time
-//	accounts.go   accounts
+//	top.go        top talkers; history.go records drops and blocks over time
+//	accounts.go   mail accounts
 //	reports.go    reputation, abuse reports and complaints
 //	public.go     the page for blocked senders
-//	cluster.go    peers, keys and origins; feeds.go has the feeds
+//	cluster.go    peers, keys and origins
+//	feeds.go      external blocklist feeds
 //	sockets.go    the Unix sockets
 package api
 
@@ -19,8 +20,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Server is the union of the handlers' methods. It has no state of its own. control.NewServer finds the optional routes
-// by the interfaces that it implements.
+// Server combines the methods of all handlers and has no state of its own. control.NewServer enables each optional
+// route if Server implements the corresponding interface.
 type Server struct {
 	*StatusHandler
 	*ListHandler
@@ -38,7 +39,7 @@ type Server struct {
 	*FeedHandler
 }
 
-// A method that is missing or ambiguous would otherwise only disable its route.
+// This compile-time check is needed because a missing or ambiguous method would otherwise silently disable its route.
 var _ interface {
 	control.Agent
 	control.AccountAgent

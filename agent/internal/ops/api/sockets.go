@@ -25,16 +25,18 @@ func NewSockets(agent control.Agent, warnings *health.Warnings, panics *health.P
 	return &Sockets{agent, warnings, panics, log}
 }
 
-// Serve answers requests on l until ctx ends. If rights is nil, all requests are allowed.
+// Serve serves requests on l until ctx is done. If rights is nil, all requests are allowed.
 func (s *Sockets) Serve(ctx context.Context, l net.Listener, rights *control.Rights) error {
 	server := control.NewServer(s.agent, s.log)
-	server.OnMishap(func(string, any, []byte) { s.panics.Add("request", time.Now()) }) // the server has logged it
+	// The server has already logged the panic, so it is only counted here.
+	server.OnMishap(func(string, any, []byte) { s.panics.Add("request", time.Now()) })
 	server.Limit(rights)
 	return server.Run(ctx, l)
 }
 
-// Keep opens a restricted socket and serves it until ctx ends. While that fails, it warns under key and retries.
-func (s *Sockets) Keep(ctx context.Context, key, name string, socket control.Socket) {
+// ServeWithRetry opens a restricted socket and serves it until ctx is done. On failure, it sets a warning under key and
+// retries.
+func (s *Sockets) ServeWithRetry(ctx context.Context, key, name string, socket control.Socket) {
 	export.Retry(ctx, s.warnings, key, name+" "+socket.Path+" cannot be used", func() error {
 		l, err := socket.Listen()
 		if err != nil {

@@ -29,7 +29,7 @@ type StatusOptions struct {
 	Warnings   *health.Warnings
 	Panics     *health.Panics
 	Table      *block.Table
-	Shield     *bpf.Shield // nil in a dry run
+	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 	Pipeline   *pipeline.Pipeline
 	Registry   *allowlist.Registry
@@ -38,19 +38,20 @@ type StatusOptions struct {
 }
 
 // StatusHandler collects the status of all components.
-type StatusHandler struct{ o StatusOptions }
+type StatusHandler struct{ opts StatusOptions }
 
-// NewStatusHandler returns a handler that uses the components in o.
+// NewStatusHandler returns a new StatusHandler that uses the dependencies in o.
 func NewStatusHandler(o StatusOptions) *StatusHandler { return &StatusHandler{o} }
 
-// Status answers `status`.
+// Status serves `mxshieldctl status`.
 func (h *StatusHandler) Status() control.Status {
-	s := h.Figures()
+	s := h.QuickStatus()
 	now := time.Now()
-	blocks, _ := h.o.Table.List(block.Query{Limit: 10_000}, now) // this walks over the table, which is too slow for every scrape
-	h.o.Pipeline.WithScores(func(scorer *score.Scorer) {
+	// Listing scans the blocklist, which is too slow to do on every metrics scrape.
+	blocks, _ := h.opts.Table.List(block.Query{Limit: 10_000}, now)
+	h.opts.Pipeline.WithScores(func(scorer *score.Scorer) {
 		for _, b := range blocks {
-			oneSource := b.Prefix.Bits() >= h.o.Config.SourceOf(b.Prefix.Addr()).Bits()
+			oneSource := b.Prefix.Bits() >= h.opts.Config.SourceOf(b.Prefix.Addr()).Bits()
 			if a, ok := scorer.Lookup(b.Prefix.Addr(), now); ok && (b.Automatic() || b.Kind == block.Block && oneSource) && a.Evidence.Accepted > 0 {
 				s.Accepted++
 			}
@@ -59,26 +60,26 @@ func (h *StatusHandler) Status() control.Status {
 	return s
 }
 
-// Figures collects the status without its slow part, a walk over the block table.
-func (h *StatusHandler) Figures() control.Status {
+// QuickStatus returns the status without the fields that require a scan of the blocklist.
+func (h *StatusHandler) QuickStatus() control.Status {
 	s, _ := h.Collect()
 	return s
 }
 
-// Collect is figures, with the keys of the warnings.
+// Collect returns the same status as QuickStatus, and also the warnings by key.
 func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 	now := time.Now()
 	s := control.Status{
-		Version: control.Version(), Node: h.o.Node, PID: os.Getpid(), Started: h.o.Started.UTC(), Now: now.UTC(), DryRun: h.o.Config.DryRun,
+		Version: control.Version(), Node: h.opts.Node, PID: os.Getpid(), Started: h.opts.Started.UTC(), Now: now.UTC(), DryRun: h.opts.Config.DryRun,
 		Interfaces: []control.Interface{}, Packets: map[string]uint64{},
-		Blocks: h.o.Table.Count(now),
-		Never:  slices.DeleteFunc(h.o.Table.Never(), byName),
-		Limits: limits(h.o.Config),
+		Blocks: h.opts.Table.Count(now),
+		Never:  slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
+		Limits: rateLimitStatus(h.opts.Config),
 	}
-	s.Uses = h.o.Registry.Uses(s.Never)
+	s.Uses = h.opts.Registry.Uses(s.Never)
 	warnings := map[string]string{}
-	if h.o.Shield != nil {
-		on, err := h.o.Shield.Attachments()
+	if h.opts.Shield != nil {
+		on, err := h.opts.Shield.Attachments()
 		if err != nil {
 			warnings["attachments"] = "the kernel does not say where the program is attached: " + err.Error()
 		}
@@ -88,55 +89,56 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 				s.Notes = append(s.Notes, a.Interface+": "+a.Note)
 			}
 		}
-		counters, err := h.o.Shield.Counters()
+		counters, err := h.opts.Shield.Counters()
 		if err != nil {
 			warnings["counters"] = "the packet counters cannot be read: " + err.Error()
 		}
 		for r, n := range counters {
 			s.Packets[bpf.Reason(r).String()] = n
 		}
-		fills, err := h.o.Shield.Fills()
+		fills, err := h.opts.Shield.Fills()
 		if err != nil {
 			warnings["fills"] = "the kernel does not say how full its tables are: " + err.Error()
 		}
 		for _, f := range fills {
 			s.Kernel = append(s.Kernel, control.KernelTable(f))
 		}
-		if s.SamplesLost, err = h.o.Shield.SamplesLost(); err != nil {
+		if s.SamplesLost, err = h.opts.Shield.SamplesLost(); err != nil {
 			warnings["samples lost"] = "the number of lost samples cannot be read: " + err.Error()
 		}
 	}
-	h.o.Watchers.report(&s, warnings)
-	for _, report := range h.o.Sections {
-		h.o.Panics.Guard("status section", func() { report(&s, warnings) })
+	h.opts.Watchers.addToStatus(&s, warnings)
+	for _, report := range h.opts.Sections {
+		h.opts.Panics.Guard("status section", func() { report(&s, warnings) })
 	}
-	h.o.Panics.Status(&s, warnings)
+	h.opts.Panics.Status(&s, warnings)
 	if s.Blocks.Unenforced > 0 {
 		warnings["unenforced"] = fmt.Sprintf("%s not in the kernel: %s", hint.Count(s.Blocks.Unenforced, "prefix is", "prefixes are"), s.Blocks.WhyUnenforced)
 	}
-	settings := h.o.Settings
-	if settings.NewInstallation = pipeline.NewInstallation(h.o.Pipeline.Installed(), now); settings.NewInstallation != nil {
+	settings := h.opts.Settings
+	if settings.NewInstallation = pipeline.NewInstallation(h.opts.Pipeline.Installed(), now); settings.NewInstallation != nil {
 		s.Notes = append(s.Notes, settings.NewInstallation.String())
 	}
 	s.Settings = &settings
-	if m := h.o.Attachment.Off(); m != nil {
+	if m := h.opts.Attachment.Off(); m != nil {
 		off := m.Off
 		s.Off = &off
 	}
-	maps.Copy(warnings, h.o.Warnings.All())
+	maps.Copy(warnings, h.opts.Warnings.All())
 	for _, k := range slices.Sorted(maps.Keys(warnings)) {
 		s.Warnings = append(s.Warnings, warnings[k])
 	}
 	return s, warnings
 }
 
-// byName reports whether a rule comes from an allow by name. A few names can have thousands of rules.
-func byName(n block.Never) bool {
+// isDNSAllowRule reports whether a rule comes from a DNS-based allowlist entry. A few such entries can expand to
+// thousands of rules.
+func isDNSAllowRule(n block.Never) bool {
 	return n.Sender && dnsallow.Named(n.Rule)
 }
 
-// limits is what status says of them; nil if there are none.
-func limits(cfg *config.Config) *control.Limits {
+// rateLimitStatus returns the SYN rate limits for the status, or nil if none are in effect.
+func rateLimitStatus(cfg *config.Config) *control.Limits {
 	l := cfg.Limits
 	if l.SYNPerSource == 0 && l.SYNTotal == 0 || cfg.DryRun {
 		return nil
@@ -147,5 +149,5 @@ func limits(cfg *config.Config) *control.Limits {
 	}
 }
 
-// A Section adds what one component knows to the status. It is called without any lock held.
+// A Section adds one component's data and warnings to the status. It is called without any lock held.
 type Section = func(s *control.Status, warnings map[string]string)

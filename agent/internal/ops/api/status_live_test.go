@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
-// The newest blocks come first. Logs are listed only if they are late or cannot be read.
+// The newest blocks come first. A log input is listed only if it lags or cannot be read.
 func TestLiveShowsNewestBlocksAndLateLogs(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)

@@ -22,77 +22,78 @@ type SwitchOptions struct {
 	Warnings   *health.Warnings
 	State      *store.Writer
 	Table      *block.Table
-	Shield     *bpf.Shield // nil in a dry run
+	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 }
 
 // Switch turns filtering off and on.
-type Switch struct{ o SwitchOptions }
+type Switch struct{ opts SwitchOptions }
 
-// NewSwitch returns a handler that uses the components in o.
+// NewSwitch returns a new Switch that uses the dependencies in o.
 func NewSwitch(o SwitchOptions) *Switch { return &Switch{o} }
 
-// Off switches the shield off and writes the marker.
+// Off switches filtering off and writes the marker file that keeps it off across restarts.
 func (h *Switch) Off(who, reason string) (string, error) {
 	if len(reason) > 500 {
 		return "", &control.Error{Status: http.StatusBadRequest, Text: "the reason is longer than 500 bytes"}
 	}
-	names, unwritten, err := h.o.Attachment.SwitchOff(who, reason)
+	names, unwritten, err := h.opts.Attachment.SwitchOff(who, reason)
 	if err != nil {
 		return "", err
 	}
-	h.o.State.ByHand(who, "off", netip.Prefix{}, reason)
-	h.o.Log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "by", who, "reason", reason)
+	h.opts.State.ByHand(who, "off", netip.Prefix{}, reason)
+	h.opts.Log.Warn("the shield is OFF: nothing is dropped until `mxshieldctl on`", "by", who, "reason", reason)
 	on := "nothing was attached"
 	if len(names) > 0 {
 		on = "detached from " + strings.Join(names, ", ")
 	}
 	words := "off: " + on + "; blocks are kept and go on being made; `mxshieldctl on` ends it"
-	if h.o.Config.Cluster != nil {
+	if h.opts.Config.Cluster != nil {
 		words += "; this applies to this host only: its peers keep dropping, and `mxshieldctl unblock` lets a sender in on all of them"
 	}
 	if unwritten != nil {
 		words += "; WARNING: " + control.OffUntilStart + ": " + unwritten.Error()
 	}
-	h.writeHistory()
+	h.syncAuditTrail()
 	return words, nil
 }
 
-// writeHistory writes who did something that the disk need not know. Who is locked out needs no error of a full disk: status warns of it.
-func (h *Switch) writeHistory() {
-	if err := h.o.State.Sync(); err != nil {
-		h.o.Log.Warn("the history does not say who switched the shield off or on", "error", err)
+// syncAuditTrail persists the audit record of a switch. A failure is only logged: an operator who is locked out must
+// not be stopped by a full disk, and the status already warns about it.
+func (h *Switch) syncAuditTrail() {
+	if err := h.opts.State.Sync(); err != nil {
+		h.opts.Log.Warn("the history does not say who switched the shield off or on", "error", err)
 	}
 }
 
-// On switches the shield on again.
+// On switches filtering back on.
 func (h *Switch) On(who string) (string, error) {
-	was, err := h.o.Attachment.AllowOn()
+	was, err := h.opts.Attachment.AllowOn()
 	if err != nil {
 		return "", err
 	}
-	if h.o.Shield != nil {
-		if err := datapath.Resync(h.o.Shield, h.o.Table, true, h.o.Log); err != nil {
-			h.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+	if h.opts.Shield != nil {
+		if err := datapath.Resync(h.opts.Shield, h.opts.Table, true, h.opts.Log); err != nil {
+			h.opts.Warnings.Warn("kernel", "not every block is in the kernel", err)
 		}
 	}
-	if err := h.o.Attachment.Attach(); err != nil {
+	if err := h.opts.Attachment.Attach(); err != nil {
 		return "", err
 	}
 	if !was {
 		return "it was not off", nil
 	}
-	h.o.State.ByHand(who, "on", netip.Prefix{}, "")
+	h.opts.State.ByHand(who, "on", netip.Prefix{}, "")
 	words := "on"
-	if h.o.Shield == nil {
+	if h.opts.Shield == nil {
 		words = "the marker is gone; this is a dry run, so nothing is attached"
-	} else if on, err := h.o.Shield.Attachments(); err == nil {
+	} else if on, err := h.opts.Shield.Attachments(); err == nil {
 		var names []string
 		for _, a := range on {
 			names = append(names, a.Interface+" ("+string(a.Mode)+")")
 		}
 		words = "on: attached to " + strings.Join(names, ", ")
 	}
-	h.writeHistory()
+	h.syncAuditTrail()
 	return words, nil
 }

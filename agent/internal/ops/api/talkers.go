@@ -12,80 +12,81 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// This file finds the sources that send most packets right now, from samples of them or from counts. It keeps a fixed number of sources (see
-// [sketch.Top]), so forged addresses cannot make it grow.
+// This file finds the sources with the highest current packet rates, from samples or from exact counts. It tracks a
+// fixed number of sources (see [sketch.Top]), so spoofed addresses cannot increase its memory use.
 //
-// The weight of a sample halves each HalfLife. Instead of lowering all weights all the time, newer samples weigh more. That keeps the
-// order. Now and then all weights are scaled down.
+// The weight of a sample halves every HalfLife. Instead of decaying all weights continuously, newer samples are given
+// larger weights, which yields the same order. All weights are scaled down occasionally.
 
 const (
-	// HalfLife is how fast samples are forgotten. Rates are averages of about this time.
+	// HalfLife is the time in which the weight of a sample halves. Rates are averages over roughly this period.
 	HalfLife = 10 * time.Second
-	// Forget is how long after its last sample a source is still listed.
-	Forget = time.Minute
+	// TalkerTTL is how long a source stays listed after its last sample.
+	TalkerTTL = time.Minute
 
-	maxPorts  = 8 // of each source
+	maxPorts  = 8 // ports recorded per source
 	maxWeight = 1e9
 )
 
-// Talker is what is known of a source. Rates are in samples per second.
+// Talker holds the traffic statistics of one source. Rates are in samples per second.
 type Talker struct {
-	Source  netip.Prefix // IPv4 /32, IPv6 /64
-	Rate    float64      // the true rate is between Rate and Rate + Error
-	Error   float64
-	Reasons map[string]float64 // rates
-	Ports   []uint16           // sorted, at most 8
-	Last    time.Time
+	Source   netip.Prefix // an IPv4 /32 or IPv6 /64
+	Rate     float64      // the true rate is between Rate and Rate + Error
+	Error    float64
+	Reasons  map[string]float64 // rate for each drop reason
+	Ports    []uint16           // destination ports, sorted; at most 8
+	LastSeen time.Time
 }
 
-// Talkers is not safe for concurrent use.
+// Talkers tracks the sources with the highest packet rates. It is not safe for concurrent use.
 type Talkers struct {
-	max     int
-	epoch   time.Time // a sample of this time weighs 1
-	sources *sketch.Top[netip.Prefix, details]
-	total   map[string]float64 // weights by reason
+	maxSources int
+	epoch      time.Time // time at which a sample has weight 1
+	sources    *sketch.Top[netip.Prefix, talkerDetails]
+	total      map[string]float64 // total weight for each drop reason
 }
 
-// details are what is known of a source beside its weight.
-type details struct {
-	reasons map[string]float64 // weights
-	ports   []uint16
-	last    time.Time
+// talkerDetails holds the data of a source other than its total weight.
+type talkerDetails struct {
+	reasons  map[string]float64 // weight for each drop reason
+	ports    []uint16
+	lastSeen time.Time
 }
 
-// New returns a Talkers that keeps at most max sources.
+// NewTalkers returns a Talkers that tracks at most max sources.
 func NewTalkers(max int) *Talkers {
-	return &Talkers{max: max, sources: sketch.NewTop[netip.Prefix, details](max), total: map[string]float64{}}
+	return &Talkers{maxSources: max, sources: sketch.NewTop[netip.Prefix, talkerDetails](max), total: map[string]float64{}}
 }
 
-// Add takes a sample. Times may be out of order a little; reasons are words of a closed set.
+// Add records one sample. Samples may be slightly out of order. reason must come from a fixed set of strings.
 func (t *Talkers) Add(source netip.Addr, reason string, port uint16, at time.Time) {
 	p := block.SourceOf(source, block.SourceBits6)
 	if !p.IsValid() {
 		return
 	}
-	weight := t.weigh(at)
+	weight := t.weightAt(at)
 	t.total[reason] += weight
-	d := t.count(p, reason, weight, at)
+	d := t.addWeight(p, reason, weight, at)
 	if i, ok := slices.BinarySearch(d.ports, port); !ok && len(d.ports) < maxPorts {
 		d.ports = slices.Insert(d.ports, i, port)
 	}
 }
 
-// Count takes n packets of a source or network at once, which [Talkers.CountAll] counts too.
-func (t *Talkers) Count(p netip.Prefix, reason string, n uint64, at time.Time) {
-	t.count(p, reason, float64(n)*t.weigh(at), at)
+// AddPackets records n packets from a source or network. The caller must also count them with [Talkers.AddToTotal].
+func (t *Talkers) AddPackets(p netip.Prefix, reason string, n uint64, at time.Time) {
+	t.addWeight(p, reason, float64(n)*t.weightAt(at), at)
 }
 
-// CountAll takes n packets of whomever.
-func (t *Talkers) CountAll(reason string, n uint64, at time.Time) {
-	t.total[reason] += float64(n) * t.weigh(at)
+// AddToTotal adds n packets to the total for reason, without attributing them to a source.
+func (t *Talkers) AddToTotal(reason string, n uint64, at time.Time) {
+	t.total[reason] += float64(n) * t.weightAt(at)
 }
 
-// weigh returns the weight of a packet at this time.
-func (t *Talkers) weigh(at time.Time) float64 {
-	if at.Sub(t.epoch) < -Forget { // the clock was set back: new samples would weigh nothing until it has caught up
-		*t = *NewTalkers(t.max)
+// weightAt returns the weight of a packet received at the given time.
+func (t *Talkers) weightAt(at time.Time) float64 {
+	// If the clock was set back, start over. New samples would otherwise have no weight until it caught up.
+	if at.Sub(t.epoch) < -TalkerTTL {
+		*t = *NewTalkers(t.maxSources)
 	}
 	if t.epoch.IsZero() {
 		t.epoch = at
@@ -98,7 +99,7 @@ func (t *Talkers) weigh(at time.Time) float64 {
 	return weight
 }
 
-func (t *Talkers) count(p netip.Prefix, reason string, weight float64, at time.Time) *details {
+func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at time.Time) *talkerDetails {
 	counter, fresh := t.sources.Add(p, weight)
 	d := &counter.Value
 	if fresh {
@@ -106,35 +107,35 @@ func (t *Talkers) count(p netip.Prefix, reason string, weight float64, at time.T
 			d.reasons = map[string]float64{}
 		}
 		clear(d.reasons)
-		d.ports, d.last = d.ports[:0], time.Time{}
+		d.ports, d.lastSeen = d.ports[:0], time.Time{}
 	}
 	d.reasons[reason] += weight
-	if at.After(d.last) {
-		d.last = at
+	if at.After(d.lastSeen) {
+		d.lastSeen = at
 	}
 	return d
 }
 
-// rescale makes now the time at which a sample weighs 1.
+// rescale scales all weights so that a sample at time now has weight 1.
 func (t *Talkers) rescale(now time.Time) {
 	factor := math.Exp2(-float64(now.Sub(t.epoch)) / float64(HalfLife))
 	for _, c := range t.sources.Counters() {
 		c.Weight *= factor
 		c.Error *= factor
-		scale(c.Value.reasons, factor)
+		scaleValues(c.Value.reasons, factor)
 	}
-	scale(t.total, factor)
+	scaleValues(t.total, factor)
 	t.epoch = now
 }
 
-func scale(m map[string]float64, factor float64) {
+func scaleValues(m map[string]float64, factor float64) {
 	for k := range m {
 		m[k] *= factor
 	}
 }
 
-// Top returns the n sources with the highest rates, the highest first, and the rates of all samples by reason. It leaves out sources
-// without a sample within Forget.
+// Top returns the n sources with the highest rates in descending order, and the total rate for each reason. It omits
+// sources that have no sample within TalkerTTL.
 func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]float64) {
 	total = map[string]float64{}
 	if t.epoch.IsZero() {
@@ -143,7 +144,7 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	if now.Before(t.epoch) {
 		now = t.epoch
 	}
-	// A steady rate r has the weight r * HalfLife / ln 2 in the end.
+	// The weight of a constant rate r converges to r * HalfLife / ln 2.
 	perSecond := math.Exp2(-float64(now.Sub(t.epoch))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
 	for reason, weight := range t.total {
 		if rate := weight * perSecond; rate > 1e-3 {
@@ -151,10 +152,10 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 		}
 	}
 	for _, c := range t.sources.Counters() {
-		if now.Sub(c.Value.last) < Forget {
+		if now.Sub(c.Value.lastSeen) < TalkerTTL {
 			list = append(list, Talker{
 				Source: c.Key, Rate: (c.Weight - c.Error) * perSecond, Error: c.Error * perSecond,
-				Reasons: c.Value.reasons, Ports: c.Value.ports, Last: c.Value.last,
+				Reasons: c.Value.reasons, Ports: c.Value.ports, LastSeen: c.Value.lastSeen,
 			})
 		}
 	}
@@ -165,7 +166,7 @@ func (t *Talkers) Top(n int, now time.Time) (list []Talker, total map[string]flo
 	for i := range list {
 		k := &list[i]
 		k.Reasons, k.Ports = maps.Clone(k.Reasons), slices.Clone(k.Ports)
-		scale(k.Reasons, perSecond)
+		scaleValues(k.Reasons, perSecond)
 	}
 	return list, total
 }

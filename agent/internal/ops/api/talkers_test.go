@@ -8,16 +8,17 @@ import (
 	"time"
 )
 
-var start = time.Unix(1_700_000_000, 0)
+var testStartTime = time.Unix(1_700_000_000, 0)
 
-func near(a, b float64) bool { return math.Abs(a-b) <= 0.15*b }
+func approxEqual(a, b float64) bool { return math.Abs(a-b) <= 0.15*b }
 
-// Steady sources: the rates are right, by source and reason; when they stop, they fade and are forgotten.
+// Constant sources must yield correct rates by source and reason. After they stop, their rates must decay and they must
+// expire.
 func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	x := NewTalkers(16)
 	a, b := netip.MustParseAddr("198.18.0.1"), netip.MustParseAddr("2001:db8:1:2::7")
-	now := start
-	for range 6000 { // two minutes
+	now := testStartTime
+	for range 6000 { // simulates two minutes
 		now = now.Add(20 * time.Millisecond)
 		x.Add(a, "drop_exact", 25, now)
 		if now.UnixMilli()%100 == 0 {
@@ -29,38 +30,39 @@ func TestTalkerRatesRiseAndDecay(t *testing.T) {
 	if len(list) != 2 || list[0].Source.String() != "198.18.0.1/32" || list[1].Source.String() != "2001:db8:1:2::/64" {
 		t.Fatalf("%+v", list)
 	}
-	if !near(list[0].Rate, 50) || !near(list[1].Rate, 20) || !near(list[1].Reasons["drop_cidr"], 10) || list[0].Error != 0 {
+	if !approxEqual(list[0].Rate, 50) || !approxEqual(list[1].Rate, 20) || !approxEqual(list[1].Reasons["drop_cidr"], 10) || list[0].Error != 0 {
 		t.Errorf("rates %+v", list)
 	}
-	if !near(total["drop_exact"], 50) || !near(total["drop_held"], 10) {
+	if !approxEqual(total["drop_exact"], 50) || !approxEqual(total["drop_held"], 10) {
 		t.Errorf("total %v", total)
 	}
 	if p := list[1].Ports; len(p) != 2 || p[0] != 25 || p[1] != 587 {
 		t.Errorf("ports %v", p)
 	}
 	if l, _ := x.Top(1, now); len(l) != 1 || l[0].Source != list[0].Source {
-		t.Errorf("the loudest: %+v", l)
+		t.Errorf("top source: %+v", l)
 	}
-	if l, _ := x.Top(10, now.Add(HalfLife)); !near(l[0].Rate, 25) {
+	if l, _ := x.Top(10, now.Add(HalfLife)); !approxEqual(l[0].Rate, 25) {
 		t.Errorf("after a half-life: %+v", l)
 	}
-	if l, _ := x.Top(10, now.Add(Forget)); len(l) != 0 {
-		t.Errorf("not forgotten: %+v", l)
+	if l, _ := x.Top(10, now.Add(TalkerTTL)); len(l) != 0 {
+		t.Errorf("sources did not expire: %+v", l)
 	}
 	if l, total := NewTalkers(4).Top(10, now); len(l) != 0 || len(total) != 0 {
-		t.Errorf("out of nothing: %v %v", l, total)
+		t.Errorf("empty Talkers returned %v %v", l, total)
 	}
 }
 
-// Forged sources, each seen once, cannot hide who sends a twentieth of all, nor make it grow.
-func TestForgedSourcesDoNotHideTopTalker(t *testing.T) {
+// Spoofed sources that each appear once must neither hide a source that sends 5% of all packets nor increase memory
+// use.
+func TestSpoofedSourcesDoNotHideTopTalker(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	const max = 64
 	x := NewTalkers(max)
 	loud := netip.MustParseAddr("192.0.2.1")
-	now := start
+	now := testStartTime
 	for i := range 200_000 {
 		now = now.Add(time.Duration(r.IntN(int(2 * time.Millisecond))))
 		src := loud
@@ -70,10 +72,10 @@ func TestForgedSourcesDoNotHideTopTalker(t *testing.T) {
 		x.Add(src, "drop_exact", uint16(r.Uint32()), now)
 	}
 	if n := len(x.sources.Counters()); n != max {
-		t.Errorf("%d sources are kept", n)
+		t.Errorf("%d sources are tracked", n)
 	}
 	list, _ := x.Top(5, now)
-	if list[0].Source.Addr() != loud || !near(list[0].Rate+list[0].Error/2, 50) {
+	if list[0].Source.Addr() != loud || !approxEqual(list[0].Rate+list[0].Error/2, 50) {
 		t.Errorf("%+v", list[0])
 	}
 	for _, k := range list {
@@ -83,10 +85,10 @@ func TestForgedSourcesDoNotHideTopTalker(t *testing.T) {
 	}
 }
 
-// Weeks pass, samples come late, addresses are none: the figures stay figures.
-func TestTalkersTolerateOddSamples(t *testing.T) {
+// Long gaps, late samples and invalid addresses must not produce NaN or negative rates.
+func TestTalkersTolerateLateAndInvalidSamples(t *testing.T) {
 	x := NewTalkers(4)
-	now := start
+	now := testStartTime
 	for range 2000 {
 		now = now.Add(HalfLife)
 		x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, now)
@@ -95,10 +97,10 @@ func TestTalkersTolerateOddSamples(t *testing.T) {
 	x.Add(netip.Addr{}, "drop_exact", 0, now)
 	x.Add(netip.MustParseAddr("fe80::1%eth0"), "drop_exact", 25, now)
 	x.Add(netip.MustParseAddr("192.0.2.9"), "drop_exact", 25, now.Add(10*365*24*time.Hour))
-	if l, _ := x.Top(9, now.Add(10*365*24*time.Hour)); len(l) != 1 || !near(l[0].Rate, math.Ln2/HalfLife.Seconds()) {
+	if l, _ := x.Top(9, now.Add(10*365*24*time.Hour)); len(l) != 1 || !approxEqual(l[0].Rate, math.Ln2/HalfLife.Seconds()) {
 		t.Errorf("after years: %+v", l)
 	}
-	for _, at := range []time.Time{start, now, now.Add(time.Hour), now.Add(11 * 365 * 24 * time.Hour)} {
+	for _, at := range []time.Time{testStartTime, now, now.Add(time.Hour), now.Add(11 * 365 * 24 * time.Hour)} {
 		list, total := x.Top(9, at)
 		for _, k := range list {
 			if math.IsNaN(k.Rate) || k.Rate < 0 {
@@ -113,12 +115,12 @@ func TestTalkersTolerateOddSamples(t *testing.T) {
 	}
 }
 
-// The clock is set back by a day: what is told is what comes now.
-func TestTalkersAfterClockIsSetBack(t *testing.T) {
+// After the clock is set back by a day, only the new samples must be reported.
+func TestTalkersResetWhenClockIsSetBack(t *testing.T) {
 	x := NewTalkers(4)
-	x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, start)
-	x.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, start.Add(-24*time.Hour))
-	if l, _ := x.Top(9, start.Add(-24*time.Hour)); len(l) != 1 || l[0].Source.String() != "192.0.2.2/32" || l[0].Rate < 0.05 {
+	x.Add(netip.MustParseAddr("192.0.2.1"), "drop_exact", 25, testStartTime)
+	x.Add(netip.MustParseAddr("192.0.2.2"), "drop_exact", 25, testStartTime.Add(-24*time.Hour))
+	if l, _ := x.Top(9, testStartTime.Add(-24*time.Hour)); len(l) != 1 || l[0].Source.String() != "192.0.2.2/32" || l[0].Rate < 0.05 {
 		t.Errorf("%+v", l)
 	}
 }

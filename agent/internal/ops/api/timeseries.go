@@ -10,107 +10,113 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file remembers how much was dropped and blocked: minute by minute for a day, and hour by hour for a month. Its memory
-// does not grow.
+// This file stores the numbers of drops and blocks in fixed-size ring buffers: per minute for a day, and per hour for a
+// month.
 //
-// Note takes totals. What they have grown since the last call belongs to the minute and to the hour of this call.
+// Record takes cumulative totals, and attributes their increase since the previous call to the current minute and hour.
 
-// Totals are what is counted.
+// Totals holds the counter values that a TimeSeries samples.
 type Totals struct {
-	Drops  uint64 // packets, since nobody knows when
-	Made   uint64 // blocks, since this process started
-	Blocks int    // how many hold now
+	Drops         uint64 // dropped packets, cumulative from an unknown start
+	BlocksCreated uint64 // blocks created since this process started
+	ActiveBlocks  int    // blocks currently active
 }
 
-// History may be used from any goroutine.
-type History struct {
-	mu    sync.Mutex
-	rings [2]ring
-	last  *Totals // nil: Note was not called yet
+// TimeSeries stores the numbers of drops and blocks per minute and per hour. It is safe for concurrent use.
+type TimeSeries struct {
+	mu         sync.Mutex
+	rings      [2]bucketRing
+	lastTotals *Totals // nil before the first call of Record
 }
 
-// New returns an empty history.
-func NewHistory() *History {
-	return &History{rings: [2]ring{newRing(time.Minute, 24*60), newRing(time.Hour, 31*24)}}
+// NewTimeSeries returns an empty TimeSeries.
+func NewTimeSeries() *TimeSeries {
+	return &TimeSeries{rings: [2]bucketRing{newBucketRing(time.Minute, 24*60), newBucketRing(time.Hour, 31*24)}}
 }
 
-// Note adds what has happened since the last call.
-func (h *History) Note(now time.Time, t Totals) {
+// Record adds the increase of the totals since the previous call.
+func (h *TimeSeries) Record(now time.Time, t Totals) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.last == nil {
-		h.last = &Totals{Drops: t.Drops}
+	if h.lastTotals == nil {
+		h.lastTotals = &Totals{Drops: t.Drops}
 	}
-	made, drops := t.Made-h.last.Made, uint64(0)
-	if t.Drops > h.last.Drops { // otherwise the kernel may count anew
-		drops = t.Drops - h.last.Drops
+	made, drops := t.BlocksCreated-h.lastTotals.BlocksCreated, uint64(0)
+	if t.Drops > h.lastTotals.Drops { // a smaller value means that the kernel's counters were reset
+		drops = t.Drops - h.lastTotals.Drops
 	}
-	h.last = &t
+	h.lastTotals = &t
 	for i := range h.rings {
-		h.rings[i].add(now, drops, made, uint64(t.Blocks))
+		h.rings[i].add(now, drops, made, uint64(t.ActiveBlocks))
 	}
 }
 
-// Get returns what is known at a time.
-func (h *History) Get(now time.Time) control.History {
+// Snapshot returns the data for the day and the month that end at now.
+func (h *TimeSeries) Snapshot(now time.Time) control.History {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return control.History{Now: now.UTC(), Day: h.rings[0].moments(now), Month: h.rings[1].moments(now)}
+	return control.History{Now: now.UTC(), Day: h.rings[0].dataPoints(now), Month: h.rings[1].dataPoints(now)}
 }
 
-// slot is a minute or an hour: the number-th since 1970.
-type slot struct{ number, drops, made, blocks uint64 }
+// A timeBucket holds the counts for one minute or hour. number is the index of that interval since 1970.
+type timeBucket struct{ number, drops, blocksCreated, blocks uint64 }
 
-// ring has a place for each slot. A slot stays until another one needs its place, so a clock that jumps does no harm.
-type ring struct {
-	step  time.Duration
-	slots []slot
+// A bucketRing is a ring buffer of time buckets. A bucket is kept until another one needs its position, so clock jumps
+// are harmless.
+type bucketRing struct {
+	step    time.Duration
+	buckets []timeBucket
 }
 
-func newRing(step time.Duration, n int) ring { return ring{step, make([]slot, n)} }
+func newBucketRing(step time.Duration, n int) bucketRing {
+	return bucketRing{step, make([]timeBucket, n)}
+}
 
-func (r *ring) number(t time.Time) uint64 {
+func (r *bucketRing) bucketNumber(t time.Time) uint64 {
 	return uint64(max(t.Unix(), 0)) / uint64(r.step/time.Second)
 }
 
-func (r *ring) place(number uint64) *slot { return &r.slots[number%uint64(len(r.slots))] }
-
-func (r *ring) add(now time.Time, drops, made, blocks uint64) {
-	n := r.number(now)
-	s := r.place(n)
-	if s.number != n {
-		*s = slot{number: n}
-	}
-	s.drops, s.made, s.blocks = s.drops+drops, s.made+made, blocks
+func (r *bucketRing) bucketFor(number uint64) *timeBucket {
+	return &r.buckets[number%uint64(len(r.buckets))]
 }
 
-func (r *ring) moments(now time.Time) []control.Moment {
+func (r *bucketRing) add(now time.Time, drops, made, blocks uint64) {
+	n := r.bucketNumber(now)
+	s := r.bucketFor(n)
+	if s.number != n {
+		*s = timeBucket{number: n}
+	}
+	s.drops, s.blocksCreated, s.blocks = s.drops+drops, s.blocksCreated+made, blocks
+}
+
+func (r *bucketRing) dataPoints(now time.Time) []control.Moment {
 	list := []control.Moment{}
-	last := r.number(now)
-	for n := last - min(last, uint64(len(r.slots)-1)); n <= last; n++ {
-		if s := r.place(n); s.number == n && n > 0 {
-			began := time.Unix(int64(n)*int64(r.step/time.Second), 0).UTC()
-			list = append(list, control.Moment{Time: began, Drops: s.drops, Made: s.made, Blocks: int(s.blocks)})
+	last := r.bucketNumber(now)
+	for n := last - min(last, uint64(len(r.buckets)-1)); n <= last; n++ {
+		if s := r.bucketFor(n); s.number == n && n > 0 {
+			startTime := time.Unix(int64(n)*int64(r.step/time.Second), 0).UTC()
+			list = append(list, control.Moment{Time: startTime, Drops: s.drops, Made: s.blocksCreated, Blocks: int(s.blocks)})
 		}
 	}
 	return list
 }
 
-// The form in which it is stored: a version, and for each ring the number of its slots and the slots. All numbers are varints.
-const version = 1
+// encodingVersion is the first byte of an encoded TimeSeries. For each ring, it is followed by the number of buckets
+// and then the buckets, all as varints.
+const encodingVersion = 1
 
-var errForm = errors.New("a history in an unknown form")
+var errUnknownEncoding = errors.New("a history in an unknown form")
 
-// Encode returns what Decode reads.
-func (h *History) Encode() []byte {
+// Encode serializes the time series in the format that Decode reads.
+func (h *TimeSeries) Encode() []byte {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	b := []byte{version}
+	b := []byte{encodingVersion}
 	for _, r := range h.rings {
-		used := slices.DeleteFunc(slices.Clone(r.slots), func(s slot) bool { return s.number == 0 })
+		used := slices.DeleteFunc(slices.Clone(r.buckets), func(s timeBucket) bool { return s.number == 0 })
 		b = binary.AppendUvarint(b, uint64(len(used)))
 		for _, s := range used {
-			for _, v := range []uint64{s.number, s.drops, s.made, s.blocks} {
+			for _, v := range []uint64{s.number, s.drops, s.blocksCreated, s.blocks} {
 				b = binary.AppendUvarint(b, v)
 			}
 		}
@@ -118,11 +124,11 @@ func (h *History) Encode() []byte {
 	return b
 }
 
-// Decode takes over what another history has stored. After an error h is as it was.
-func (h *History) Decode(b []byte) error {
-	read := NewHistory()
-	if len(b) == 0 || b[0] != version {
-		return errForm
+// Decode replaces the contents of the time series with data from Encode. On error, the contents are unchanged.
+func (h *TimeSeries) Decode(b []byte) error {
+	read := NewTimeSeries()
+	if len(b) == 0 || b[0] != encodingVersion {
+		return errUnknownEncoding
 	}
 	b = b[1:]
 	ok := true
@@ -137,12 +143,12 @@ func (h *History) Decode(b []byte) error {
 	}
 	for i := range read.rings {
 		for left := next(); left > 0 && ok; left-- {
-			s := slot{next(), next(), next(), next()}
-			*read.rings[i].place(s.number) = s
+			s := timeBucket{next(), next(), next(), next()}
+			*read.rings[i].bucketFor(s.number) = s
 		}
 	}
 	if !ok || len(b) > 0 {
-		return errForm
+		return errUnknownEncoding
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()

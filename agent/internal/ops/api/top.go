@@ -16,42 +16,42 @@ import (
 type TopOptions struct {
 	Warnings *health.Warnings
 	Table    *block.Table
-	Shield   *bpf.Shield // nil in a dry run
+	Shield   *bpf.Shield // nil in dry-run mode
 }
 
 // TopHandler reports the sources with the most dropped packets.
 type TopHandler struct {
-	o       TopOptions
+	opts    TopOptions
 	samples *dropSamples
-	drops   *dropCounts // nil in a dry run
+	drops   *dropCounterPoller // nil in dry-run mode
 }
 
-// NewTopHandler returns a handler that uses the components in o.
+// NewTopHandler returns a new TopHandler that uses the dependencies in o.
 func NewTopHandler(o TopOptions) *TopHandler {
-	h := &TopHandler{o: o, samples: newDropSamples(o.Shield, o.Warnings)}
+	h := &TopHandler{opts: o, samples: newDropSamples(o.Shield, o.Warnings)}
 	if o.Shield != nil {
-		h.drops = newDropCounts(o.Shield)
+		h.drops = newDropCounterPoller(o.Shield)
 	}
 	return h
 }
 
-// maxTalkers is how many sources of dropped packets are counted separately.
+// maxTalkers is the number of sources whose dropped packets are tracked individually.
 const maxTalkers = 1024
 
 // dropSamples counts samples of dropped packets by source.
 type dropSamples struct {
-	shield *bpf.Shield
-	alarms *health.Warnings
+	shield   *bpf.Shield
+	warnings *health.Warnings
 
 	mu      sync.Mutex
 	talkers *Talkers // guarded by mu
 }
 
-func newDropSamples(shield *bpf.Shield, alarms *health.Warnings) *dropSamples {
-	return &dropSamples{shield: shield, alarms: alarms, talkers: NewTalkers(maxTalkers)}
+func newDropSamples(shield *bpf.Shield, warnings *health.Warnings) *dropSamples {
+	return &dropSamples{shield: shield, warnings: warnings, talkers: NewTalkers(maxTalkers)}
 }
 
-// Run reads the samples until ctx ends. If that fails, only `top` is affected.
+// Run reads the samples until ctx is done. A failure affects only `mxshieldctl top`.
 func (s *dropSamples) Run(ctx context.Context) {
 	err := s.shield.Samples(ctx, func(x bpf.Sample) {
 		s.mu.Lock()
@@ -59,7 +59,7 @@ func (s *dropSamples) Run(ctx context.Context) {
 		s.talkers.Add(x.Source, x.Reason.String(), x.Port, x.Time)
 	})
 	if err != nil {
-		s.alarms.Warn("samples", "dropped packets are not sampled any more, and top shows none", err)
+		s.warnings.Warn("samples", "dropped packets are not sampled any more, and top shows none", err)
 	}
 }
 
@@ -69,35 +69,35 @@ func (s *dropSamples) top(limit int, now time.Time) ([]Talker, map[string]float6
 	return s.talkers.Top(limit, now)
 }
 
-// Top answers `top`.
+// Top serves `mxshieldctl top`.
 func (h *TopHandler) Top(limit int) (control.Top, error) {
 	now := time.Now()
 	t := control.Top{Now: now.UTC(), SampleEvery: bpf.SampleEvery, Window: HalfLife.String(), Reasons: map[string]float64{}, Talkers: []control.Talker{}}
-	if h.o.Shield == nil {
+	if h.opts.Shield == nil {
 		return t, nil // a dry run drops nothing
 	}
 	var err error
-	if t.Lost, err = h.o.Shield.SamplesLost(); err != nil {
+	if t.Lost, err = h.opts.Shield.SamplesLost(); err != nil {
 		return t, err
 	}
-	if err := h.drops.Look(now); err != nil {
+	if err := h.drops.Poll(now); err != nil {
 		return t, err
 	}
 	exact, reasons := h.drops.Top(limit, now)
 	t.Reasons = reasons
 	list, _ := h.samples.top(limit, now)
 	for _, k := range list {
-		row := control.Talker{Source: k.Source, Rate: k.Rate * bpf.SampleEvery, Error: k.Error * bpf.SampleEvery, Reasons: k.Reasons, Ports: k.Ports, Last: k.Last.UTC()}
+		row := control.Talker{Source: k.Source, Rate: k.Rate * bpf.SampleEvery, Error: k.Error * bpf.SampleEvery, Reasons: k.Reasons, Ports: k.Ports, Last: k.LastSeen.UTC()}
 		for r := range row.Reasons {
 			row.Reasons[r] *= bpf.SampleEvery
 		}
 		t.Talkers = append(t.Talkers, row)
 	}
-	t.Talkers = withExact(t.Talkers, exact, limit)
+	t.Talkers = mergeExactRates(t.Talkers, exact, limit)
 	for i := range t.Talkers {
 		row := &t.Talkers[i]
-		if by := h.o.Table.Decide(row.Source, now).By; by != nil {
-			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropsOf(h.o.Shield, by.Prefix)
+		if by := h.opts.Table.Decide(row.Source, now).By; by != nil {
+			row.Block, row.Cause, row.Drops = by.Prefix, by.Cause.String(), datapath.DropsOf(h.opts.Shield, by.Prefix)
 		}
 	}
 	return t, nil

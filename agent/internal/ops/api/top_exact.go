@@ -13,74 +13,76 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// A sample is one of some thousand dropped packets, so on a small host there is none for minutes. But the kernel counts exactly what each
-// block drops. This file finds out who is dropped now by what these counters have grown.
+// Only one in several thousand dropped packets is sampled, so a small host may see no sample for minutes. However, the
+// kernel keeps an exact drop counter for each block. This file derives the current drop rates from the increase of
+// those counters.
 
 const (
-	dropsEvery = 5 * time.Second // so that the first answer of `top` has something to compare with
-	dropsSoon  = time.Second     // while somebody looks
+	dropPollInterval    = 5 * time.Second // background polling gives the first `top` request a baseline
+	minDropPollInterval = time.Second     // limits the polls that `top` requests trigger
 
-	// With more blocks than this, to look at all of them takes too much time and memory, and there are samples.
-	mostCounted = 1 << 16
+	// maxPolledBlocks is the number of blocks above which reading every counter takes too much time and memory. Only
+	// samples are used then.
+	maxPolledBlocks = 1 << 16
 )
 
-// dropCounts follows the exact counters of the blocks.
-type dropCounts struct {
-	Counters func() (bpf.Counters, error)
-	Fills    func() ([]bpf.Fill, error)
-	Each     func(func(bpf.Rule) bool) error
+// dropCounterPoller computes drop rates from the exact per-block counters.
+type dropCounterPoller struct {
+	readCounters func() (bpf.Counters, error)
+	readMapUsage func() ([]bpf.Fill, error)
+	forEachRule  func(func(bpf.Rule) bool) error
 
-	mu    sync.Mutex // guards what follows
-	at    time.Time  // of the last look
-	all   bpf.Counters
-	drops map[netip.Prefix]uint64 // of blocks that have any; nil: not known
-	Rates *Talkers
+	mu           sync.Mutex // guards the fields below
+	lastPoll     time.Time  // time of the last poll
+	lastCounters bpf.Counters
+	drops        map[netip.Prefix]uint64 // nonzero drop counts by block; nil if unknown
+	rates        *Talkers
 }
 
-func newDropCounts(shield *bpf.Shield) *dropCounts {
-	return &dropCounts{Counters: shield.Counters, Fills: shield.Fills, Each: shield.Each, Rates: NewTalkers(maxTalkers)}
+func newDropCounterPoller(shield *bpf.Shield) *dropCounterPoller {
+	return &dropCounterPoller{readCounters: shield.Counters, readMapUsage: shield.Fills, forEachRule: shield.Each, rates: NewTalkers(maxTalkers)}
 }
 
-// Run looks at the counters until ctx ends.
-func (c *dropCounts) Run(ctx context.Context) {
-	look := func(now time.Time) { _ = c.Look(now) } // status and `top` report the errors
-	look(time.Now())
-	task.Every(ctx, dropsEvery, look)
+// Run polls the counters until ctx is done.
+func (c *dropCounterPoller) Run(ctx context.Context) {
+	poll := func(now time.Time) { _ = c.Poll(now) } // status and `top` report these errors
+	poll(time.Now())
+	task.Every(ctx, dropPollInterval, poll)
 }
 
-// Look adds what was dropped since the last look. If that is nothing, it does not walk over the blocks.
-func (c *dropCounts) Look(now time.Time) error {
+// Poll records the drops since the previous poll. If there were none, it does not iterate over the blocks.
+func (c *dropCounterPoller) Poll(now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.at.IsZero() && now.Sub(c.at) < dropsSoon {
+	if !c.lastPoll.IsZero() && now.Sub(c.lastPoll) < minDropPollInterval {
 		return nil
 	}
-	all, err := c.Counters()
+	all, err := c.readCounters()
 	if err != nil {
 		return err
 	}
-	first, same := c.at.IsZero(), all.Drops() == c.all.Drops()
+	first, same := c.lastPoll.IsZero(), all.Drops() == c.lastCounters.Drops()
 	for r, n := range all {
-		if reason := bpf.Reason(r); reason.Drop() && !first && n > c.all[r] {
-			c.Rates.CountAll(reason.String(), n-c.all[r], now)
+		if reason := bpf.Reason(r); reason.Drop() && !first && n > c.lastCounters[r] {
+			c.rates.AddToTotal(reason.String(), n-c.lastCounters[r], now)
 		}
 	}
-	c.at, c.all = now, all
+	c.lastPoll, c.lastCounters = now, all
 	if same && !first {
 		return nil
 	}
 	was := c.drops
 	c.drops = nil
-	if few, err := c.fewBlocks(); err != nil || !few {
+	if few, err := c.withinPollLimit(); err != nil || !few {
 		return err
 	}
 	drops := map[netip.Prefix]uint64{}
-	err = c.Each(func(r bpf.Rule) bool {
+	err = c.forEachRule(func(r bpf.Rule) bool {
 		if r.Drops > 0 {
 			drops[r.Prefix] = r.Drops
 		}
 		if was != nil && r.Drops > was[r.Prefix] {
-			c.Rates.Count(r.Prefix, exactReason(r.Prefix), r.Drops-was[r.Prefix], now)
+			c.rates.AddPackets(r.Prefix, dropReasonFor(r.Prefix), r.Drops-was[r.Prefix], now)
 		}
 		return true
 	})
@@ -90,43 +92,45 @@ func (c *dropCounts) Look(now time.Time) error {
 	return err
 }
 
-func (c *dropCounts) fewBlocks() (bool, error) {
-	fills, err := c.Fills()
+func (c *dropCounterPoller) withinPollLimit() (bool, error) {
+	fills, err := c.readMapUsage()
 	sum := 0
 	for _, f := range fills {
 		sum += f.Entries
 	}
-	return sum <= mostCounted, err
+	return sum <= maxPolledBlocks, err
 }
 
-// exactReason is why the packets of a block are dropped, as the kernel names it.
-func exactReason(p netip.Prefix) string {
+// dropReasonFor returns the name of the eBPF program's drop reason for a block of the prefix p.
+func dropReasonFor(p netip.Prefix) string {
 	if p.IsSingleIP() && p.Addr().Is4() || p.Addr().Is6() && p.Bits() == 64 {
 		return bpf.DropExact.String()
 	}
 	return bpf.DropCIDR.String()
 }
 
-// Top returns the blocks that drop most, the highest rates first, and the rates of all reasons.
-func (c *dropCounts) Top(limit int, now time.Time) ([]Talker, map[string]float64) {
+// Top returns the blocks with the highest drop rates in descending order, and the total rate for each reason.
+func (c *dropCounterPoller) Top(limit int, now time.Time) ([]Talker, map[string]float64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.Rates.Top(limit, now)
+	return c.rates.Top(limit, now)
 }
 
-// withExact adds to the sources that were sampled the blocks that drop too little for that, and corrects the rates of the others.
-func withExact(rows []control.Talker, exact []Talker, limit int) []control.Talker {
+// mergeExactRates replaces sampled rates with exact ones where available, and adds the blocks that drop too few packets
+// to be sampled.
+func mergeExactRates(rows []control.Talker, exact []Talker, limit int) []control.Talker {
 	for _, e := range exact {
 		switch i := slices.IndexFunc(rows, func(r control.Talker) bool { return r.Source == e.Source }); {
 		case i >= 0:
-			r, reason := &rows[i], exactReason(e.Source)
+			r, reason := &rows[i], dropReasonFor(e.Source)
 			r.Rate += e.Rate - r.Reasons[reason]
 			if r.Reasons[reason] = e.Rate; len(r.Reasons) == 1 {
 				r.Error = 0
 			}
-		case slices.ContainsFunc(rows, func(r control.Talker) bool { return e.Source.Overlaps(r.Source) }): // those of the network who are loud
+		// Skip a blocked network whose busiest sources are already listed.
+		case slices.ContainsFunc(rows, func(r control.Talker) bool { return e.Source.Overlaps(r.Source) }):
 		default:
-			rows = append(rows, control.Talker{Source: e.Source, Rate: e.Rate, Reasons: e.Reasons, Ports: []uint16{}, Last: e.Last.UTC()})
+			rows = append(rows, control.Talker{Source: e.Source, Rate: e.Rate, Reasons: e.Reasons, Ports: []uint16{}, Last: e.LastSeen.UTC()})
 		}
 	}
 	slices.SortStableFunc(rows, func(a, b control.Talker) int { return cmp.Compare(b.Rate, a.Rate) })

@@ -10,25 +10,25 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// kernelCounts are the counters of a kernel.
-type kernelCounts struct {
-	drops  map[netip.Prefix]uint64
-	walks  int
-	blocks int // beside these
+// fakeKernelCounters simulates the kernel's drop counters.
+type fakeKernelCounters struct {
+	drops       map[netip.Prefix]uint64
+	scans       int
+	extraBlocks int // number of blocks in addition to those in drops
 }
 
-func (k *kernelCounts) follow() *dropCounts {
-	return &dropCounts{
-		Rates: NewTalkers(maxTalkers),
-		Counters: func() (c bpf.Counters, err error) {
+func (k *fakeKernelCounters) newPoller() *dropCounterPoller {
+	return &dropCounterPoller{
+		rates: NewTalkers(maxTalkers),
+		readCounters: func() (c bpf.Counters, err error) {
 			for _, n := range k.drops {
 				c[bpf.DropExact] += n
 			}
 			return c, nil
 		},
-		Fills: func() ([]bpf.Fill, error) { return []bpf.Fill{{Entries: len(k.drops) + k.blocks}}, nil },
-		Each: func(f func(bpf.Rule) bool) error {
-			k.walks++
+		readMapUsage: func() ([]bpf.Fill, error) { return []bpf.Fill{{Entries: len(k.drops) + k.extraBlocks}}, nil },
+		forEachRule: func(f func(bpf.Rule) bool) error {
+			k.scans++
 			for p, n := range k.drops {
 				f(bpf.Rule{Prefix: p, Drops: n})
 			}
@@ -37,54 +37,54 @@ func (k *kernelCounts) follow() *dropCounts {
 	}
 }
 
-// TestTopCountsSlowSourcesExactly: a source that tries again every two seconds is in top, with what it really sends, and what a block dropped before is not
-// counted again. While nothing is dropped nobody walks over the blocks.
+// A source that retries every two seconds must appear in top with its true rate, and earlier drops must not be counted
+// again. The blocks must not be scanned while nothing is dropped.
 func TestTopCountsSlowSourcesExactly(t *testing.T) {
 	quiet, busy, fresh := netip.MustParsePrefix("198.18.0.1/32"), netip.MustParsePrefix("198.18.0.2/32"), netip.MustParsePrefix("198.18.1.0/24")
-	k := &kernelCounts{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
-	c, now := k.follow(), time.Unix(1e9, 0)
-	look := func() {
+	k := &fakeKernelCounters{drops: map[netip.Prefix]uint64{quiet: 1000, busy: 50}}
+	c, now := k.newPoller(), time.Unix(1e9, 0)
+	poll := func() {
 		t.Helper()
-		if err := c.Look(now); err != nil {
+		if err := c.Poll(now); err != nil {
 			t.Fatal(err)
 		}
-		now = now.Add(dropsEvery)
+		now = now.Add(dropPollInterval)
 	}
-	look()
+	poll()
 	k.drops[fresh] = 0
 	for range 40 {
 		k.drops[busy] += 10
 		k.drops[fresh]++
-		look()
+		poll()
 	}
 	list, all := c.Top(10, now)
 	if len(list) != 2 || list[0].Source != busy || math.Abs(list[0].Rate-2) > 0.5 || list[1].Source != fresh || math.Abs(list[1].Rate-0.2) > 0.05 || list[1].Reasons["drop_cidr"] == 0 || math.Abs(all["drop_exact"]-2.2) > 0.6 {
 		t.Errorf("%+v, %v", list, all)
 	}
-	walks := k.walks
-	look()
-	look()
-	if k.walks != walks {
-		t.Errorf("%d walks over the blocks while nothing was dropped", k.walks-walks)
+	walks := k.scans
+	poll()
+	poll()
+	if k.scans != walks {
+		t.Errorf("%d scans of the blocks while nothing was dropped", k.scans-walks)
 	}
-	k.blocks = mostCounted
+	k.extraBlocks = maxPolledBlocks
 	k.drops[busy] += 10
-	look()
-	if k.walks != walks {
-		t.Error("a walk over too many blocks")
+	poll()
+	if k.scans != walks {
+		t.Error("the blocks were scanned although there are more than maxPolledBlocks")
 	}
 }
 
-// TestTopMergesSampledAndExactRates: a source that was sampled stands there once, with the rate that was counted. A blocked network does not hide its loud ones.
+// A sampled source must appear once, with its exact rate. A blocked network must not hide its busiest sources.
 func TestTopMergesSampledAndExactRates(t *testing.T) {
 	sampled := func(p string, rate float64, reason string) control.Talker {
 		return control.Talker{Source: netip.MustParsePrefix(p), Rate: rate, Error: 5, Reasons: map[string]float64{reason: rate}}
 	}
 	counted := func(p string, rate float64) Talker {
 		source := netip.MustParsePrefix(p)
-		return Talker{Source: source, Rate: rate, Reasons: map[string]float64{exactReason(source): rate}}
+		return Talker{Source: source, Rate: rate, Reasons: map[string]float64{dropReasonFor(source): rate}}
 	}
-	got := withExact(
+	got := mergeExactRates(
 		[]control.Talker{sampled("198.18.0.1/32", 100, "drop_exact"), sampled("198.18.1.7/32", 60, "drop_cidr"), sampled("198.18.3.1/32", 50, "drop_stranger")},
 		[]Talker{counted("198.18.0.1/32", 40), counted("198.18.1.0/24", 70), counted("198.18.2.0/24", 3)}, 10)
 	var order []string

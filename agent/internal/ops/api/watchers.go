@@ -15,24 +15,26 @@ import (
 
 const (
 	maxWatchers = 64
-	// requestGap is how long a watcher without a hook stays listed between two requests.
-	requestGap = 2 * time.Second
-	// failureTimeout is how long status warns after a hook has failed. A failure that lasts is reported again within that time.
-	failureTimeout = time.Minute
+	// watcherIdleTimeout is how long a watcher without a hook stays listed between two requests.
+	watcherIdleTimeout = 2 * time.Second
+	// hookFailureTTL is how long the status shows a warning after a hook has failed. A persistent failure is reported
+	// again within that time.
+	hookFailureTTL = time.Minute
 )
 
-// Watchers tracks the clients of GET /v1/watch. Each request has a connection of its own, so a watcher is identified by its process.
+// Watchers tracks the clients of GET /v1/watch. Each request uses a new connection, so a watcher is identified by its
+// process.
 type Watchers struct {
-	running func(pid int) bool
+	isRunning func(pid int) bool
 
 	mu       sync.Mutex
-	clients  map[control.Watcher]*watcherState // Since is zero in the keys
-	failures map[string]hookFailure            // by program
+	clients  map[control.Watcher]*watcherState // the Since field of each key is zero
+	failures map[string]hookFailure            // keyed by hook program
 }
 
 type watcherState struct {
-	since, last time.Time // the start of the first request and the end of the last one
-	requests    int       // in progress
+	firstRequest, lastRequest time.Time // start of the first request and end of the last one
+	activeRequests            int       // number of requests in progress
 }
 
 type hookFailure struct {
@@ -42,10 +44,11 @@ type hookFailure struct {
 
 // NewWatchers returns an empty registry.
 func NewWatchers() *Watchers {
-	return &Watchers{running: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
+	return &Watchers{isRunning: processExists, clients: map[control.Watcher]*watcherState{}, failures: map[string]hookFailure{}}
 }
 
-// processExists also works for the processes of other users, for which kill(2) returns EPERM.
+// processExists reports whether a process exists. It also works for other users' processes, for which kill(2) returns
+// EPERM.
 func processExists(pid int) bool { return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
 // WatchStarted implements control.WatcherRegistry.
@@ -54,17 +57,17 @@ func (t *Watchers) WatchStarted(w control.Watcher) (done func()) {
 	defer t.mu.Unlock()
 	s := t.clients[w]
 	if s == nil {
-		s = &watcherState{since: time.Now()}
-		if t.expireLocked(s.since); len(t.clients) < maxWatchers {
+		s = &watcherState{firstRequest: time.Now()}
+		if t.expireLocked(s.firstRequest); len(t.clients) < maxWatchers {
 			t.clients[w] = s
 		}
 	}
-	s.requests++
+	s.activeRequests++
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		s.requests--
-		s.last = time.Now()
+		s.activeRequests--
+		s.lastRequest = time.Now()
 	}
 }
 
@@ -80,26 +83,26 @@ func (t *Watchers) WatchFailed(w control.Watcher, reason string) {
 }
 
 func (t *Watchers) expireLocked(now time.Time) {
-	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.at) > failureTimeout })
+	maps.DeleteFunc(t.failures, func(_ string, f hookFailure) bool { return now.Sub(f.at) > hookFailureTTL })
 	maps.DeleteFunc(t.clients, func(w control.Watcher, s *watcherState) bool {
 		switch {
-		case s.requests > 0:
+		case s.activeRequests > 0:
 			return false
-		case w.PID > 0 && !t.running(w.PID):
+		case w.PID > 0 && !t.isRunning(w.PID):
 			return true
 		}
-		return (w.Program == "" || w.PID == 0) && now.Sub(s.last) > requestGap
+		return (w.Program == "" || w.PID == 0) && now.Sub(s.lastRequest) > watcherIdleTimeout
 	})
 }
 
-// report adds the watchers to the status, and warns of hooks that fail.
-func (t *Watchers) report(to *control.Status, warnings map[string]string) {
+// addToStatus adds the watchers to the status, with a warning for each failing hook.
+func (t *Watchers) addToStatus(to *control.Status, warnings map[string]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.expireLocked(now)
 	for w, s := range t.clients {
-		w.Since = s.since.UTC().Truncate(time.Second)
+		w.Since = s.firstRequest.UTC().Truncate(time.Second)
 		to.Watchers = append(to.Watchers, w)
 	}
 	slices.SortFunc(to.Watchers, func(a, b control.Watcher) int { return cmp.Or(cmp.Compare(a.Program, b.Program), a.PID-b.PID) })

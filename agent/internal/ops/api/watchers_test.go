@@ -9,16 +9,16 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func TestWatchersInStatus(t *testing.T) {
+func TestStatusListsWatchersAndHookFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		alive := true
 		w := NewWatchers()
-		w.running = func(int) bool { return alive }
+		w.isRunning = func(int) bool { return alive }
 		expect := func(when string, listed int, warning string) {
 			t.Helper()
 			var s control.Status
 			warnings, all := map[string]string{}, ""
-			w.report(&s, warnings)
+			w.addToStatus(&s, warnings)
 			for _, text := range warnings {
 				all += text
 			}
@@ -39,7 +39,7 @@ func TestWatchersInStatus(t *testing.T) {
 		expect("when it has ended", 0, "")
 		w.WatchFailed(hook, "exit status 1")
 		expect("after a failure", 0, "nft.sh has failed (exit status 1)")
-		time.Sleep(2 * failureTimeout)
+		time.Sleep(2 * hookFailureTTL)
 		expect("later", 0, "")
 
 		for pid := range 10 * maxWatchers {

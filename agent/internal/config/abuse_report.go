@@ -1,0 +1,67 @@
+package config
+
+import (
+	"path/filepath"
+	"strings"
+	"unicode"
+)
+
+// Report holds the sender identity for abuse reports.
+type Report struct {
+	From      string // address for replies and bounces; no reports are sent if empty
+	Name      string
+	Signature string
+}
+
+// AbuseIPDB holds the settings of the AbuseIPDB account.
+type AbuseIPDB struct {
+	KeyFile string // path of the API key file; empty if there is no account
+	Report  bool   // whether to report the sources that this host blocks
+}
+
+type rawReport struct {
+	From      string `yaml:"from"`
+	Name      string `yaml:"name"`
+	Signature string `yaml:"signature"`
+}
+
+type rawAbuseIPDB struct {
+	KeyFile string `yaml:"key_file"`
+	Report  bool   `yaml:"report"`
+}
+
+// These constants limit the text that is included in every abuse report, in bytes.
+const (
+	maxSenderNameLength = 100
+	maxSignatureLength  = 1000
+)
+
+// checkReport validates the report and abuseipdb sections. report.from defaults to contact if that is an email address.
+func (c *checker) checkReport(f *rawConfig) {
+	r := &c.cfg.Report
+	if f.Report != nil {
+		if f.Report.From != "" && c.checkMailAddress("$.report.from", f.Report.From) {
+			r.From = f.Report.From
+		}
+		r.Name, r.Signature = strings.TrimSpace(f.Report.Name), strings.TrimSpace(f.Report.Signature)
+		if len(r.Name) > maxSenderNameLength || strings.ContainsFunc(r.Name, unicode.IsControl) {
+			c.errorf("$.report.name", "the name of your company or of its abuse desk", "it is longer than %d bytes, or has control characters", maxSenderNameLength)
+		}
+		if len(r.Signature) > maxSignatureLength {
+			c.errorf("$.report.signature", "a few lines say how to reach you", "it is longer than %d bytes", maxSignatureLength)
+		}
+	}
+	if r.From == "" && isMailAddress(c.cfg.TellBlocked.Contact) {
+		r.From = c.cfg.TellBlocked.Contact
+	}
+	if f.AbuseIPDB == nil {
+		return
+	}
+	c.cfg.AbuseIPDB = AbuseIPDB(*f.AbuseIPDB)
+	switch key := f.AbuseIPDB.KeyFile; {
+	case key == "":
+		c.errorf("$.abuseipdb", "key_file: /etc/mxshield/abuseipdb.key names a file with your key", "there is no key")
+	case !filepath.IsAbs(key):
+		c.errorf("$.abuseipdb.key_file", "give the whole path of a file; the key itself does not stand here", "this is no path") // the value is not quoted because it may be the API key itself
+	}
+}

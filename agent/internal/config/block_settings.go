@@ -1,0 +1,113 @@
+package config
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file validates the keys that determine when a source is blocked and for how long.
+
+func (c *checker) checkBlock(f *rawConfig) {
+	b := &c.cfg.Block
+	dur := func(key, val string, to *time.Duration, min, max time.Duration) {
+		if val == "" {
+			return
+		}
+		d, err := block.ParseDuration(val)
+		switch {
+		case err != nil:
+			c.errorf("$.block."+key, "for example 90m, 72h or 3d", "%v", err)
+		case d < min || d > max:
+			c.errorf("$.block."+key, fmt.Sprintf("%s to %s", min, max), "%s is out of range", val)
+		default:
+			*to = d
+		}
+	}
+	dur("for", f.Block.For, &b.For, time.Minute, block.MaxAutomatic)
+	dur("max", f.Block.Max, &b.Max, time.Minute, block.MaxAutomatic)
+	dur("half_life", f.Block.HalfLife, &b.HalfLife, time.Minute, 7*24*time.Hour)
+	if b.Max < b.For {
+		if f.Block.Max != "" {
+			c.errorf("$.block.max", "max is where the doubling for repeat offenders stops", "%s is less than for, %s", b.Max, b.For)
+		} else {
+			b.Max = b.For
+		}
+	}
+	if t := f.Block.Threshold; t != nil {
+		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
+			c.errorf("$.block.threshold", "1 to 1000000; the default is 100", "%v is out of range", *t)
+		}
+		b.Threshold = *t
+	}
+	if n := f.Block.IPv6Prefix; n != nil {
+		if *n != 64 && *n != 56 && *n != 48 {
+			c.errorf("$.block.ipv6_prefix", "64, 56 or 48", "%d is out of range", *n)
+		}
+		b.IPv6Prefix = *n
+	}
+	b.Private = f.Block.Private
+}
+
+// checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
+func (c *checker) checkWeights(list map[string]float64) {
+	cfg := c.cfg
+	for _, name := range slices.Sorted(maps.Keys(list)) {
+		w := list[name]
+		k, ok := maillog.ParseKind(name)
+		ok = ok && k != maillog.None
+		rule := !ok && slices.Contains(score.RuleNames(), name)
+		switch at := "$.weights." + name; {
+		case !ok && !rule:
+			c.errorf("$.weights", "kinds: "+strings.Join(weightNames(), ", ")+"; rules: "+strings.Join(score.RuleNames(), ", "), "%q is neither a kind of event nor a rule of the score", name)
+		case !rule && !hasWeight(k):
+			c.errorf(at, "it is no offence", "%s has no weight", name)
+		case math.IsNaN(w) || w < 0 || w > 10000:
+			c.errorf(at, "0 to 10000; 0 ignores the kind", "%v is out of range", w)
+		case rule:
+			if cfg.Points == nil {
+				cfg.Points = map[string]float64{}
+			}
+			cfg.Points[name] = w
+		default:
+			cfg.Weights[k] = w
+		}
+	}
+}
+
+func (c *checker) checkTraps(list []string) {
+	cfg := c.cfg
+	for i, s := range list {
+		if cfg.Traps == nil {
+			cfg.Traps = new(maillog.Traps)
+		}
+		if err := cfg.Traps.Add(s); err != nil {
+			c.errorf(fmt.Sprintf("$.traps[%d]", i), "a recipient such as honeypot@example.org or honeypot-*@example.org, or a whole domain such as \"@old.example.org\"", "%v", err)
+		}
+	}
+}
+
+// hasWeight reports whether events of kind k can add to a score.
+func hasWeight(k maillog.Kind) bool {
+	switch k {
+	case maillog.None, maillog.Connect, maillog.Disconnect, maillog.Delivered, maillog.AuthSuccess, maillog.Recipient, maillog.Written, maillog.DNSListed, maillog.Complaint:
+		return false
+	}
+	return true
+}
+
+func weightNames() (list []string) {
+	for k := maillog.None; k < maillog.NumKinds; k++ {
+		if hasWeight(k) {
+			list = append(list, k.String())
+		}
+	}
+	return list
+}

@@ -1,0 +1,27 @@
+package config
+
+import (
+	"net/url"
+	"strings"
+)
+
+// maxPageURLLength leaves room for a sentence before the URL in a 512-byte SMTP reply line.
+const maxPageURLLength = 150
+
+// checkBlockedPage validates blocked_page, the URL of the web page for blocked senders.
+func (c *checker) checkBlockedPage(s string) {
+	if s == "" {
+		return
+	}
+	const example = "for example https://mx.example.org/blocked/"
+	u, err := url.Parse(s)
+	odd := strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"'`, r) })
+	switch {
+	case err != nil || odd || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil || u.RawQuery+u.Fragment != "":
+		c.errorf("$.blocked_page", example, "%.80q is no address of a web page", s)
+	case len(s) > maxPageURLLength:
+		c.errorf("$.blocked_page", example, "%d characters are too many: at most %d, because the URL stands in an answer of SMTP", len(s), maxPageURLLength)
+	default:
+		c.cfg.BlockedPage = strings.TrimSuffix(s, "/") + "/"
+	}
+}

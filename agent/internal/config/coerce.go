@@ -1,0 +1,221 @@
+package config
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/token"
+)
+
+// This file coerces common shorthand to the type that a key expects, such as a single value in place of a list, or
+// "yes" in place of true. Coercion depends on the type of the key's field in rawConfig, so individual keys need no code
+// for it:
+//
+//	bool       true, yes, on, false, no and off are accepted, ignoring case
+//	any        the same words become a bool; other values are unchanged
+//	list       a scalar is split at commas and newlines; none, off, no and false are an empty list
+//	mapping    any other value is assigned to the key whose field has the tag `alone:"yes"`, if there is one
+
+var (
+	trueWords      = []string{"true", "yes", "on"}
+	falseWords     = []string{"false", "no", "off"}
+	emptyListWords = append([]string{"none"}, falseWords...)
+)
+
+// containsFold reports whether words contains value, ignoring case.
+func containsFold(words []string, value string) bool {
+	for _, w := range words {
+		if strings.EqualFold(w, value) {
+			return true
+		}
+	}
+	return false
+}
+
+// coerce converts n, the value of key, to the form that a field of type to requires. If that is impossible, it records
+// an error and returns a null node.
+func (t *document) coerce(key string, n ast.Node, to reflect.Type) ast.Node {
+	if a, ok := n.(*ast.AnchorNode); ok {
+		a.Value = t.coerce(key, a.Value, to)
+		return a
+	}
+	value := n // n with any alias resolved
+	if a, ok := n.(*ast.AliasNode); ok && t.anchors[a.Value.GetToken().Value] != nil {
+		value = t.anchors[a.Value.GetToken().Value].value
+	}
+	if to.Kind() == reflect.Pointer {
+		to = to.Elem()
+	}
+	switch to.Kind() {
+	case reflect.Bool, reflect.Interface:
+		return t.coerceBool(key, n, value, to)
+	case reflect.Slice:
+		return t.coerceList(key, n, value, to.Elem())
+	case reflect.Struct:
+		return t.coerceMapping(key, n, value, to)
+	}
+	return n
+}
+
+func (t *document) coerceBool(key string, n, value ast.Node, to reflect.Type) ast.Node {
+	text, isText := scalarText(value)
+	switch {
+	case isText && containsFold(trueWords, text):
+		return ast.Bool(token.New("true", "true", value.GetToken().Position))
+	case isText && containsFold(falseWords, text):
+		return ast.Bool(token.New("false", "false", value.GetToken().Position))
+	case to.Kind() == reflect.Interface || skipsCoercion(value):
+		return n
+	}
+	return t.rejectValue(n, fmt.Sprintf("write: %s: true, or %[1]s: false", lastKeyPart(key)), "%s: %s is neither true nor false", key, quoteNode(value))
+}
+
+func (t *document) coerceList(key string, n, value ast.Node, item reflect.Type) ast.Node {
+	if list, ok := value.(*ast.SequenceNode); ok {
+		if value == n { // an aliased list was already coerced at its anchor
+			for i, v := range list.Values {
+				list.Values[i] = t.coerce(key, v, item)
+			}
+		}
+		return n
+	}
+	text, isText := scalarText(value)
+	if skipsCoercion(value) || !isText && !isMapping(value) {
+		return n
+	}
+	list := ast.Sequence(value.GetToken(), true)
+	switch {
+	case isText && containsFold(emptyListWords, text):
+		t.setToNone[key] = true
+	case isText:
+		for _, v := range splitScalar(value) {
+			list.Values = append(list.Values, t.coerce(key, v, item))
+		}
+	case item.Kind() == reflect.Struct || item.Kind() == reflect.Interface:
+		list.Values = append(list.Values, t.coerce(key, n, item))
+	default: // the list items lack hyphens and end in colons, so they parsed as a mapping
+		return t.rejectValue(n, fmt.Sprintf("write: %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", ")), "%s: there are keys where a list is expected", key)
+	}
+	return list
+}
+
+func (t *document) coerceMapping(key string, n, value ast.Node, to reflect.Type) ast.Node {
+	if m, ok := value.(*ast.MappingNode); ok {
+		for _, v := range m.Values {
+			if f, ok := fieldForKey(to, v.Key.GetToken().Value); ok && value == n {
+				v.Value = t.coerce(strings.TrimPrefix(key+"."+f.Tag.Get("yaml"), "."), v.Value, f.Type)
+			}
+		}
+		return n
+	}
+	if skipsCoercion(value) || key == "" {
+		return n
+	}
+	var keys []string
+	for i := range to.NumField() {
+		f := to.Field(i)
+		name := f.Tag.Get("yaml")
+		if f.Tag.Get("alone") != "" {
+			at := value.GetToken()
+			m := ast.Mapping(at, true, ast.MappingValue(at, ast.String(token.New(name, name, at.Position)), n))
+			return t.coerce(key, m, to)
+		}
+		keys = append(keys, name)
+	}
+	example := "..."
+	if text, ok := scalarText(value); ok {
+		example = fmt.Sprintf("%.60s", text)
+	}
+	return t.rejectValue(n, fmt.Sprintf("write: %s: {KEY: %s}, with one of the keys %s", lastKeyPart(key), example, strings.Join(keys, ", ")), "%s: there is %s where keys are expected", key, quoteNode(value))
+}
+
+// rejectValue records a type error for n and returns a null node, which leaves the key unset.
+func (t *document) rejectValue(n ast.Node, hint, format string, args ...any) ast.Node {
+	if len(t.typeErrs) < maxErrors {
+		t.typeErrs = append(t.typeErrs, &Error{Line: lineOf(n), Text: fmt.Sprintf(format, args...), Hint: hint})
+	}
+	return ast.Null(token.New("null", "null", n.GetToken().Position))
+}
+
+// scalarText returns the text of n if n is a scalar.
+func scalarText(n ast.Node) (text string, ok bool) {
+	switch n.(type) {
+	case *ast.StringNode, *ast.BoolNode, *ast.IntegerNode, *ast.FloatNode:
+		return n.GetToken().Value, true
+	}
+	return "", false
+}
+
+func quoteNode(n ast.Node) string {
+	if text, ok := scalarText(n); ok {
+		return fmt.Sprintf("%.40q", text)
+	}
+	if isMapping(n) {
+		return "a mapping"
+	}
+	return "a list"
+}
+
+// skipsCoercion reports whether n is passed to the YAML library unchanged. That applies to null, tagged values and
+// unresolved aliases.
+func skipsCoercion(n ast.Node) bool {
+	switch n.(type) {
+	case nil, *ast.NullNode, *ast.TagNode, *ast.AliasNode:
+		return true
+	}
+	return false
+}
+
+func isMapping(n ast.Node) bool {
+	_, ok := n.(*ast.MappingNode)
+	return ok
+}
+
+func firstKeys(n ast.Node) (keys []string) {
+	for _, v := range n.(*ast.MappingNode).Values {
+		if len(keys) == 3 {
+			return append(keys, "...")
+		}
+		keys = append(keys, fmt.Sprintf("%.40s", v.Key.GetToken().Value))
+	}
+	return keys
+}
+
+// splitScalar splits a scalar into list items at commas and newlines. A quoted scalar is not split.
+func splitScalar(n ast.Node) (list []ast.Node) {
+	at := n.GetToken()
+	if at.Type != token.StringType || !strings.ContainsAny(at.Value, ", ") {
+		return []ast.Node{n}
+	}
+	line := at.Position.Line
+	for l := range strings.Lines(strings.TrimLeft(at.Origin, " \t\n")) { // at.Value has its newlines folded into spaces
+		for v := range strings.SplitSeq(l, ",") {
+			if v = strings.TrimSpace(v); v == "" {
+				continue
+			}
+			tk := token.New(v, v, &token.Position{Line: line, Column: at.Position.Column})
+			if tk.Type == token.IntegerType {
+				list = append(list, ast.Integer(tk))
+			} else {
+				list = append(list, ast.String(tk))
+			}
+		}
+		line++
+	}
+	return list
+}
+
+// fieldForKey returns the field of struct type t whose yaml tag is key.
+func fieldForKey(t reflect.Type, key string) (f reflect.StructField, ok bool) {
+	for i := range t.NumField() {
+		if f = t.Field(i); f.Tag.Get("yaml") == key {
+			return f, true
+		}
+	}
+	return f, false
+}
+
+// lastKeyPart returns the last component of a dotted key, which is the name written in the file.
+func lastKeyPart(key string) string { return key[strings.LastIndex(key, ".")+1:] }

@@ -1,0 +1,59 @@
+package config
+
+import "reflect"
+
+// ChangedKeys returns the config keys whose values differ between c and o.
+func (c *Config) Differs(o *Config) (keys []string) {
+	for _, k := range []struct {
+		key  string
+		a, b any
+	}{
+		{"interfaces", c.Interfaces, o.Interfaces},
+		{"attach", c.Attach, o.Attach},
+		{"ports", [3]any{c.MXPorts, c.SubmissionPorts, c.PortsNamed}, [3]any{o.MXPorts, o.SubmissionPorts, o.PortsNamed}},
+		{"exempt", c.Exempt, o.Exempt},
+		{"logs", [2]any{c.Logs, c.NoLogs}, [2]any{o.Logs, o.NoLogs}},
+		{"formats", c.Formats, o.Formats},
+		{"block", c.Block, o.Block},
+		{"weights", [2]any{c.Weights, c.Points}, [2]any{o.Weights, o.Points}},
+		{"traps", c.Traps, o.Traps},
+		{"allow", prefixStrings(c.Allow), prefixStrings(o.Allow)}, // ignore line numbers
+		{"allow (spf:, domain:, host:)", c.Senders, o.Senders},
+		{"dns.lists", [2]any{c.DNS.Lists, c.DNS.FindLists}, [2]any{o.DNS.Lists, o.DNS.FindLists}},
+		{"dns.before_accept", [2]any{c.DNS.BeforeAccept, c.DNS.BeforeFrom}, [2]any{o.DNS.BeforeAccept, o.DNS.BeforeFrom}},
+		{"dns.resolvers", c.DNS.Resolvers, o.DNS.Resolvers},
+		{"dns.publish", c.DNS.Publish, o.DNS.Publish},
+		{"dns.own", c.DNS.Own, o.DNS.Own},
+		{"dns.own_hook", c.DNS.OwnHook, o.DNS.OwnHook},
+		{"own_domains", c.OwnDomains, o.OwnDomains},
+		{"limits", c.Limits, o.Limits},
+		{"tell_blocked", c.TellBlocked, o.TellBlocked},
+		{"cluster", c.Cluster, o.Cluster},
+		{"metrics", c.Metrics, o.Metrics},
+		{"notify", c.Notify, o.Notify},
+		{"feeds", c.Feeds, o.Feeds},
+		{"report", c.Report, o.Report},
+		{"abuseipdb", c.AbuseIPDB, o.AbuseIPDB},
+		{"privacy", c.Privacy, o.Privacy},
+		{"account_hook", c.AccountHook, o.AccountHook},
+		{"unlock_hook", c.UnlockHook, o.UnlockHook},
+		{"blocked_page", c.BlockedPage, o.BlockedPage},
+		{"geoip", c.GeoIP, o.GeoIP},
+		{"dry_run", c.DryRun, o.DryRun},
+		{"state", c.State, o.State},
+		{"socket", c.Socket, o.Socket},
+		{"pins", c.Pins, o.Pins},
+	} {
+		if !reflect.DeepEqual(k.a, k.b) {
+			keys = append(keys, k.key)
+		}
+	}
+	return keys
+}
+
+func prefixStrings(list []Allow) (out []string) {
+	for _, a := range list {
+		out = append(out, a.Prefix.String())
+	}
+	return out
+}

@@ -1,0 +1,65 @@
+package config
+
+import (
+	"bytes"
+	"encoding/binary"
+	"strings"
+	"unicode"
+	"unicode/utf16"
+)
+
+// This file normalizes the encodings and line endings that editors produce. YAML requires UTF-8, and lines may end in
+// LF, CRLF or CR.
+
+// These are the byte order marks of UTF-8 (RFC 3629) and UTF-16 (RFC 2781).
+var (
+	bomUTF8  = []byte{0xef, 0xbb, 0xbf}
+	bomUTF16 = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
+)
+
+// normalizeText converts src to UTF-8 with no byte order mark and with LF line endings, so that line numbers match
+// those in any editor. Invalid bytes become U+FFFD. findInvisibleChar detects those where they matter, so a Latin-1
+// character in a comment is harmless.
+func normalizeText(src []byte) string {
+	text := ""
+	if order := bomUTF16[string(src[:min(2, len(src))])]; order != nil {
+		units := make([]uint16, 0, len(src)/2)
+		for b := src[2:]; len(b) > 1; b = b[2:] {
+			units = append(units, order.Uint16(b))
+		}
+		text = string(utf16.Decode(units))
+	} else {
+		text = strings.ToValidUTF8(string(bytes.TrimPrefix(src, bomUTF8)), "\ufffd")
+	}
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+}
+
+// findInvisibleChar returns the first invisible or misleading character in s, with a description. For example, YAML
+// does not treat a no-break space as a space. Such characters usually come from text copied from a web page or a word
+// processor.
+func findInvisibleChar(s string) (r rune, what string) {
+	for _, r := range s {
+		switch {
+		case r == unicode.ReplacementChar:
+			return r, "is no UTF-8 text"
+		case r == 0:
+			return r, "has a NUL byte in it"
+		case r > unicode.MaxASCII && unicode.IsSpace(r):
+			return r, "has a space in it that is none to YAML"
+		case unicode.Is(unicode.Cf, r), unicode.IsControl(r) && r != '\n' && r != '\t':
+			return r, "has an invisible character in it"
+		}
+	}
+	return 0, ""
+}
+
+// invisibleCharHint returns advice on how to remove the character r from the file.
+func invisibleCharHint(r rune) string {
+	switch r {
+	case unicode.ReplacementChar:
+		return "save the file as UTF-8; an editor that says Latin-1, Windows-1252 or ANSI can do that"
+	case 0:
+		return "save the file as UTF-8; UTF-16 is read too if it begins with its byte order mark"
+	}
+	return "write that line again by hand; characters like this come with text that is copied from a web page or a word processor"
+}

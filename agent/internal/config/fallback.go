@@ -1,0 +1,101 @@
+package config
+
+import (
+	"cmp"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+)
+
+// Fallback holds the settings that still apply when the config file is invalid, chiefly those that prevent blocks.
+type Fallback struct {
+	DryRun    bool
+	Allow     []netip.Prefix
+	DNSAllows []dnsallow.Sender // spf:, domain: and host: allowlist entries
+
+	state, socket, pins string // paths of the state file, the control socket and the BPF pins
+}
+
+// ReadFallback extracts `dry_run: true` and the `allow` list line by line, because the file may not be valid YAML. It
+// accepts the common list notations, and allows nothing that the valid file would not have allowed.
+func ReadFallback(path string) (m Fallback) {
+	src, err := os.ReadFile(path)
+	if err != nil || len(src) > maxFileSize {
+		return m
+	}
+	inAllow := false
+	text := strings.TrimPrefix(string(src), "\ufeff")
+	for line := range strings.SplitSeq(strings.ReplaceAll(text, "\r", "\n"), "\n") {
+		line, _, _ = strings.Cut(line, " #")
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		if c := line[0]; c != ' ' && c != '\t' && c != '-' && c != ']' { // top-level key
+			key, rest, _ := strings.Cut(line, ":")
+			if line = rest; strings.TrimSpace(key) == "dry_run" {
+				m.DryRun = containsFold(trueWords, strings.Trim(strings.TrimSpace(rest), `"'`))
+			}
+			inAllow = strings.TrimSpace(key) == "allow"
+			m.setPath(strings.TrimSpace(key), strings.Trim(strings.TrimSpace(rest), `"'`))
+		}
+		if inAllow {
+			m.addAllowEntries(line)
+		}
+	}
+	return m
+}
+
+func (m *Fallback) setPath(key, path string) {
+	if !filepath.IsAbs(path) {
+		return
+	}
+	switch key {
+	case "state":
+		m.state = filepath.Clean(path)
+	case "socket":
+		m.socket = filepath.Clean(path)
+	case "pins":
+		m.pins = filepath.Clean(path)
+	}
+}
+
+// FrozenConfig returns the config for an agent that has no valid one. Such an agent keeps its existing blocks and adds
+// no new ones.
+func (m *Fallback) FrozenConfig() *Config {
+	c := Default()
+	c.Frozen, c.NoLogs = true, true
+	c.State, c.Socket, c.Pins = cmp.Or(m.state, c.State), cmp.Or(m.socket, c.Socket), cmp.Or(m.pins, c.Pins)
+	return c
+}
+
+func (m *Fallback) addAllowEntries(line string) {
+	for _, word := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }) {
+		if p, err := block.ParsePrefix(word); err == nil {
+			if p.Bits() >= minAllowBits(p) && !slices.Contains(m.Allow, p) {
+				m.Allow = append(m.Allow, p)
+			}
+		} else if s, err := dnsallow.Parse(word); err == nil && len(m.DNSAllows) < maxSenders && !slices.Contains(m.DNSAllows, s) {
+			m.DNSAllows = append(m.DNSAllows, s)
+		}
+	}
+}
+
+// ApplyFallback merges the dry-run setting and the allowlist entries of m into c.
+func (c *Config) ApplyFallback(m Fallback) {
+	c.DryRun = c.DryRun || m.DryRun
+	for _, p := range m.Allow {
+		if !slices.ContainsFunc(c.Allow, func(a Allow) bool { return a.Prefix == p }) {
+			c.Allow = append(c.Allow, Allow{Prefix: p})
+		}
+	}
+	for _, s := range m.DNSAllows {
+		if !slices.ContainsFunc(c.Senders, func(o dnsallow.Sender) bool { return o.Rule == s.Rule }) {
+			c.Senders = append([]dnsallow.Sender{s}, c.Senders...)
+		}
+	}
+}

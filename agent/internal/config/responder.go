@@ -1,0 +1,23 @@
+package config
+
+import "strings"
+
+// TellBlocked holds the settings of the SMTP responder, which explains the block to blocked senders.
+type TellBlocked struct {
+	On      bool
+	Contact string // contact shown to blocked senders; defaults to the postmaster
+}
+
+// maxContactLength keeps the rejection message, which ends with the contact, within one SMTP reply line.
+const maxContactLength = 150
+
+func (c *checker) checkTellBlocked(f *rawConfig) {
+	t := TellBlocked{On: f.TellBlocked, Contact: strings.TrimSpace(f.Contact)}
+	switch odd := strings.IndexFunc(t.Contact, func(r rune) bool { return r < ' ' || r > '~' }); {
+	case odd >= 0:
+		c.errorf("$.contact", "write it in ASCII: it becomes part of an answer of SMTP", "has the character %.1q", t.Contact[odd:])
+	case len(t.Contact) > maxContactLength:
+		c.errorf("$.contact", "the address of a web page has room for more", "%d characters are too many: at most %d", len(t.Contact), maxContactLength)
+	}
+	c.cfg.TellBlocked = t
+}

@@ -1,0 +1,119 @@
+package config
+
+import (
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+)
+
+// A checker validates a decoded config file, fills in cfg and collects the errors.
+type checker struct {
+	fileName    string
+	doc         *document
+	cfg         *Config
+	errs        []*Error
+	omittedErrs int // number of errors beyond maxErrors
+}
+
+// maxErrors limits the number of errors reported at once. A list of hostnames where addresses are expected, for
+// example, has an error on every line.
+const maxErrors = 100
+
+func (c *checker) errorf(path, hint, format string, args ...any) {
+	if len(c.errs) >= maxErrors {
+		c.omittedErrs++
+		return
+	}
+	c.errs = append(c.errs, &Error{File: c.fileName, Line: c.doc.lineForPath(path), Text: strings.TrimPrefix(path, "$.") + ": " + fmt.Sprintf(format, args...), Hint: hint})
+}
+
+// checkAll validates every key of the file.
+func (c *checker) checkAll(f *rawConfig) {
+	c.checkInterfaces(f)
+	c.checkPorts(f)
+	c.checkExempt(f.Exempt)
+	c.checkLogs(f)
+	c.checkBlock(f)
+	c.checkDNS(f.DNS)
+	c.checkWeights(f.Weights)
+	c.checkTraps(f.Traps)
+	c.checkAllow(f)
+	c.checkOwnDomains(f.OwnDomains)
+	c.checkPaths(f)
+	c.cfg.DryRun = f.DryRun
+	c.checkLimits(f)
+	c.checkTellBlocked(f)
+	if f.Metrics != "" {
+		c.cfg.Metrics = c.parseListenAddr("$.metrics", f.Metrics, "127.0.0.1:9725")
+	}
+	c.checkCluster(f.Cluster)
+	c.checkReport(f)
+	c.checkNotify(f.Notify)
+	c.checkFeeds(f.Feeds)
+	c.checkBlockedPage(f.BlockedPage)
+	c.checkGeoIP(f.GeoIP)
+	c.checkPrivacy(f.Privacy)
+	c.checkAccountHooks(f.AccountHook, f.UnlockHook)
+	if c.cfg.formatsDir = f.Formats; f.Formats != "" && !filepath.IsAbs(f.Formats) {
+		c.errorf("$.formats", "give the whole path of the folder", "%.80q is not absolute", f.Formats)
+	}
+}
+
+// checkPaths validates the paths of the state file, the control socket and the BPF pins.
+func (c *checker) checkPaths(f *rawConfig) {
+	cfg := c.cfg
+	for _, s := range []struct {
+		key, val string
+		to       *string
+	}{{"state", f.State, &cfg.State}, {"socket", f.Socket, &cfg.Socket}, {"pins", f.Pins, &cfg.Pins}} {
+		if s.val == "" {
+			continue
+		}
+		if !filepath.IsAbs(s.val) {
+			c.errorf("$."+s.key, "give the whole path", "%q is not absolute", s.val)
+		}
+		*s.to = filepath.Clean(s.val)
+	}
+	if len(cfg.Socket) > 107 {
+		c.errorf("$.socket", "unix(7) allows 107 bytes", "the path has %d bytes", len(cfg.Socket))
+	}
+}
+
+// parseListenAddr parses a listen address. ":PORT" means all local addresses.
+func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
+	l, err := netip.ParseAddrPort(s)
+	if strings.HasPrefix(s, ":") && err != nil {
+		l, err = netip.ParseAddrPort("0.0.0.0" + s) // package net also listens on IPv6 if the host supports it
+	}
+	if err != nil || l.Port() == 0 || l.Addr().Zone() != "" || l.Addr().IsMulticast() {
+		c.errorf(at, "an address and a port such as "+example, "%.80q is no place to listen on", s)
+		return netip.AddrPort{}
+	}
+	return netip.AddrPortFrom(l.Addr().Unmap(), l.Port())
+}
+
+// maxOwnDomains limits the number of domains whose MX records are looked up.
+const maxOwnDomains = 1000
+
+func (c *checker) checkOwnDomains(list []string) {
+	if len(list) > maxOwnDomains {
+		c.errorf("$.own_domains", "one for each set of MXs does", "%d are too many: at most %d", len(list), maxOwnDomains)
+		return
+	}
+	for i, s := range list {
+		at := fmt.Sprintf("$.own_domains[%d]", i)
+		name := strings.ToLower(strings.TrimSuffix(s, "."))
+		switch err := dnszone.CheckName(name); {
+		case err != nil:
+			c.errorf(at, "a domain that this host takes mail for, such as example.org", "%v", err)
+		case slices.Contains(c.cfg.OwnDomains, name):
+			c.errorf(at, "take one out", "%s stands there twice", name)
+		default:
+			c.cfg.OwnDomains = append(c.cfg.OwnDomains, name)
+		}
+	}
+}

@@ -1,0 +1,189 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/goccy/go-yaml/token"
+)
+
+// The YAML library tokenizes in linear time, but parsing the tokens can take hours and exhaust memory: in version
+// 1.19.2, 200 kB of "[" took 18 seconds and 4.6 GB. The tokens are therefore checked first, against limits that no real
+// config reaches.
+const (
+	maxNestingDepth = 16   // nesting of lists and mappings; the deepest valid key, a DNSBL code, is at depth 6
+	maxMappingKeys  = 1000 // keys per mapping; a DNSBL in dns.lists has at most 256 codes
+)
+
+// yamlIndicators maps the characters that cannot start an unquoted value to their meaning in YAML.
+var yamlIndicators = map[byte]string{
+	'!': "marks the type of a value",
+	'*': "stands for a value that was named with & before",
+	'@': "is reserved",
+	'`': "is reserved",
+	'%': "begins a line about the file itself",
+}
+
+// A tokenChecker validates YAML tokens before they are parsed.
+type tokenChecker struct {
+	lines         []string
+	flowDepth     int           // number of open brackets and braces
+	levels        []indentLevel // open block-style lists and mappings
+	anchors       map[string]bool
+	directiveLine int  // line number of the last YAML directive
+	hasContent    bool // the first document has content
+	documentEnded bool // a "---" or "..." line has ended the first document
+}
+
+// An indentLevel is a block-style list or mapping, identified by the column of its items or keys.
+type indentLevel struct{ column, keys int }
+
+func newTokenChecker(text string) *tokenChecker {
+	return &tokenChecker{lines: strings.Split(text, "\n"), anchors: map[string]bool{}}
+}
+
+func (tc *tokenChecker) check(tokens token.Tokens) error {
+	for _, t := range tokens {
+		if err := tc.checkCharacters(t); err != nil {
+			return err
+		}
+		if err := tc.checkIndicator(t); err != nil {
+			return err
+		}
+		if err := tc.checkSingleDocument(t); err != nil {
+			return err
+		}
+		if err := tc.checkNesting(t); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSingleDocument rejects a second YAML document. YAML allows several per file, but only the first would be read.
+func (tc *tokenChecker) checkSingleDocument(t *token.Token) error {
+	switch {
+	case t.Type == token.CommentType:
+	case t.Type == token.DirectiveType:
+		tc.directiveLine = t.Position.Line
+	case t.Type == token.DocumentHeaderType || t.Type == token.DocumentEndType:
+		tc.documentEnded = tc.hasContent
+	case tc.documentEnded:
+		return &Error{Line: t.Position.Line, Text: "a second document begins here, which nothing would read", Hint: "a line that begins with --- or ... ends the first one: take it out"}
+	case t.Position.Line != tc.directiveLine:
+		tc.hasContent = true
+	}
+	return nil
+}
+
+// checkCharacters rejects invisible and look-alike characters. They are permitted in comments and quoted strings.
+func (tc *tokenChecker) checkCharacters(t *token.Token) error {
+	text := t.Value
+	switch t.Type {
+	case token.CommentType:
+		return nil
+	case token.SingleQuoteType, token.DoubleQuoteType:
+		text = strings.Join(strings.FieldsFunc(t.Origin, func(r rune) bool { return r != 0 && r != '\ufffd' }), "")
+	}
+	r, what := findInvisibleChar(text)
+	if what == "" {
+		return nil
+	}
+	line := t.Position.Line
+	for i := line - 1; i < len(tc.lines); i++ { // a token may span several lines
+		if strings.ContainsRune(tc.lines[i], r) {
+			line = i + 1
+			break
+		}
+	}
+	return &Error{Line: line, Text: fmt.Sprintf("this line %s (%U)", what, r), Hint: invisibleCharHint(r)}
+}
+
+// checkIndicator rejects YAML indicator characters that were meant as literal text. For example, the library would
+// silently read !192.0.2.7 as an empty value.
+func (tc *tokenChecker) checkIndicator(t *token.Token) error {
+	indicator := strings.TrimSpace(t.Origin)
+	switch t.Type {
+	case token.AnchorType:
+		if t.Next != nil {
+			tc.anchors[t.Next.Value] = true
+		}
+		return nil
+	case token.AliasType:
+		if t.Next != nil && tc.anchors[t.Next.Value] {
+			return nil
+		}
+	case token.TagType:
+		if _, known := token.ReservedTagKeywordMap[token.ReservedTagKeyword(t.Value)]; known {
+			return nil
+		}
+	case token.DirectiveType:
+		if t.Position.Column == 1 {
+			return nil
+		}
+	case token.InvalidType:
+		if indicator != "@" && indicator != "`" { // the library reports other invalid tokens itself
+			return nil
+		}
+	default:
+		return nil
+	}
+	word := tc.wordAt(t.Position)
+	hint := fmt.Sprintf("quote the value if it is meant as it stands: \"%s\"", word)
+	if indicator[0] == '!' {
+		hint += "; there is no sign for \"not\""
+	}
+	return &Error{Line: t.Position.Line, Text: fmt.Sprintf("%.60s begins with %c, which in YAML %s", word, indicator[0], yamlIndicators[indicator[0]]), Hint: hint}
+}
+
+// wordAt returns the text from the given position up to the next space, comma or closing bracket.
+func (tc *tokenChecker) wordAt(at *token.Position) string {
+	if at.Line > len(tc.lines) {
+		return ""
+	}
+	line := []rune(tc.lines[at.Line-1])
+	word := strings.TrimLeft(string(line[min(len(line), at.Column-1):]), " \t")
+	if i := strings.IndexAny(word, " \t,]}"); i > 0 {
+		word = word[:i]
+	}
+	return fmt.Sprintf("%.60s", word)
+}
+
+// checkNesting limits the depth of lists and mappings, and the number of keys in a mapping.
+func (tc *tokenChecker) checkNesting(t *token.Token) error {
+	switch t.Type {
+	case token.SequenceStartType, token.MappingStartType:
+		tc.flowDepth++
+	case token.SequenceEndType, token.MappingEndType:
+		tc.flowDepth--
+	case token.SequenceEntryType, token.MappingKeyType:
+		tc.levelAt(t.Position.Column)
+	case token.MappingValueType:
+		if tc.flowDepth > 0 {
+			return nil
+		}
+		column := t.Position.Column
+		if t.Prev != nil && t.Prev.Position.Line == t.Position.Line {
+			column = t.Prev.Position.Column // use the column of the key
+		}
+		n := tc.levelAt(column)
+		if n.keys++; n.keys > maxMappingKeys {
+			return &Error{Line: t.Position.Line, Text: fmt.Sprintf("more than %d keys stand in one mapping", maxMappingKeys), Hint: "a list of addresses has a hyphen in front of each; " + keysHint}
+		}
+	}
+	if tc.flowDepth+len(tc.levels) > maxNestingDepth {
+		return &Error{Line: t.Position.Line, Text: fmt.Sprintf("lists and mappings stand more than %d deep in each other", maxNestingDepth), Hint: "look for brackets that are not closed; " + keysHint}
+	}
+	return nil
+}
+
+// levelAt returns the list or mapping that continues or starts at column, and closes any deeper ones.
+func (tc *tokenChecker) levelAt(column int) *indentLevel {
+	for len(tc.levels) > 0 && tc.levels[len(tc.levels)-1].column > column {
+		tc.levels = tc.levels[:len(tc.levels)-1]
+	}
+	if len(tc.levels) == 0 || tc.levels[len(tc.levels)-1].column < column {
+		tc.levels = append(tc.levels, indentLevel{column: column})
+	}
+	return &tc.levels[len(tc.levels)-1]
+}

@@ -1,0 +1,101 @@
+package daemon
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+)
+
+// New attackers keep appearing in the log while operators unblock addresses. In the end all other attackers must be
+// blocked, including after a restart. The long variant uses up to a million attackers. The test logs the response times
+// and the agent's memory use.
+func TestUnblockDuringAttackWave(t *testing.T) {
+	sizes := []int{5000}
+	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
+		sizes = []int{10_000, 100_000, 1_000_000}
+	}
+	for _, n := range sizes {
+		t.Run(fmt.Sprint(n), func(t *testing.T) { runAttackWave(t, n) })
+	}
+}
+
+func runAttackWave(t *testing.T, n int) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "mail.log")
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	conf := fmt.Sprintf("  - {file: %s}\ntraps: [trap@example.org]\nbig_senders: false\n", path)
+	a := startAgent(t, dir, conf)
+	a.awaitStatus("reading", func(s *control.Status) bool { return len(s.Inputs) == 1 && s.Inputs[0].State == "following" })
+	startTime := time.Now()
+	written := make(chan error, 1)
+	go func() { written <- appendAttackLines(path, n) }()
+
+	client := control.NewClient(filepath.Join(dir, "sock"), time.Minute)
+	var took []time.Duration
+	unblocked := map[string]bool{}
+	for i := 0; ; i += 7919 {
+		addr := agenttest.Attacker(i % n).String()
+		at := time.Now()
+		var done control.Done
+		if err := client.Post(t.Context(), "/v1/unblock", control.UnblockRequest{Prefixes: []string{addr}}, &done); err != nil {
+			t.Fatal(err)
+		}
+		took = append(took, time.Since(at))
+		unblocked[addr] = true
+		if s, err := a.status(); err == nil && s.Inputs[0].Lines >= uint64(n) {
+			break
+		}
+	}
+	if err := <-written; err != nil {
+		t.Fatal(err)
+	}
+	read := time.Since(startTime)
+	memory := a.memoryUsage()
+	at := time.Now()
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(took)
+	t.Logf("%d attackers: read in %s, stopped in %s, memory %s; %d responses: median %s, maximum %s",
+		n, read.Round(time.Millisecond), time.Since(at).Round(time.Millisecond), memory, len(took), took[len(took)/2], took[len(took)-1])
+
+	a = startAgent(t, dir, conf)
+	a.awaitStatus(fmt.Sprintf("%d blocks", n-len(unblocked)), func(s *control.Status) bool { return s.Blocks.Blocks == n-len(unblocked) })
+}
+
+func appendAttackLines(path string, n int) error {
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for from := 0; from < n; from += 1000 {
+		if _, err := f.Write(append(bytes.Join(agenttest.AttackLines(from, min(1000, n-from)), []byte("\n")), '\n')); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// memoryUsage describes the agent's resident memory, both anonymous and file-backed (the mapped state file).
+func (a *agentProcess) memoryUsage() string {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.cmd.Process.Pid))
+	var words []string
+	for line := range strings.Lines(string(b)) {
+		if strings.HasPrefix(line, "RssAnon") || strings.HasPrefix(line, "RssFile") {
+			words = append(words, strings.Join(strings.Fields(line), " "))
+		}
+	}
+	return strings.Join(words, ", ")
+}

@@ -1,0 +1,137 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// These are the exit codes listed in the package documentation.
+const (
+	exitOK, exitFailed, exitUsage, exitRunning, exitPermission = 0, 1, 2, 3, 4
+)
+
+// run runs the program and returns its exit code. It is separate from Main so that tests can call it.
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	terminal := stderr // replay draws its progress bar on the unfiltered stderr
+	stdout, stderr = control.Screen(stdout), control.Screen(stderr)
+	var (
+		level string
+		stdin bool
+	)
+	onUsage := func(_ *cli.Context, err error, _ bool) error { return cmdline.UsageError{Err: err} }
+	start := func(x *cli.Context) error {
+		if x.NArg() > 0 {
+			return unknownCommandError(x)
+		}
+		file := newConfigFile(x.String("config"), x.IsSet("config"))
+		cfg, err := file.loadForStart()
+		if err != nil {
+			return err
+		}
+		var min slog.Level
+		if err := min.UnmarshalText([]byte(level)); err != nil {
+			return cmdline.UsageError{Err: fmt.Errorf("--log-level %.20q: debug, info, warn or error", level)}
+		}
+		if stdin {
+			cfg.Logs = []config.Log{{Stdin: true}}
+		}
+		log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: min, ReplaceAttr: omitTimeForJournal}))
+		return serve(x.Context, cfg, file, log)
+	}
+	app := &cli.App{
+		Name: "mxshield-agent", Usage: "the daemon of mxshield: log lines in, blocks out", Version: control.Version(),
+		Description: "All settings have defaults; `mxshieldctl manual config` lists the keys.",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "config", Value: config.DefaultPath, Usage: "YAML `FILE`"},
+			&cli.StringFlag{Name: "log-level", Value: "info", Usage: "`LEVEL`: debug, info, warn or error", Destination: &level},
+		},
+		Writer: stdout, ErrWriter: stderr,
+		ExitErrHandler: func(*cli.Context, error) {},
+		OnUsageError:   onUsage,
+		Action:         start,
+		Commands: slices.Concat([]*cli.Command{
+			{Name: "run", Usage: "shield this host (the default)", Action: start, OnUsageError: onUsage, Flags: []cli.Flag{
+				&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input, whatever logs the config names", Destination: &stdin},
+			}},
+		}, operations.commands(stdout, terminal, onUsage), []*cli.Command{
+			// The systemd units run these commands as root.
+			{Name: "own", Hidden: true, Usage: "give the agent's user what is his", Action: func(x *cli.Context) error {
+				return chownAgentFiles(x.String("config"), x.IsSet("config"))
+			}},
+			{Name: "hook", Hidden: true, Usage: "run a program that the config names, for the agent at standard input", Action: func(x *cli.Context) error {
+				return serveHook(x.Context, os.Stdin, x.String("config"))
+			}},
+		}, packagingCommands(stdout)),
+	}
+	if len(args) > 1 && args[1] == cmdline.CompleteWord {
+		cmdline.Complete(stdout, app, args[2:], flagValues)
+		return exitOK
+	}
+	err := app.RunContext(ctx, operations.rewriteArgs(moveGlobalFlagsFirst(args)))
+	if err == nil {
+		return exitOK
+	}
+	control.PrintError(stderr, err)
+	var usage cmdline.UsageError
+	var conf *config.Error
+	switch {
+	case errors.As(err, &usage), errors.As(err, &conf):
+		return exitUsage
+	case errors.Is(err, control.ErrRunning), errors.Is(err, store.ErrLocked), errors.Is(err, bpf.ErrInUse):
+		return exitRunning
+	case errors.Is(err, os.ErrPermission), errors.Is(err, bpf.ErrPermission):
+		return exitPermission
+	}
+	return exitFailed
+}
+
+// moveGlobalFlagsFirst moves --config and --log-level before the subcommand, because users also write them after it.
+func moveGlobalFlagsFirst(args []string) []string {
+	if len(args) == 0 {
+		return args
+	}
+	first, rest := args[:1:1], []string(nil)
+	for i := 1; i < len(args); i++ {
+		name, _, joined := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		switch {
+		case args[i] == "--":
+			return slices.Concat(first, rest, args[i:])
+		case args[i][:min(1, len(args[i]))] != "-" || name != "config" && name != "log-level":
+			rest = append(rest, args[i])
+		case joined:
+			first = append(first, args[i])
+		case i+1 == len(args):
+			return append(first, args[i]) // the flag parser then reports the missing value
+		default:
+			first = append(first, args[i], args[i+1])
+			i++
+		}
+	}
+	return append(first, rest...)
+}
+
+// omitTimeForJournal removes the time attribute if stderr goes to the journal, which adds its own timestamp.
+func omitTimeForJournal(groups []string, a slog.Attr) slog.Attr {
+	if len(groups) == 0 && a.Key == slog.TimeKey && os.Getenv("JOURNAL_STREAM") != "" {
+		return slog.Attr{}
+	}
+	return a
+}
+
+func unknownCommandError(x *cli.Context) error {
+	return cmdline.UsageError{Err: fmt.Errorf("%q is no command; run, check, replay or help", x.Args().First())}
+}

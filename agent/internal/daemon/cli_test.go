@@ -1,0 +1,34 @@
+package daemon
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+)
+
+func TestPrintsManPageAndCompletions(t *testing.T) {
+	for args, want := range map[string]string{
+		"man": `.TH "MXSHIELD\-AGENT" 8 `, "completion": "complete -F _mxshield_agent mxshield-agent", "completion zsh": "#compdef mxshield-agent", "completion fish": "complete -c mxshield-agent",
+		"__complete replay --mta po": "postfix\t\n", "__complete replay ": ":files\t\n", "__complete --log-level w": "warn\t\n",
+	} {
+		var out bytes.Buffer
+		if code := run(t.Context(), append([]string{"mxshield-agent"}, strings.Split(args, " ")...), &out, &out); code != exitOK || !strings.Contains(out.String(), want) {
+			t.Errorf("%s: exit code %d, want %q in %.300s", args, code, want, out.String())
+		}
+	}
+}
+
+func TestGlobalFlagsMayFollowSubcommand(t *testing.T) {
+	for in, want := range map[string]string{
+		"":                                    "",
+		"a":                                   "a",
+		"a run --config x --stdin":            "a --config x run --stdin",
+		"a --log-level debug check --config=": "a --log-level debug --config= check",
+		"a replay -config x f -- --config":    "a -config x replay f -- --config",
+		"a run --config":                      "a --config",
+	} {
+		if got := strings.Join(moveGlobalFlagsFirst(strings.Fields(in)), " "); got != want {
+			t.Errorf("%q: %q, want %q", in, got, want)
+		}
+	}
+}

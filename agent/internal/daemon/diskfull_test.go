@@ -1,0 +1,171 @@
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/scripts/seeds"
+)
+
+// The disk of the state file fills up while log lines arrive. The agent must warn and keep reading, and a SIGKILL and
+// restart on the full disk must lose nothing. Once space is free again, the state must match that of an undisturbed
+// run.
+func TestFullDiskLosesNoState(t *testing.T) {
+	dir := t.TempDir()
+	logs, disk := filepath.Join(dir, "log"), filepath.Join(dir, "disk")
+	if err := os.Mkdir(logs, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	mountSmallDisk(t, disk, 0)
+
+	seed := seeds.Of(t)
+	h := agenttest.NewBusyHost(logs, rand.New(rand.NewPCG(seed, 2)))
+	sessions := func(n int) {
+		t.Helper()
+		for range n {
+			if err := h.Session(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	sessions(50)
+	inputs := fmt.Sprintf("  - {file: %s/*.log}\n", logs)
+	start := func() *agentProcess { return startAgentAt(t, dir, filepath.Join(disk, "state.db"), inputs) }
+	a := start()
+	a.awaitStatus("following", func(s *control.Status) bool {
+		return len(s.Inputs) == 3 && s.Inputs[1].Lines > 0 && s.Inputs[2].Lines > 0 && s.State.Error == ""
+	})
+
+	filler, err := os.Create(filepath.Join(disk, "filler"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer filler.Close()
+	for err == nil {
+		_, err = io.WriteString(filler, strings.Repeat("x", 4096))
+	}
+	if !errors.Is(err, syscall.ENOSPC) {
+		t.Fatal(err)
+	}
+	full := func(s *control.Status) bool {
+		sessions(20) // use up the free pages in the state file
+		return strings.Contains(s.State.Error, "no space left on device")
+	}
+	a.awaitStatus("saying that the disk is full", full)
+	before := a.awaitStatus("there", func(*control.Status) bool { return true }).Inputs[0].Lines
+	sessions(100)
+	a.awaitStatus("reading on", func(s *control.Status) bool { return s.Inputs[0].Lines >= before+100 })
+	for range 3 {
+		_ = a.signalAndWait(syscall.SIGKILL)
+		a = start()
+		a.awaitStatus("saying that the disk is full, after a restart", full)
+	}
+	if err := a.signalAndWait(syscall.SIGTERM); err == nil {
+		t.Error("the agent exited successfully although it could not save its state")
+	}
+	a = start()
+	a.awaitStatus("saying that the disk is full, after a stop", full)
+
+	if err := os.Remove(filler.Name()); err != nil {
+		t.Fatal(err)
+	}
+	filler.Close()
+	a.awaitStatus("well again", func(s *control.Status) bool { return s.State.Error == "" })
+	sessions(100)
+	stopAndCompareScores(t, h, a)
+}
+
+// mountSmallDisk mounts a 1 MB tmpfs that only this test and the agents that it starts can see.
+func mountSmallDisk(t *testing.T, path string, flags uintptr) {
+	t.Helper()
+	if os.Getuid() != 0 {
+		t.Skip("needs root to mount a tmpfs")
+	}
+	if err := os.Mkdir(path, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	// The mount namespace belongs to this thread and the agents that it starts, and is destroyed when the test ends.
+	runtime.LockOSThread()
+	err := unix.Unshare(unix.CLONE_NEWNS)
+	if err == nil {
+		err = unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
+	}
+	if err == nil {
+		err = unix.Mount("small", path, "tmpfs", flags, "size=1m,mode=700")
+	}
+	if err != nil {
+		t.Skip("skipped: cannot mount here:", err)
+	}
+	t.Cleanup(func() {
+		if err := unix.Unmount(path, 0); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// If the state directory is read-only at startup, the agent must still block, and must warn. Once the directory is
+// writable, it must save everything.
+func TestAgentBlocksWithReadOnlyStateDirectory(t *testing.T) {
+	dir := t.TempDir()
+	disk := filepath.Join(dir, "disk")
+	mountSmallDisk(t, disk, unix.MS_RDONLY)
+	remount := func(flags uintptr) {
+		t.Helper()
+		if err := unix.Mount("small", disk, "tmpfs", unix.MS_REMOUNT|flags, "size=1m,mode=700"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	path := filepath.Join(dir, "mail.log")
+	attack := func(source string) {
+		t.Helper()
+		var log mailLog
+		log.addDictionaryAttack(time.Now().Add(-2*time.Minute), source, 100)
+		f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+		if err == nil {
+			_, err = f.WriteString(log.String())
+			f.Close()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	start := func() *agentProcess {
+		return startAgentAt(t, dir, filepath.Join(disk, "state.db"), fmt.Sprintf("  - {file: %s}\n", path))
+	}
+	blocks := func(n int, readOnly bool) func(*control.Status) bool {
+		return func(s *control.Status) bool {
+			return s.Blocks.Blocks == n && strings.Contains(s.State.Error, "read-only file system") == readOnly
+		}
+	}
+	attack("198.18.0.1")
+	a := start() // the state file does not exist yet
+	a.awaitStatus("blocking without a file", blocks(1, true))
+	remount(0)
+	a.awaitStatus("saving", blocks(1, false))
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	remount(unix.MS_RDONLY)
+	a = start()
+	attack("198.18.1.1")
+	a.awaitStatus("blocking with the old blocks", blocks(2, true))
+	remount(0)
+	a.awaitStatus("saving again", blocks(2, false))
+	if err := a.signalAndWait(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	start().awaitStatus("there", blocks(2, false))
+}

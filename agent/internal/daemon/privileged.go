@@ -1,0 +1,151 @@
+// This file implements the two commands that the systemd units run as root, outside the agent's sandbox.
+// `mxshield-agent own` transfers ownership of the agent's files to the agent's user. `mxshield-agent hook` runs a
+// configured hook or writes the cluster key; see package privsep.
+//
+// Both commands trust only the root-owned config, and nothing that the agent can write.
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/store"
+	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// rootConfigBackup is the path of root's copy of the last valid config, which is used if the config becomes invalid.
+// The agent keeps a separate copy that it can write.
+const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
+
+// chownAgentFiles transfers the BPF pins and the state to the agent's user, who is the owner of the unit's state
+// directory. They are owned by root after an upgrade from 0.2.0 or after the agent was run manually. The cluster key
+// keeps its owner, which configuration management may set.
+func chownAgentFiles(path string, explicit bool) error {
+	state, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
+	fi, err := os.Stat(state)
+	if err != nil {
+		return hint.New("the agent's unit calls this", "find the agent's user: %w", err)
+	}
+	uid, gid := int(fi.Sys().(*syscall.Stat_t).Uid), int(fi.Sys().(*syscall.Stat_t).Gid)
+	cfg, valid, err := readTrustedConfig(path, explicit)
+	if valid != nil {
+		err = saveRootConfigBackup(valid)
+	}
+	err = errors.Join(err,
+		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
+		privsep.Give(cfg.Pins, uid, gid, bpf.IsPin),
+		privsep.Give(state, uid, gid, nil),
+		makeSyslogGroupDirs(cfg.Logs, uid),
+	)
+	switch dir := filepath.Dir(cfg.State); {
+	case strings.HasPrefix(dir+"/", state+"/"):
+		return err
+	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
+		return errors.Join(err, privsep.Give(dir, uid, gid, func(name string) bool { return isStateFile(name, filepath.Base(cfg.State)) }))
+	}
+	return errors.Join(err, privsep.Give(cfg.State, uid, gid, nil))
+}
+
+// offlineCommandFile matches the names of the command files that package offline writes.
+var offlineCommandFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
+
+// markerTempFile matches the temporary files of control.WriteMarker. Releases up to 0.3.0 used the second form.
+var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
+
+// isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
+func isStateFile(name, state string) bool {
+	if name == state || name == state+".new" || name == control.MarkerName || name == store.FeedFolder {
+		return true
+	}
+	return strings.HasPrefix(name, state+".corrupt-") || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
+}
+
+// makeSyslogGroupDirs creates the directories that let the agent create sockets for groups that its user is not a
+// member of; see tail.GroupFolder. CAP_CHOWN would also allow that, but is equivalent to root, because it permits
+// changing the owner of files in /sys.
+func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
+	for _, l := range logs {
+		if l.Group == "" || filepath.Dir(l.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
+			continue
+		}
+		g, gerr := user.LookupGroup(l.Group)
+		if gerr != nil {
+			continue // the agent reports the unknown group
+		}
+		gid, gerr := strconv.Atoi(g.Gid)
+		if gerr == nil {
+			gerr = privsep.MakeGroupDir(tail.GroupFolder(l.Syslog, l.Group), uid, gid)
+		}
+		err = errors.Join(err, gerr)
+	}
+	return err
+}
+
+// serveHook serves one hook request from the agent.
+func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
+	return privsep.ServeHook(ctx, conn, func() (perms privsep.HookPermissions, err error) {
+		cfg, _, err := readTrustedConfig(path, false)
+		if err != nil {
+			return perms, err
+		}
+		perms.Programs = []string{cfg.Notify.Command, cfg.DNS.OwnHook, cfg.AccountHook, cfg.UnlockHook}
+		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
+			perms.SaveKeys = func(text []byte) error {
+				file, err := privsep.OnlyOf(cfg.Cluster.KeyFile, 0)
+				if err != nil {
+					return err
+				}
+				return gossip.ReplaceKeyFile(file, text)
+			}
+		}
+		return perms, nil
+	})
+}
+
+// readTrustedConfig reads the config, with the same fallbacks as the agent if it is invalid. valid holds the text of
+// the file if it is valid, and is otherwise nil. It is an error if a user other than root could have written the file.
+func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
+	if _, err = privsep.OnlyOf(path, 0); errors.Is(err, os.ErrNotExist) {
+		path = "" // ignore a file created after the ownership check
+	} else if err != nil {
+		return config.Default(), nil, fmt.Errorf("only root may be able to change the config: %w", err)
+	}
+	if path == "" && !explicit {
+		return config.Default(), []byte{}, nil
+	}
+	if cfg, err = config.Read(path, true); err == nil {
+		valid, err = os.ReadFile(path)
+		return cfg, valid, err
+	}
+	if cfg, err = config.Read(rootConfigBackup, true); err == nil {
+		return cfg, nil, nil
+	}
+	if cfg, ok := config.ReadStandalone(path); ok {
+		return cfg, nil, nil
+	}
+	fallback := config.ReadFallback(path)
+	return fallback.FrozenConfig(), nil, nil
+}
+
+// saveRootConfigBackup writes the text of a valid config to rootConfigBackup.
+func saveRootConfigBackup(text []byte) error {
+	if err := os.MkdirAll(filepath.Dir(rootConfigBackup), 0o700); err != nil {
+		return err
+	}
+	return replacePrivateFile(rootConfigBackup, text)
+}

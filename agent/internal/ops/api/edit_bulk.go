@@ -1,0 +1,67 @@
+package api
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// commandBatchSize is the number of commands stored in one transaction. Other requests can be served between batches.
+const commandBatchSize = 2000
+
+// Orders applies a list of block, unblock and allowlist commands.
+func (h *Editor) Orders(who string, list []control.Order) (control.Ordered, error) {
+	var known control.Ordered
+	sum, counts, err := h.applyInBatches(who, h.filterKnownSenders(list, &known))
+	sum.Add(&known)
+	h.opts.State.ByHand(who, "list", netip.Prefix{}, fmt.Sprintf("%s, %s, %s, %s taken back; %d refused",
+		hint.Count(counts[block.Block], "block", "blocks"), hint.Count(counts[block.Allow], "allow", "allows"),
+		hint.Count(counts[block.Clear], "unblock", "unblocks"), hint.Count(counts[block.Disallow], "allow", "allows"), sum.Refused))
+	return sum, err
+}
+
+// applyInBatches applies a list of commands. If a batch cannot be persisted, the earlier batches remain in effect.
+func (h *Editor) applyInBatches(who string, list []control.Order) (sum control.Ordered, counts map[block.Kind]int, err error) {
+	counts = map[block.Kind]int{}
+	for part := range slices.Chunk(list, commandBatchSize) {
+		if err := h.applyBatch(who, part, &sum, counts); err != nil {
+			return sum, counts, err
+		}
+	}
+	return sum, counts, nil
+}
+
+// applyBatch applies one batch of commands and persists it.
+func (h *Editor) applyBatch(who string, part []control.Order, sum *control.Ordered, counts map[block.Kind]int) error {
+	now := time.Now()
+	var entries []block.Entry
+	var cleared []netip.Prefix
+	for i := range part {
+		o := &part[i]
+		end := o.End(now, h.opts.Config.Block.For)
+		if !end.IsZero() && !end.After(now) && o.Kind != block.Clear {
+			sum.Ended++
+			continue
+		}
+		r, err := h.applyEntry(who, block.Entry{Prefix: o.Prefix, Kind: o.Kind, Until: end, Reason: o.Reason, Scope: o.Scope}, now)
+		if err != nil {
+			if sum.Refused++; len(sum.Why) < 100 {
+				sum.Why = append(sum.Why, control.Refusal{Prefix: o.Prefix, Error: err.Error(), Hint: hint.Of(err)})
+			}
+			continue
+		}
+		sum.Done++
+		sum.Cancelled += r.CancelledTotal
+		counts[o.Kind]++
+		entries = append(entries, r.Entry)
+		if o.Kind == block.Clear {
+			cleared = append(cleared, o.Prefix)
+		}
+	}
+	return h.resetScoresAndSync(cleared, entries)
+}

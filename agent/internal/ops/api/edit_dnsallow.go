@@ -1,0 +1,90 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// This file handles the DNS-based allowlist entries that operators create with `allow add`. They apply only to this
+// host, because a name may resolve differently on other hosts, and other releases in the cluster do not support such
+// entries.
+
+// allowLookupTimeout is how long `allow add` waits for DNS. A name that has not resolved by then is retried later.
+const allowLookupTimeout = 5 * time.Second
+
+// AllowName serves `mxshieldctl allow add NAME`.
+func (h *Editor) AllowName(ctx context.Context, who, name string, dur time.Duration, forever bool, reason string) (control.Sender, error) {
+	snd, err := dnsallow.Parse(name)
+	if err != nil {
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "for example spf:example.org, domain:example.org or host:mx.example.org"}
+	}
+	now, names := time.Now(), h.opts.Names
+	ctx, cancel := context.WithTimeout(ctx, allowLookupTimeout)
+	defer cancel()
+	if _, err := dnsallow.Look(ctx, h.opts.Resolver, snd); err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: fmt.Sprintf("%s is not allowed: %v", snd.Rule, err), Hint: "check how the name is written; an address or CIDR can be allowed too"}
+	}
+	if held := h.opts.Registry.Made(now); len(held) >= allowlist.MaxNames && !slices.Contains(held, snd) {
+		return control.Sender{}, &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%d names are allowed by hand already", allowlist.MaxNames), Hint: "`mxshieldctl allow list` shows which of them are not used"}
+	}
+	order := allowlist.NameOrder{Reason: reason, Since: now.UTC()}
+	if !forever {
+		order.Until = now.Add(dur).UTC()
+	}
+	h.opts.Registry.Edit(snd.Rule, func(n *allowlist.Note) { n.By, n.Name = who, &order })
+	names.Follow(now)
+	names.Refresh(ctx, snd.Rule)
+	h.opts.Pipeline.LookUpBlocked(now)
+	return h.commitNameChange(who, "allow", snd.Rule, reason)
+}
+
+// DisallowName serves `mxshieldctl allow remove NAME`.
+func (h *Editor) DisallowName(who, name string) (control.Sender, error) {
+	snd, err := dnsallow.Parse(name)
+	if err != nil {
+		return control.Sender{}, &control.Error{Status: http.StatusBadRequest, Text: err.Error(), Hint: "`mxshieldctl allow list` shows what is allowed"}
+	}
+	if h.opts.Registry.NoteOf(snd.Rule).Name != nil {
+		h.opts.Registry.Forget(snd.Rule)
+		h.opts.Names.Follow(time.Now())
+		return h.commitNameChange(who, "disallow", snd.Rule, "")
+	}
+	for _, s := range h.opts.Names.Known() {
+		switch {
+		case s.Rule != snd.Rule:
+		case s.Preset:
+			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is on the shipped list of large providers", Hint: "`big_senders: false` in the config switches the list off; `mxshieldctl block` blocks single hosts of theirs"}
+		default:
+			return s, &control.Error{Status: http.StatusConflict, Text: snd.Rule + " is allowed by the config", Hint: "take the line out and reload the agent"}
+		}
+	}
+	return control.Sender{}, &control.Error{Status: http.StatusNotFound, Text: snd.Rule + " is not allowed, so nothing was removed", Hint: "`mxshieldctl allow list` shows what is"}
+}
+
+// commitNameChange applies a change of a DNS-based allowlist entry to the blocklist, persists it, and returns the
+// entry's current state.
+func (h *Editor) commitNameChange(who, action, rule, reason string) (control.Sender, error) {
+	h.opts.Rules.Refresh(context.Background(), false)
+	h.opts.Registry.Keep(time.Now(), true)
+	detail := rule
+	if reason != "" {
+		detail += ": " + reason
+	}
+	h.opts.State.ByHand(who, action, netip.Prefix{}, detail)
+	s := control.Sender{Rule: rule}
+	for _, known := range h.opts.Names.Known() {
+		if known.Rule == rule {
+			s = known
+		}
+	}
+	return s, h.opts.State.SyncAll()
+}

@@ -1,0 +1,72 @@
+package api
+
+import (
+	"context"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Ask diagnoses a helpdesk query, which is free text such as an address or a bounce message.
+func (h *Explainer) Ask(ctx context.Context, text string) (control.Answer, error) {
+	inputs := h.opts.Inputs.Following()
+	a := diagnose.Service{
+		Shield: h, Resolver: h.opts.Resolver, Us: h.localIdentity(), Now: time.Now, Passes: control.PassWords(h.opts.Attachment.Off() != nil, h.opts.Config.DryRun),
+		Waits: func(a netip.Addr) string {
+			if h.opts.Floods.WhyKnown(a) != "" {
+				return ""
+			}
+			return h.opts.Floods.Why(a)
+		},
+		Peers:  h.opts.Cluster,
+		Search: func(ctx context.Context, q logsearch.Query) logsearch.Found { return logsearch.Search(ctx, inputs, q) },
+	}
+	return a.Ask(ctx, text), nil
+}
+
+// RespondToPeer serves a peer's request to search the local logs for the senders of a domain.
+func (h *Explainer) RespondToPeer(ctx context.Context, _ string, request []byte) []byte {
+	return logsearch.Respond(ctx, h.opts.Inputs.Following(), request)
+}
+
+// Decide returns the current blocklist decision for packets from p.
+func (h *Explainer) Decide(p netip.Prefix) block.Decision { return h.opts.Table.Decide(p, time.Now()) }
+
+// Inside returns up to limit blocks within p, and their total number.
+func (h *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
+	return h.opts.Table.Inside(p, limit, time.Now())
+}
+
+// localIdentity returns the domains, hostnames and addresses of this node and its peers.
+func (h *Explainer) localIdentity() (us diagnose.Us) {
+	us.Domains, us.Addrs = h.opts.MXs.Ours()
+	add := func(name string) {
+		if name = strings.ToLower(strings.TrimSuffix(name, ".")); name != "" && name != "localhost" && !slices.Contains(us.Hosts, name) {
+			us.Hosts = append(us.Hosts, name)
+		}
+	}
+	host, _ := os.Hostname() // on error, the node name is still added
+	add(host)
+	add(h.opts.Node)
+	own, _ := bpf.Addresses() // on error, the MX addresses are still included
+	for _, a := range own {
+		if a = a.Unmap().WithZone(""); a.IsGlobalUnicast() {
+			us.Addrs = append(us.Addrs, a)
+		}
+	}
+	for _, p := range h.opts.Cluster.Peers().Members {
+		add(p.Name)
+		if a, err := netip.ParseAddrPort(p.Addr); err == nil {
+			us.Addrs = append(us.Addrs, a.Addr().Unmap())
+		}
+	}
+	return us
+}
