@@ -13,9 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// FormatLogs returns the logs that formats of this host name, and that `logs` in the config does not.
+// CustomFormatLogs returns the logs that are named by custom log formats and are not already listed under `logs` in the
+// config.
 func FormatLogs(cfg *config.Config) (list []config.Log) {
-	eachLog(cfg, func(f *format.Format, l format.Log) {
+	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		named := func(o config.Log) bool {
 			match, _ := filepath.Match(o.File, l.File)
 			return l.File != "" && (match || o.File == l.File) || l.Unit != "" && o.Journal == l.Unit
@@ -32,13 +33,13 @@ func FormatLogs(cfg *config.Config) (list []config.Log) {
 	return list
 }
 
-// Where says where to look for logs: those of shipped formats may be there too.
+// DiscoverOptions returns the options for log discovery, which also searches for the logs named by the shipped formats.
 func Where(cfg *config.Config) (o tail.DiscoverOptions) {
-	eachLog(cfg, func(f *format.Format, l format.Log) {
+	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
 		if !f.Shipped {
 			return
 		}
-		found := tail.Found{File: l.File, Why: "the format " + f.Name + " reads it"}
+		found := tail.DiscoveredLog{File: l.File, Why: "the format " + f.Name + " reads it"}
 		if l.Unit != "" {
 			found.Units, found.Users = []string{l.Unit}, []string{l.User}
 		}
@@ -47,7 +48,7 @@ func Where(cfg *config.Config) (o tail.DiscoverOptions) {
 	return o
 }
 
-func eachLog(cfg *config.Config, visit func(*format.Format, format.Log)) {
+func forEachFormatLog(cfg *config.Config, visit func(*format.Format, format.Log)) {
 	if cfg.Formats == nil {
 		return
 	}
@@ -58,11 +59,12 @@ func eachLog(cfg *config.Config, visit func(*format.Format, format.Log)) {
 	}
 }
 
-// CheckFormats says what to switch on in a program whose log has none of the events that its format misses then. It looks at the end of the log.
+// CheckFormats samples the end of each format's log. If an expected kind of event is absent, it prints the format's
+// hint on how to enable that logging through p.
 func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, p func(name, format string, a ...any)) {
-	eachLog(cfg, func(f *format.Format, l format.Log) {
-		of := func(in tail.Input) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
-		i := slices.IndexFunc(opened, of)
+	forEachFormatLog(cfg, func(f *format.Format, l format.Log) {
+		isFormatLog := func(in tail.Input) bool { return in.ID() == "file:"+l.File || in.ID() == "journal:"+l.Unit }
+		i := slices.IndexFunc(opened, isFormatLog)
 		if i < 0 || len(f.Missing) == 0 {
 			return
 		}
@@ -70,11 +72,11 @@ func CheckFormats(ctx context.Context, cfg *config.Config, opened []tail.Input, 
 		defer stop()
 		parser, kinds, lines := maillog.New(maillog.Options{Formats: cfg.Formats}), map[maillog.Kind]bool{}, 0
 		parser.Switch(opened[i].ID(), maillog.Auto)
-		blocks, _ := tail.Back(ctx, opened[i:i+1], func([]byte) bool { return true })
+		blocks, _ := tail.ReadBackward(ctx, opened[i:i+1], func([]byte) bool { return true })
 		for b := range blocks {
 			var e maillog.Event
 			for line := range bytes.Lines(b.Text) {
-				if lines++; parser.Parse(line, b.Ref, &e) {
+				if lines++; parser.Parse(line, b.RefTime, &e) {
 					kinds[e.Kind] = true
 				}
 			}

@@ -1,4 +1,5 @@
-// Package inputs opens the logs that the agent reads: those in the config, or else those that it finds. It says what keeps one from being read.
+// Package inputs opens the logs that the agent reads: the configured logs or, if there are none, the logs found by
+// discovery. It tracks how far each input has been read and reports problems that prevent reading.
 package inputs
 
 import (
@@ -20,35 +21,36 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// PastSpan is how far back older logs are read.
+// BackfillPeriod is how far back older logs are read.
 const PastSpan = 14 * 24 * time.Hour
 
-// Logs are the logs that the agent reads: those in the config, or else those that it found.
+// Logs is the set of inputs that the agent reads, either configured or discovered.
 type Logs struct {
-	cfg     *config.Config
-	sockets *fdstore.Sockets
-	log     *slog.Logger
-	alarms  *health.Warnings
-	All     []tail.Input
-	mtas    map[string]maillog.MTA // by input; without an entry, each line shows which server wrote it
+	cfg      *config.Config
+	sockets  *fdstore.Sockets
+	log      *slog.Logger
+	warnings *health.Warnings
+	All      []tail.Input
+	// mtas holds the configured MTA by input ID. Without an entry, the MTA is detected from each line.
+	mtas map[string]maillog.MTA
 
-	mu       sync.Mutex // guards the fields below
-	caughtUp map[string]bool
-	reached  map[string]time.Time // by input: the time of the newest event
+	mu          sync.Mutex // guards the fields below
+	caughtUp    map[string]bool
+	newestEvent map[string]time.Time // time of the newest event, by input ID
 }
 
-func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, alarms *health.Warnings) *Logs {
-	return &Logs{cfg: cfg, sockets: sockets, log: log, alarms: alarms, mtas: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, reached: map[string]time.Time{}}
+func New(cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
+	return &Logs{cfg: cfg, sockets: sockets, log: log, warnings: warnings, mtas: map[string]maillog.MTA{}, caughtUp: map[string]bool{}, newestEvent: map[string]time.Time{}}
 }
 
-// Open opens the logs in the config, or else the logs that it finds. marks are the positions from the state file. journal is
-// how far back a journal without a position is read; 0 is an hour.
-func (r *Logs) Open(ctx context.Context, marks map[string][]byte, journal time.Duration) {
-	stamp := newStamp()
-	fo, jo := tail.FileOptions{Pace: tail.NewPace(stamp), Stamp: stamp, Log: r.log}, tail.JournalOptions{Stamp: stamp, Since: journal, Log: r.log}
-	r.takeOverJournalMark(marks)
+// Open opens the configured logs or, if there are none, the discovered logs. checkpoints holds the log positions from
+// the state file. journal is how far back to read a journal that has no checkpoint; 0 means one hour.
+func (r *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journal time.Duration) {
+	parseTimestamp := newTimestampFunc()
+	fo, jo := tail.FileOptions{Synchronizer: tail.NewSynchronizer(parseTimestamp), Stamp: parseTimestamp, Log: r.log}, tail.JournalOptions{Stamp: parseTimestamp, Since: journal, Log: r.log}
+	r.migrateJournalCheckpoint(checkpoints)
 	for _, l := range r.cfg.Logs {
-		in := OpenOne(l, fo, jo, marks, r.sockets)
+		in := OpenOne(l, fo, jo, checkpoints, r.sockets)
 		r.All = append(r.All, in)
 		r.mtas[in.ID()] = l.MTA
 	}
@@ -56,23 +58,23 @@ func (r *Logs) Open(ctx context.Context, marks map[string][]byte, journal time.D
 		return
 	}
 	for _, l := range FormatLogs(r.cfg) {
-		r.All = append(r.All, OpenOne(l, fo, jo, marks, r.sockets))
+		r.All = append(r.All, OpenOne(l, fo, jo, checkpoints, r.sockets))
 	}
 	if len(r.cfg.Logs) > 0 {
 		return
 	}
-	look := Where(r.cfg)
-	found, err := tail.Discover(ctx, look)
+	discoverOpts := Where(r.cfg)
+	found, err := tail.Discover(ctx, discoverOpts)
 	if err != nil {
-		r.alarms.Warn("input", "the search for the mail servers' logs failed", err)
+		r.warnings.Warn("input", "the search for the mail servers' logs failed", err)
 	}
 	warned := 0
-	tell := func(found tail.Discovered) {
+	report := func(found tail.Discovered) {
 		for i := range max(warned, len(found.Warnings)) {
 			if key := fmt.Sprintf("input %d", i); i < len(found.Warnings) {
-				r.alarms.Warn(key, found.Warnings[i], nil)
+				r.warnings.Warn(key, found.Warnings[i], nil)
 			} else {
-				r.alarms.Clear(key)
+				r.warnings.Clear(key)
 			}
 		}
 		warned = len(found.Warnings)
@@ -83,15 +85,15 @@ func (r *Logs) Open(ctx context.Context, marks map[string][]byte, journal time.D
 			r.log.Info("not read", "log", l.What, "why", l.Why)
 		}
 	}
-	tell(found)
-	r.All = append(r.All, tail.NewAuto(found, tail.AutoOptions{Discover: look, File: fo, Journal: jo, Marks: marks, Found: tell, Log: r.log}))
+	report(found)
+	r.All = append(r.All, tail.NewAutoDiscovery(found, tail.AutoOptions{Discover: discoverOpts, File: fo, Journal: jo, Checkpoints: checkpoints, OnChange: report, Log: r.log}))
 }
 
-// logs is an input that consists of several files: a pattern, or a container.
-type logs interface{ Parts() []tail.Status }
+// multiInput is an input that consists of several logs, such as a glob pattern or a container.
+type multiInput interface{ Parts() []tail.Status }
 
-// newStamp returns the function by which the inputs learn when a line was written.
-func newStamp() tail.Stamp {
+// newTimestampFunc returns a function, safe for concurrent use, that parses the timestamp of a log line.
+func newTimestampFunc() tail.TimestampFunc {
 	var mu sync.Mutex
 	parser := maillog.New(maillog.Options{})
 	return func(line []byte, ref time.Time) (time.Time, bool) {
@@ -101,17 +103,17 @@ func newStamp() tail.Stamp {
 	}
 }
 
-// takeOverJournalMark converts the position of version 0.1.0 in the journal. That version read Postfix's units only. What other
-// mail servers have written since then is read as well.
-func (r *Logs) takeOverJournalMark(marks map[string][]byte) {
+// migrateJournalCheckpoint converts the journal checkpoint of version 0.1.0, which read only Postfix's units. Records
+// that other mail servers have written since that checkpoint are read as well.
+func (r *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 	const before, now = "journal:postfix", "journal:" + tail.MailJournal
-	if marks[before] == nil || marks[now] != nil || slices.ContainsFunc(r.cfg.Logs, func(l config.Log) bool { return l.Journal == "postfix" }) {
+	if checkpoints[before] == nil || checkpoints[now] != nil || slices.ContainsFunc(r.cfg.Logs, func(l config.Log) bool { return l.Journal == "postfix" }) {
 		return
 	}
-	marks[now] = marks[before]
+	checkpoints[now] = checkpoints[before]
 }
 
-func OpenOne(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, marks map[string][]byte, sockets *fdstore.Sockets) tail.Input {
+func OpenOne(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, checkpoints map[string][]byte, sockets *fdstore.Sockets) tail.Input {
 	switch {
 	case l.Journal == tail.MailJournal:
 		jo.Name = l.Journal
@@ -120,21 +122,21 @@ func OpenOne(l config.Log, fo tail.FileOptions, jo tail.JournalOptions, marks ma
 		jo.Users = l.Users
 		return tail.NewJournal([]string{l.Journal}, jo)
 	case l.Docker != "":
-		return tail.NewContainer(l.Docker, tail.ContainerOptions{File: fo, Journal: jo, Marks: marks})
+		return tail.NewContainer(l.Docker, tail.ContainerOptions{File: fo, Journal: jo, Checkpoints: checkpoints})
 	case l.Syslog != "":
-		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{Users: l.Users, Group: l.Group, Stamp: fo.Stamp, Log: fo.Log, ListenUDP: sockets.ListenUDP})
+		return tail.NewSyslog(l.Network, l.Syslog, tail.SyslogOptions{Users: l.Users, Group: l.Group, ParseTimestamp: fo.Stamp, Log: fo.Log, ListenUDP: sockets.ListenUDP})
 	case l.Stdin:
-		return tail.NewStdin(tail.StdinOptions{Stamp: fo.Stamp, Log: fo.Log})
+		return tail.NewStdin(tail.StdinOptions{ParseTimestamp: fo.Stamp, Log: fo.Log})
 	case tail.IsGlob(l.File):
-		return tail.NewGlob(l.File, tail.GlobOptions{File: fo, Marks: marks, Log: fo.Log})
+		return tail.NewGlob(l.File, tail.GlobOptions{File: fo, Marks: checkpoints, Log: fo.Log})
 	}
 	return tail.NewFile(l.File, fo)
 }
 
-// Following returns the inputs. Logs that the agent found itself are listed one by one.
+// ActiveInputs returns the inputs that are currently followed. Discovered logs are listed individually.
 func (r *Logs) Following() (list []tail.Input) {
 	for _, in := range r.All {
-		if found, ok := in.(*tail.Auto); ok {
+		if found, ok := in.(*tail.AutoDiscovery); ok {
 			list = append(list, found.Inputs()...)
 		} else {
 			list = append(list, in)
@@ -143,51 +145,52 @@ func (r *Logs) Following() (list []tail.Input) {
 	return list
 }
 
-// Several reports whether there is more than one log.
+// HasMultipleLogs reports whether there is more than one log.
 func (r *Logs) Several() bool {
-	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool { _, parts := in.(logs); return parts })
+	return len(r.All) > 1 || slices.ContainsFunc(r.All, func(in tail.Input) bool { _, parts := in.(multiInput); return parts })
 }
 
-// MTA returns the mail server that the config names for a batch. It is Auto if the config names none.
+// MTA returns the mail server that is configured for the batch's input, or Auto if none is configured.
 func (r *Logs) MTA(b *tail.Batch) maillog.MTA { return r.mtas[cmp.Or(b.Of, b.Input)] }
 
-// Read notes that a batch was read. at is the time of its newest event; zero if it had none.
+// RecordBatch records that b has been read. at is the time of its newest event, or zero if it had no events.
 func (r *Logs) Read(b *tail.Batch, at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case b.Mark == nil: // the file no longer exists
-		delete(r.reached, b.Input)
+		delete(r.newestEvent, b.Input)
 	case !at.IsZero():
-		r.reached[b.Input] = at
+		r.newestEvent[b.Input] = at
 	}
 	if b.CaughtUp {
 		r.caughtUp[b.Input] = true
 	}
 }
 
-// AllCaughtUp reports whether all lines from before the start have been read.
+// AllCaughtUp reports whether all lines that were written before startup have been read.
 func (r *Logs) AllCaughtUp() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return !slices.ContainsFunc(r.All, func(in tail.Input) bool { return !r.caughtUp[in.ID()] })
 }
 
-// Status adds the inputs to the status. A pattern is shown with its files. Problems go to warnings.
+// AddStatus appends the status of each input to the agent's status and adds any problems to warnings. A glob pattern is
+// followed by its files.
 func (r *Logs) Status(to *control.Status, warnings map[string]string) {
-	add := func(t tail.Status, of string) {
+	add := func(t tail.Status, parent string) {
 		in := control.Input{
-			ID: t.Input, Of: of, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, Truncated: t.Truncated,
+			ID: t.Input, Of: parent, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, Truncated: t.Truncated,
 			Suppressed: t.Suppressed, Untrusted: t.Untrusted, Dropped: t.Dropped, LastLine: t.LastLine, LastError: t.LastError,
 		}
 		if t.Zone != "" {
 			in.Detail = strings.TrimPrefix(in.Detail+"; "+t.Zone, "; ")
 		}
 		r.mu.Lock()
-		reached := r.reached[t.Input]
+		newestEvent := r.newestEvent[t.Input]
 		r.mu.Unlock()
-		if behind := to.Now.Sub(reached); (t.State == tail.Reading || t.Lag > 0) && !reached.IsZero() && behind > 0 {
-			in.LagSeconds = behind.Round(time.Millisecond).Seconds()
+		if lag := to.Now.Sub(newestEvent); (t.State == tail.Reading || t.Lag > 0) && !newestEvent.IsZero() && lag > 0 {
+			in.LagSeconds = lag.Round(time.Millisecond).Seconds()
 		}
 		if t.Suppressed > 0 {
 			warnings["suppressed "+t.Input] = fmt.Sprintf("%s: the log says that %s suppressed: raise RateLimitBurst in journald.conf, or the rate limit of imuxsock in rsyslog.conf", t.Input, hint.Count(t.Suppressed, "message was", "messages were"))
@@ -205,30 +208,32 @@ func (r *Logs) Status(to *control.Status, warnings map[string]string) {
 	}
 	for _, in := range r.Following() {
 		t := in.Status()
-		if text := inputTrouble(&t); text != "" {
+		if text := describeProblem(&t); text != "" {
 			warnings["unread "+t.Input] = text
 		}
-		g, ok := in.(logs)
+		g, ok := in.(multiInput)
 		if !ok {
 			add(t, "")
 			continue
 		}
-		// The files have the counts and the warnings.
+		// Error counters and warnings are reported for the individual files, not for the pattern.
 		to.Inputs = append(to.Inputs, control.Input{ID: t.Input, State: t.State, Detail: t.Detail, Lag: t.Lag, Lines: t.Lines, LastLine: t.LastLine, LastError: t.LastError})
-		for i, p := range foremost(g.Parts()) {
-			if i < maxParts || p.Suppressed > 0 || !p.Lost.IsZero() || p.State == tail.Failed {
+		for i, p := range sortForDisplay(g.Parts()) {
+			if i < maxListedFiles || p.Suppressed > 0 || !p.Lost.IsZero() || p.State == tail.Failed {
 				add(p, t.Input)
 			}
 		}
 	}
 }
 
-// maxParts is how many files of a pattern status shows. If there are more, it shows the others only if they have a problem.
-const maxParts = 64
+// maxListedFiles is the number of files per glob pattern that the status lists. Further files are listed only if they
+// have a problem.
+const maxListedFiles = 64
 
-// foremost sorts a short list by name. In a longer list the files that were written to last come first.
-func foremost(parts []tail.Status) []tail.Status {
-	if len(parts) > maxParts {
+// sortForDisplay moves the most recently written files to the front if there are too many to list. A short list stays
+// sorted by name.
+func sortForDisplay(parts []tail.Status) []tail.Status {
+	if len(parts) > maxListedFiles {
 		slices.SortStableFunc(parts, func(a, b tail.Status) int { return b.LastLine.Compare(a.LastLine) })
 	}
 	return parts

@@ -10,17 +10,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// LoginNames counts how many of the last failed logins the log names. Without names nobody can tell a guesser from a phone with an
-// old password, so a failure counts little.
+// LoginNameStats counts, per MTA, how many recent login failures were logged without a user name. Without user names, a
+// brute-force attack cannot be distinguished from a phone with an outdated password, so each failure carries little
+// weight.
 type LoginNames [maillog.NumMTAs]struct{ failed, nameless int }
 
 const (
-	namelessLeast = 10  // so many failures without a name are worth a word
-	namesWindow   = 200 // about so many failures are remembered
+	minNamelessFailures = 10  // failures without a user name that trigger a warning
+	loginFailureWindow  = 200 // approximate number of recent failures that are counted
 )
 
-// namelessCure says what makes a mail server name them. The manual says more, in logs.md.
-var namelessCure = [maillog.NumMTAs]string{
+// loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in logs.md.
+var loginNameHints = [maillog.NumMTAs]string{
 	maillog.Postfix: "Postfix names them from version 3.5.22, 3.6.12, 3.7.8 and 3.8.3 on; before, write `auth_verbose = yes` into Dovecot's config",
 	maillog.Exim:    "write `server_set_id = $auth1` into Exim's authenticators, and `$auth2` where public_name is PLAIN and driver is plaintext",
 }
@@ -32,28 +33,29 @@ func (l *LoginNames) Note(e *maillog.Event) {
 		if n.failed += e.Count; e.User == 0 {
 			n.nameless += e.Count
 		}
-		for n.failed > namesWindow {
+		for n.failed > loginFailureWindow {
 			n.failed, n.nameless = n.failed/2, n.nameless/2
 		}
-	case e.Kind == maillog.Other && e.Login != nil: // another program names what counted without a name
+	case e.Kind == maillog.Other && e.Login != nil: // another program logged the user name that the MTA omitted
 		for i := range l {
 			l[i].nameless = max(0, l[i].nameless-e.Count)
 		}
 	}
 }
 
-// Warnings returns a text for each mail server that leaves out most names and can be told to write them.
+// Warnings returns a warning for each MTA that omits most user names and can be configured to log them.
 func (l *LoginNames) Warnings() (texts []string) {
 	for m, n := range l {
-		if n.nameless >= namelessLeast && 2*n.nameless > n.failed && namelessCure[m] != "" {
-			texts = append(texts, "the log does not say whose login failed, so those who guess passwords are blocked late: "+namelessCure[m]+" (`mxshieldctl manual logs`)")
+		if n.nameless >= minNamelessFailures && 2*n.nameless > n.failed && loginNameHints[m] != "" {
+			texts = append(texts, "the log does not say whose login failed, so those who guess passwords are blocked late: "+loginNameHints[m]+" (`mxshieldctl manual logs`)")
 		}
 	}
 	return texts
 }
 
-// CheckNames looks for failed logins without a name at the end of the log. With several logs the names may be in another one; then only
-// the running agent can tell.
+// CheckLoginNames samples the end of the log for login failures without a user name and prints warnings through p. It
+// does nothing if there are several logs, because the names may be in another log, which only the running agent can
+// detect.
 func CheckNames(ctx context.Context, inputs []tail.Input, p func(name, format string, a ...any)) {
 	if len(inputs) != 1 {
 		return
@@ -61,14 +63,14 @@ func CheckNames(ctx context.Context, inputs []tail.Input, p func(name, format st
 	var names LoginNames
 	var e maillog.Event
 	parser := maillog.New(maillog.Options{})
-	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl may look for long
+	ctx, stop := context.WithTimeout(ctx, 5*time.Second) // journalctl can be slow
 	defer stop()
-	blocks, _ := tail.Back(ctx, inputs, func([]byte) bool { return true })
+	blocks, _ := tail.ReadBackward(ctx, inputs, func([]byte) bool { return true })
 	next, end := iter.Pull(blocks)
 	defer end()
-	newest, _ := next() // empty if there is none
+	newest, _ := next() // an empty block if the log is empty
 	for line := range bytes.Lines(newest.Text) {
-		if parser.Parse(line, newest.Ref, &e) {
+		if parser.Parse(line, newest.RefTime, &e) {
 			names.Note(&e)
 		}
 	}

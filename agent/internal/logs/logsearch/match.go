@@ -12,7 +12,7 @@ import (
 
 // This file decides which lines are about the sender.
 
-// addressNeedle is what all addresses of a prefix begin with, as logs write them.
+// addressNeedle returns the text with which all addresses in p start when they are logged.
 func addressNeedle(p netip.Prefix) []byte {
 	text := p.Addr().String()
 	if p.IsSingleIP() {
@@ -25,12 +25,13 @@ func addressNeedle(p netip.Prefix) []byte {
 	return []byte(text[:strings.IndexByte(text, ':')+1])
 }
 
-// lowered returns text in lower case. It is valid until the next call. It takes eight bytes at a time, because most of a search is this.
-func (s *search) lowered(text []byte) []byte {
-	if cap(s.lower) < len(text) {
-		s.lower = make([]byte, len(text))
+// toLower returns text in lower case. The result is valid until the next call. It converts eight bytes at a time,
+// because the conversion dominates the search time.
+func (s *search) toLower(text []byte) []byte {
+	if cap(s.lowerBuf) < len(text) {
+		s.lowerBuf = make([]byte, len(text))
 	}
-	low := s.lower[:len(text)]
+	low := s.lowerBuf[:len(text)]
 	i := 0
 	for ; i+8 <= len(text); i += 8 {
 		binary.LittleEndian.PutUint64(low[i:], maillog.Lower8(binary.LittleEndian.Uint64(text[i:])))
@@ -41,29 +42,31 @@ func (s *search) lowered(text []byte) []byte {
 	return low
 }
 
-// client says whether all mail from an address is asked for.
-func (s *search) client(a netip.Addr) bool {
-	return slices.ContainsFunc(s.q.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
+// isQueriedClient reports whether a is in Query.Clients.
+func (s *search) isQueriedClient(a netip.Addr) bool {
+	return slices.ContainsFunc(s.query.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// about says whether an event is about the sender, and whether it is only about others in the domain of the mailbox.
-func (s *search) about(line []byte, e *maillog.Event) (yes, others bool) {
-	if s.client(e.Source) {
+// matchesSender reports whether an event matches the query, and whether it matches only another address in the
+// mailbox's domain.
+func (s *search) matchesSender(line []byte, e *maillog.Event) (yes, others bool) {
+	if s.isQueriedClient(e.Source) {
 		return true, false
 	}
-	sender := strings.ToLower(string(senderIn(line)))
+	sender := strings.ToLower(string(envelopeSender(line)))
 	domain := sender[strings.LastIndexByte(sender, '@')+1:]
-	front, ok := strings.CutSuffix(domain, s.q.Domain)
-	yes = ok && s.q.Domain != "" && len(domain) < len(sender) && (front == "" || strings.HasSuffix(front, "."))
-	return yes, s.q.Mailbox != "" && sender != s.q.Mailbox
+	front, ok := strings.CutSuffix(domain, s.query.Domain)
+	yes = ok && s.query.Domain != "" && len(domain) < len(sender) && (front == "" || strings.HasSuffix(front, "."))
+	return yes, s.query.Mailbox != "" && sender != s.query.Mailbox
 }
 
-// senderIn returns the address in MAIL FROM that a line names: "from=<S>" in the logs of Postfix, Sendmail and OpenSMTPD, "F=<S>" and
-// "<= S" in Exim's. The client wrote it, and may have written more of these. That gains it nothing: it could send with any name at all.
-func senderIn(line []byte) []byte {
-	for _, mark := range []string{"from=<", "F=<", "command=\"MAIL FROM:<"} {
-		if i := bytes.LastIndex(line, []byte(mark)); i >= 0 {
-			s, _, _ := bytes.Cut(line[i+len(mark):], []byte(">"))
+// envelopeSender returns the MAIL FROM address in a line: "from=<S>" for Postfix, Sendmail and OpenSMTPD, and "F=<S>"
+// or "<= S" for Exim. A client can inject further such fields but gains nothing, because it can use any sender address
+// anyway.
+func envelopeSender(line []byte) []byte {
+	for _, prefix := range []string{"from=<", "F=<", "command=\"MAIL FROM:<"} {
+		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {
+			s, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))
 			return s
 		}
 	}
@@ -74,13 +77,13 @@ func senderIn(line []byte) []byte {
 	return nil
 }
 
-// refuses says whether an event means that the mail was refused, for now or for good.
-func refuses(e *maillog.Event, line []byte) bool {
+// isRejection reports whether an event means that the message was rejected or deferred.
+func isRejection(e *maillog.Event, line []byte) bool {
 	switch e.Kind {
 	case maillog.UnknownRecipient, maillog.DNSBLReject, maillog.RelayDenied, maillog.NoRDNS, maillog.HeloReject, maillog.SenderReject,
 		maillog.RateLimit, maillog.Greylisted, maillog.SpamReject, maillog.Trap, maillog.TooManyErrors:
-		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may take its mail all the same
-	case maillog.Other: // our own faults, among others: a full disk, a failed lookup
+		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may accept the message anyway
+	case maillog.Other: // includes local errors such as a full disk or a failed lookup
 		return bytes.Contains(line, []byte("reject: ")) || bytes.Contains(line, []byte("rejected "))
 	}
 	return false

@@ -16,19 +16,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A peer searches for peerSearchTime at most, and the node that asks waits for peerTimeout.
+// A peer searches for at most peerSearchTimeout, and the requesting node waits for at most peerTimeout.
 const (
-	peerSearchTime = 4 * time.Second
-	peerTimeout    = 6 * time.Second
+	peerSearchTimeout = 4 * time.Second
+	peerTimeout       = 6 * time.Second
 )
 
-// peerRequest is all that a peer learns of a query.
+// peerRequest is the only part of a query that is sent to a peer.
 type peerRequest struct {
 	Domain string `json:"domain"`
 }
 
-// peerResponse has no log lines and no mail addresses. It has events for each source, because only the node that asks knows which sources
-// the domain's SPF record allows.
+// peerResponse is a peer's search result. It contains no log lines or email addresses. It lists events per source,
+// because only the requesting node knows which sources the domain's SPF record authorizes.
 type peerResponse struct {
 	Error  string      `json:"error,omitempty"`
 	Events []peerEvent `json:"events,omitempty"`
@@ -49,7 +49,7 @@ type eventKey struct {
 	accepted bool
 }
 
-func (f *Found) record(e *maillog.Event, accepted bool) {
+func (f *Found) recordPeerEvent(e *maillog.Event, accepted bool) {
 	if f.events == nil {
 		f.events = map[eventKey]peerEvent{}
 	}
@@ -58,7 +58,7 @@ func (f *Found) record(e *maillog.Event, accepted bool) {
 	}
 }
 
-// Respond searches the inputs for the domain in the request of a peer, and returns the response.
+// Respond searches the inputs for the domain in a peer's request and returns the encoded response.
 func Respond(ctx context.Context, inputs []tail.Input, request []byte) []byte {
 	b, _ := json.Marshal(respond(ctx, inputs, request)) // cannot fail: log timestamps are within the range of RFC 3339
 	return b
@@ -71,7 +71,7 @@ func respond(ctx context.Context, inputs []tail.Input, request []byte) (r peerRe
 	if err != nil || !ok {
 		return peerResponse{Error: "it does not understand the request"}
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerSearchTime)
+	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	found := Search(ctx, inputs, Query{Domain: domain})
 	if len(found.Unread) > 0 {
@@ -94,11 +94,12 @@ type PeerResult struct {
 	Err error
 }
 
-// SearchPeers asks all peers which addresses have sent mail for q.Domain. Only the domain is sent to them.
+// SearchPeers queries all peers for the IP addresses that have sent mail for q.Domain. Only the domain is sent to the
+// peers.
 func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	request, _ := json.Marshal(peerRequest{q.Domain}) // cannot fail
+	request, _ := json.Marshal(peerRequest{q.Domain}) // marshaling a string cannot fail
 	names := peers.PeerNames()
 	results := make([]PeerResult, len(names))
 	var all task.Group
@@ -123,23 +124,23 @@ func parseResponse(b []byte, node string, q *Query) (found Found, err error) {
 		return found, errors.New("its response is malformed")
 	}
 	slices.SortFunc(r.Events, func(a, b peerEvent) int { return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source)) })
-	s := search{q: Query{Allowed: q.Allowed}}
+	s := search{query: Query{Allowed: q.Allowed}}
 	for _, e := range r.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
 			continue
 		}
-		forger := !s.allowed(e.Source)
-		s.source(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, forger)
-		last := &s.found.Refused
+		unauthorized := !s.isAuthorized(e.Source)
+		s.recordSource(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, unauthorized)
+		last := &s.result.Refused
 		if e.Accepted {
-			last = &s.found.Accepted
+			last = &s.result.Accepted
 		}
-		if !forger && *last == nil {
+		if !unauthorized && *last == nil {
 			kind, _ := maillog.ParseKind(e.Kind)
 			*last = &Find{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
 	}
-	found = s.found
+	found = s.result
 	found.Since, found.Whole = r.Since, r.Whole
 	if r.Error != "" {
 		err = errors.New(r.Error)

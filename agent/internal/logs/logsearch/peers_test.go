@@ -6,7 +6,7 @@ import (
 )
 
 func TestRespondSendsOnlyAddressesAndTimes(t *testing.T) {
-	inputs := logFile(t, logs["postfix"])
+	inputs := writeLogInput(t, sampleLogs["postfix"])
 	response := Respond(t.Context(), inputs, []byte(`{"domain": "partner.example"}`))
 	found, err := parseResponse(response, "mx2", &Query{})
 	if err != nil || len(found.Sources) != 2 || found.Accepted == nil || found.Accepted.Source.String() != "192.0.2.10" || found.Refused == nil || !found.Whole {

@@ -12,63 +12,64 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// A RefusingList is a DNS list by which Postfix refuses clients.
-type RefusingList struct {
-	Zone   string // as configured: may begin with a key, which is a secret
-	Filter string // of its answers, such as 127.0.0.[2..11]; empty: any answer
-	Weight int    // of a postscreen site; 0: smtpd refuses by it
+// A DNSBL is a DNS blocklist that Postfix uses to reject clients.
+type DNSBL struct {
+	Zone   string // zone as configured; may start with a secret API key
+	Filter string // reply filter such as 127.0.0.[2..11]; empty matches any reply
+	Weight int    // weight in postscreen_dnsbl_sites; 0 if smtpd uses the list
 }
 
-// RefusingLists asks Postfix by which DNS lists it refuses clients on port 25. enough is the sum of weights from which on postscreen
-// refuses; 0: it does not refuse by lists. The error wraps exec.ErrNotFound if there is no Postfix. If only some of its instances
-// answer, their lists are returned with the error.
+// RejectingDNSBLs returns the DNSBLs that Postfix uses to reject clients on port 25. threshold is the total weight at
+// which postscreen rejects a client, or 0 if postscreen does not reject by DNSBL. The error wraps exec.ErrNotFound if
+// Postfix is not installed. If only some Postfix instances respond, their lists are returned along with the error.
 //
-// The log calls a list by its Zone, unless the administrator hides the key in it. Then it has what he writes instead: with
-// postscreen_dnsbl_reply_map another zone, most often the same without the key; with rbl_reply_maps any text, most often "blocked
-// using ZEN". So a name in the log that is no Zone may stand for any of the lists.
-func RefusingLists(ctx context.Context, o DiscoverOptions) (lists []RefusingList, enough int, err error) {
-	o.defaults()
+// The log identifies a list by its Zone unless the operator hides the API key. With postscreen_dnsbl_reply_map the log
+// then shows another zone, usually the same one without the key. With rbl_reply_maps it shows arbitrary text, usually
+// "blocked using ZEN". A logged name that matches no Zone can therefore refer to any of the lists.
+func RefusingLists(ctx context.Context, o DiscoverOptions) (lists []DNSBL, threshold int, err error) {
+	o.setDefaults()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	others, err := privsep.Output(ctx, o.Postconf, "-x", "-h", "multi_instance_directories")
 	if err != nil {
 		return nil, 0, err
 	}
-	for i, dir := range append([]string{""}, configWords(others)...) {
-		p, e := askPostfix(ctx, o.Postconf, dir)
+	for i, dir := range append([]string{""}, splitList(others)...) {
+		p, e := queryPostfix(ctx, o.Postconf, dir)
 		if e != nil {
 			err = errors.Join(err, e)
 			continue
 		}
 		if i > 0 && p.main["multi_instance_enable"] != "yes" {
-			continue // it is never started
+			continue // a disabled instance is never started
 		}
-		more, sum := p.refusing()
+		more, sum := p.rejectingDNSBLs()
 		for _, l := range more {
 			if !slices.Contains(lists, l) {
 				lists = append(lists, l)
 			}
 		}
-		enough = lower(enough, sum)
+		threshold = lowerLimit(threshold, sum)
 	}
-	return lists, enough, err
+	return lists, threshold, err
 }
 
-// postfixSettings are those of one instance that have to do with DNS lists.
+// postfixSettings holds the DNSBL-related settings of one Postfix instance.
 type postfixSettings struct {
-	main    map[string]string // of main.cf
-	classes []string          // names of restriction classes, whose restrictions are in main
-	master  string            // a line for each service
-	own     map[string]string // of single services: SERVICE/TYPE/NAME
+	main               map[string]string // parameters from main.cf
+	restrictionClasses []string          // names of restriction classes; their definitions are in main
+	master             string            // master.cf, one line per service
+	overrides          map[string]string // per-service parameters, keyed by SERVICE/TYPE/NAME
 }
 
-// restrictions are the settings that may have reject_rbl_client in them.
-var restrictions = []string{"smtpd_client_restrictions", "smtpd_helo_restrictions", "smtpd_sender_restrictions", "smtpd_relay_restrictions",
+// restrictionParams lists the Postfix parameters that can contain reject_rbl_client.
+var restrictionParams = []string{"smtpd_client_restrictions", "smtpd_helo_restrictions", "smtpd_sender_restrictions", "smtpd_relay_restrictions",
 	"smtpd_recipient_restrictions", "smtpd_data_restrictions"}
 
-// askPostfix asks the instance whose configuration is in dir; empty: the default one. postconf -x puts in the values of variables.
-func askPostfix(ctx context.Context, postconf, dir string) (p postfixSettings, err error) {
-	ask := func(args ...string) (out string) {
+// queryPostfix reads the settings of the instance configured in dir, or of the default instance if dir is empty. It
+// uses postconf -x, which expands variables.
+func queryPostfix(ctx context.Context, postconf, dir string) (p postfixSettings, err error) {
+	query := func(args ...string) (out string) {
 		if dir != "" {
 			args = append([]string{"-c", dir}, args...)
 		}
@@ -77,17 +78,17 @@ func askPostfix(ctx context.Context, postconf, dir string) (p postfixSettings, e
 		}
 		return out
 	}
-	p.main = settings(ask(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
-		"postscreen_dnsbl_threshold", "smtpd_restriction_classes"}, restrictions...)...))
-	if p.classes = configWords(p.main["smtpd_restriction_classes"]); len(p.classes) > 0 {
-		maps.Copy(p.main, settings(ask(append([]string{"-x"}, p.classes...)...)))
+	p.main = parseSettings(query(append([]string{"-x", "multi_instance_enable", "postscreen_dnsbl_action", "postscreen_dnsbl_sites",
+		"postscreen_dnsbl_threshold", "smtpd_restriction_classes"}, restrictionParams...)...))
+	if p.restrictionClasses = splitList(p.main["smtpd_restriction_classes"]); len(p.restrictionClasses) > 0 {
+		maps.Copy(p.main, parseSettings(query(append([]string{"-x"}, p.restrictionClasses...)...)))
 	}
-	p.master, p.own = ask("-M"), settings(ask("-x", "-P"))
+	p.master, p.overrides = query("-M"), parseSettings(query("-x", "-P"))
 	return p, err
 }
 
-// settings reads lines "NAME = VALUE".
-func settings(text string) map[string]string {
+// parseSettings parses lines of the form "NAME = VALUE".
+func parseSettings(text string) map[string]string {
 	list := map[string]string{}
 	for line := range strings.Lines(text) {
 		if name, value, ok := strings.Cut(line, "="); ok {
@@ -97,48 +98,49 @@ func settings(text string) map[string]string {
 	return list
 }
 
-// of is a setting as it holds for a service.
-func (p *postfixSettings) of(service, name string) string {
-	if v, ok := p.own[service+"/"+name]; ok {
+// serviceParam returns the effective value of a parameter for a service.
+func (p *postfixSettings) serviceParam(service, name string) string {
+	if v, ok := p.overrides[service+"/"+name]; ok {
 		return v
 	}
 	return p.main[name]
 }
 
-// refusing returns the lists of the services that a client of port 25 comes to.
-func (p *postfixSettings) refusing() (lists []RefusingList, enough int) {
-	screens, smtpds := p.services()
+// rejectingDNSBLs returns the DNSBLs used by the services that handle port 25, and postscreen's threshold.
+func (p *postfixSettings) rejectingDNSBLs() (lists []DNSBL, threshold int) {
+	screens, smtpds := p.port25Services()
 	for _, s := range screens {
-		if a := p.of(s, "postscreen_dnsbl_action"); a != "enforce" && a != "drop" {
+		if a := p.serviceParam(s, "postscreen_dnsbl_action"); a != "enforce" && a != "drop" {
 			continue
 		}
-		if sites := screenSites(p.of(s, "postscreen_dnsbl_sites")); len(sites) > 0 {
-			n, _ := strconv.Atoi(p.of(s, "postscreen_dnsbl_threshold"))
-			lists, enough = append(lists, sites...), lower(enough, max(n, 1))
+		if sites := parsePostscreenSites(p.serviceParam(s, "postscreen_dnsbl_sites")); len(sites) > 0 {
+			n, _ := strconv.Atoi(p.serviceParam(s, "postscreen_dnsbl_threshold"))
+			lists, threshold = append(lists, sites...), lowerLimit(threshold, max(n, 1))
 		}
 	}
 	var values []string
 	for _, s := range smtpds {
-		for _, name := range restrictions {
-			values = append(values, p.of(s, name))
+		for _, name := range restrictionParams {
+			values = append(values, p.serviceParam(s, name))
 		}
 	}
-	return append(lists, p.rejecting(values)...), enough
+	return append(lists, p.smtpdDNSBLs(values)...), threshold
 }
 
-// services finds those of port 25. Behind a postscreen there is an smtpd of the type pass.
-func (p *postfixSettings) services() (screens, smtpds []string) {
-	var behind []string
+// port25Services returns the postscreen and smtpd services that handle port 25. postscreen hands its clients to an
+// smtpd service of type "pass".
+func (p *postfixSettings) port25Services() (screens, smtpds []string) {
+	var passServices []string
 	for line := range strings.Lines(p.master) {
-		f := strings.Fields(line) // see parseServices
+		f := strings.Fields(line) // the columns are described at parseServices
 		if len(f) < 8 {
 			continue
 		}
 		name := f[0] + "/" + f[1]
 		if f[1] == "pass" && f[7] == "smtpd" {
-			behind = append(behind, name)
+			passServices = append(passServices, name)
 		}
-		if port, _ := portOf(f[0]); f[1] != "inet" || port != 25 {
+		if port, _ := servicePort(f[0]); f[1] != "inet" || port != 25 {
 			continue
 		}
 		switch f[7] {
@@ -149,57 +151,58 @@ func (p *postfixSettings) services() (screens, smtpds []string) {
 		}
 	}
 	if len(screens) > 0 {
-		smtpds = append(smtpds, behind...)
+		smtpds = append(smtpds, passServices...)
 	}
 	return screens, smtpds
 }
 
-// screenSites reads "ZONE[=FILTER][*WEIGHT], ...". A negative weight speaks for a client.
-func screenSites(value string) (lists []RefusingList) {
-	for _, w := range configWords(value) {
+// parsePostscreenSites parses "ZONE[=FILTER][*WEIGHT], ...". It skips sites with a negative weight, which are
+// allowlists.
+func parsePostscreenSites(value string) (lists []DNSBL) {
+	for _, w := range splitList(value) {
 		site, weight, weighed := strings.Cut(w, "*")
 		n := 1
 		if weighed {
 			n, _ = strconv.Atoi(weight)
 		}
 		if n > 0 {
-			lists = appendList(lists, site, n)
+			lists = appendDNSBL(lists, site, n)
 		}
 	}
 	return lists
 }
 
-// rejecting reads "reject_rbl_client ZONE[=FILTER]" in lists of restrictions, and in all restriction classes, because access tables
-// may name any of them. What stands behind warn_if_reject refuses nobody.
-func (p *postfixSettings) rejecting(values []string) (lists []RefusingList) {
+// smtpdDNSBLs collects "reject_rbl_client ZONE[=FILTER]" from the given restriction lists and from all restriction
+// classes, because access tables can refer to any class. Restrictions that follow warn_if_reject are skipped.
+func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
 	warns := func(list []string, i int) bool { return i > 0 && strings.EqualFold(list[i-1], "warn_if_reject") }
 	if len(values) == 0 {
-		return nil // nobody comes to a class either
+		return nil // without an smtpd service, no restriction class is evaluated either
 	}
-	classes := slices.Clone(p.classes)
+	classes := slices.Clone(p.restrictionClasses)
 	for _, v := range values {
-		list := configWords(v)
+		list := splitList(v)
 		classes = slices.DeleteFunc(classes, func(c string) bool { return warns(list, slices.Index(list, c)) })
 	}
 	for _, c := range classes {
 		values = append(values, p.main[c])
 	}
 	for _, v := range values {
-		list := configWords(v)
+		list := splitList(v)
 		for i, w := range list[:max(0, len(list)-1)] {
 			if strings.EqualFold(w, "reject_rbl_client") && !warns(list, i) {
-				lists = appendList(lists, list[i+1], 0)
+				lists = appendDNSBL(lists, list[i+1], 0)
 			}
 		}
 	}
 	return lists
 }
 
-// appendList adds "ZONE[=FILTER]", unless that is no zone.
-func appendList(lists []RefusingList, text string, weight int) []RefusingList {
+// appendDNSBL parses "ZONE[=FILTER]" and appends it to lists if ZONE is a valid domain.
+func appendDNSBL(lists []DNSBL, text string, weight int) []DNSBL {
 	zone, filter, _ := strings.Cut(text, "=")
 	if !isDomain(strings.ToLower(strings.TrimSuffix(zone, "."))) {
 		return lists
 	}
-	return append(lists, RefusingList{zone, filter, weight})
+	return append(lists, DNSBL{zone, filter, weight})
 }

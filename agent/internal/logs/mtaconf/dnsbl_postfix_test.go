@@ -13,8 +13,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestRealRefusingLists asks a real Postfix with two instances, of which the second has settings in master.cf and variables.
-func TestRealRefusingLists(t *testing.T) {
+// TestRejectingDNSBLsWithRealPostfix queries a real Postfix with two instances. The second uses variables and overrides
+// in master.cf.
+func TestRejectingDNSBLsWithRealPostfix(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("skipped: not root")
 	}
@@ -79,12 +80,12 @@ submission inet n - n - - smtpd
 			t.Fatal(err)
 		}
 	}
-	got, enough, err := mtaconf.RefusingLists(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
-	want := []mtaconf.RefusingList{
+	got, threshold, err := mtaconf.RefusingLists(t.Context(), mtaconf.DiscoverOptions{Postconf: filepath.Join(p.Bin(), "postconf")})
+	want := []mtaconf.DNSBL{
 		{Zone: "key.zen.example.net", Filter: "127.0.0.[2..11]", Weight: 3}, {Zone: "bl.example.net", Weight: 2}, {Zone: "bl.example.net"},
 		{Zone: "own.example.net"}, {Zone: "secret.zen.example.net", Filter: "127.0.0.[2..11]"}, {Zone: "strict.example.net"},
 	}
-	if err != nil || enough != 4 || !slices.Equal(got, want) {
-		t.Errorf("got  %v, %d, %v\nwant %v, 4", got, enough, err, want)
+	if err != nil || threshold != 4 || !slices.Equal(got, want) {
+		t.Errorf("got  %v, %d, %v\nwant %v, 4", got, threshold, err, want)
 	}
 }

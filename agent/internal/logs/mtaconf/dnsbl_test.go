@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-// postconfOf is a postconf that answers with these texts.
-func postconfOf(t *testing.T, main, master, own string) string {
+// fakePostconf returns the path of a fake postconf that prints the given settings.
+func fakePostconf(t *testing.T, main, master, own string) string {
 	t.Helper()
-	return fake(t, fmt.Sprintf(`case "$*" in
+	return fakeCommand(t, fmt.Sprintf(`case "$*" in
 "-x -h multi_instance_directories") echo;;
 -M) cat <<'END'
 %s
@@ -31,62 +31,62 @@ esac`, master, own, main))
 }
 
 const (
-	plainMX  = "smtp       inet  n       -       y       -       -       smtpd\n"
-	screened = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - - smtpd\n"
-	users    = "submission inet n - y - - smtpd -o syslog_name=postfix/submission\n"
+	masterSMTPD      = "smtp       inet  n       -       y       -       -       smtpd\n"
+	masterPostscreen = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - - smtpd\n"
+	masterSubmission = "submission inet n - y - - smtpd -o syslog_name=postfix/submission\n"
 )
 
-func TestRefusingLists(t *testing.T) {
-	zen := RefusingList{Zone: "zen.example.net", Filter: "127.0.0.[2..11]"}
-	bl := RefusingList{Zone: "bl.example.net"}
+func TestRejectingDNSBLsParsesPostfixConfig(t *testing.T) {
+	zen := DNSBL{Zone: "zen.example.net", Filter: "127.0.0.[2..11]"}
+	bl := DNSBL{Zone: "bl.example.net"}
 	for _, c := range []struct {
-		name, main, master, own string
-		want                    []RefusingList
-		enough                  int
+		name, main, master, overrides string
+		want                          []DNSBL
+		threshold                     int
 	}{
-		{name: "nothing", master: plainMX},
-		{name: "each restriction", master: plainMX, want: []RefusingList{zen, bl, {Zone: "c.example.net"}, {Zone: "d.example.net"}, {Zone: "e.example.net"}, {Zone: "f.example.net"}},
+		{name: "nothing", master: masterSMTPD},
+		{name: "each restriction", master: masterSMTPD, want: []DNSBL{zen, bl, {Zone: "c.example.net"}, {Zone: "d.example.net"}, {Zone: "e.example.net"}, {Zone: "f.example.net"}},
 			main: `smtpd_client_restrictions = permit_mynetworks, reject_rbl_client zen.example.net=127.0.0.[2..11], Reject_RBL_Client	bl.example.net
 smtpd_helo_restrictions = reject_rbl_client bl.example.net,reject_rbl_client c.example.net
 smtpd_sender_restrictions = reject_rbl_client d.example.net permit
 smtpd_relay_restrictions = permit_sasl_authenticated reject_rbl_client e.example.net
 smtpd_data_restrictions = reject_rbl_client f.example.net
 smtpd_recipient_restrictions =`},
-		{name: "what refuses nobody, or by a name", master: plainMX,
+		{name: "what refuses nobody, or by a name", master: masterSMTPD,
 			main: "smtpd_client_restrictions = warn_if_reject reject_rbl_client a.example.net, permit_dnswl_client b.example.net, reject_rhsbl_client c.example.net, reject_rhsbl_sender d.example.net, permit_rhswl_client e.example.net, reject_rbl_client"},
-		{name: "restriction classes", master: plainMX, want: []RefusingList{zen, bl},
+		{name: "restriction classes", master: masterSMTPD, want: []DNSBL{zen, bl},
 			main: `smtpd_restriction_classes = strict, warning odd
 smtpd_recipient_restrictions = check_client_access hash:/etc/postfix/access, warn_if_reject warning
 strict = reject_rbl_client zen.example.net=127.0.0.[2..11]
  warning = reject_rbl_client w.example.net
 odd = reject_rbl_client bl.example.net reject_rbl_client $nothing reject_rbl_client zen`},
-		{name: "for users only", master: users, main: "smtpd_client_restrictions = reject_rbl_client bl.example.net\nsmtpd_restriction_classes = x\nx = reject_rbl_client bl.example.net"},
-		{name: "settings of the service", master: "[::]:25 inet n - y - - smtpd\n" + users, want: []RefusingList{zen},
-			main: "smtpd_client_restrictions = reject_rbl_client bl.example.net",
-			own:  "[::]:25/inet/smtpd_client_restrictions = reject_rbl_client,zen.example.net=127.0.0.[2..11]\nsubmission/inet/smtpd_client_restrictions = reject_rbl_client u.example.net"},
-		{name: "postscreen that refuses", master: screened + users, enough: 3,
-			want: []RefusingList{{"zen.example.net", "127.0.0.[2..11]", 3}, {"bl.example.net", "", 2}, {"c.example.net", "", 1}, bl},
+		{name: "for users only", master: masterSubmission, main: "smtpd_client_restrictions = reject_rbl_client bl.example.net\nsmtpd_restriction_classes = x\nx = reject_rbl_client bl.example.net"},
+		{name: "settings of the service", master: "[::]:25 inet n - y - - smtpd\n" + masterSubmission, want: []DNSBL{zen},
+			main:      "smtpd_client_restrictions = reject_rbl_client bl.example.net",
+			overrides: "[::]:25/inet/smtpd_client_restrictions = reject_rbl_client,zen.example.net=127.0.0.[2..11]\nsubmission/inet/smtpd_client_restrictions = reject_rbl_client u.example.net"},
+		{name: "postscreen that refuses", master: masterPostscreen + masterSubmission, threshold: 3,
+			want: []DNSBL{{"zen.example.net", "127.0.0.[2..11]", 3}, {"bl.example.net", "", 2}, {"c.example.net", "", 1}, bl},
 			main: `postscreen_dnsbl_action = enforce
 postscreen_dnsbl_sites = zen.example.net=127.0.0.[2..11]*3, bl.example.net*2 c.example.net,
  wl.example.net=127.0.[0..255].[1..3]*-2
 postscreen_dnsbl_threshold = 3
 smtpd_client_restrictions = reject_rbl_client bl.example.net`},
-		{name: "postscreen that only counts", master: screened, want: []RefusingList{bl},
+		{name: "postscreen that only counts", master: masterPostscreen, want: []DNSBL{bl},
 			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1\nsmtpd_client_restrictions = reject_rbl_client bl.example.net"},
-		{name: "postscreen that is not used", master: plainMX, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1"},
-		{name: "postscreen that welcomes", master: screened, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = wl.example.net*-1\npostscreen_dnsbl_threshold = 1"},
-		{name: "postscreen's own settings", master: screened, want: []RefusingList{{"zen.example.net", "", 1}}, enough: 1,
-			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1", own: "smtp/inet/postscreen_dnsbl_action = drop"},
+		{name: "postscreen that is not used", master: masterSMTPD, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1"},
+		{name: "postscreen that welcomes", master: masterPostscreen, main: "postscreen_dnsbl_action = drop\npostscreen_dnsbl_sites = wl.example.net*-1\npostscreen_dnsbl_threshold = 1"},
+		{name: "postscreen's own settings", master: masterPostscreen, want: []DNSBL{{"zen.example.net", "", 1}}, threshold: 1,
+			main: "postscreen_dnsbl_action = ignore\npostscreen_dnsbl_sites = zen.example.net\npostscreen_dnsbl_threshold = 1", overrides: "smtp/inet/postscreen_dnsbl_action = drop"},
 	} {
-		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins lines
-		lists, enough, err := RefusingLists(t.Context(), DiscoverOptions{Postconf: postconfOf(t, main, c.master, c.own)})
-		if err != nil || enough != c.enough || !slices.Equal(lists, c.want) {
-			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, enough, err, c.want, c.enough)
+		main := strings.ReplaceAll(c.main, "\n wl.", " wl.") // postconf joins continuation lines
+		lists, threshold, err := RefusingLists(t.Context(), DiscoverOptions{Postconf: fakePostconf(t, main, c.master, c.overrides)})
+		if err != nil || threshold != c.threshold || !slices.Equal(lists, c.want) {
+			t.Errorf("%s:\ngot  %v, %d, %v\nwant %v, %d", c.name, lists, threshold, err, c.want, c.threshold)
 		}
 	}
 }
 
-func TestRefusingListsWithoutPostfix(t *testing.T) {
+func TestRejectingDNSBLsWithoutPostfix(t *testing.T) {
 	if lists, _, err := RefusingLists(t.Context(), DiscoverOptions{Postconf: "no-such-postconf"}); lists != nil || !errors.Is(err, exec.ErrNotFound) {
 		t.Errorf("got %v, %v", lists, err)
 	}

@@ -14,17 +14,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// Bounds of what is read of Postfix's domains.
+// These constants limit how much of Postfix's domain lists is read.
 const (
 	maxDomains   = 1000
-	maxTableSize = 1 << 20 // bytes
+	maxTableSize = 1 << 20 // in bytes
 )
 
-// MailDomains asks Postfix for the domains it takes mail for: mydestination, relay_domains, virtual_alias_domains and
-// virtual_mailbox_domains. Tables are read from their source files; notes say which could not be (databases, directories).
-// The error wraps exec.ErrNotFound if there is no Postfix.
+// MailDomains returns the domains for which Postfix accepts mail: mydestination, relay_domains, virtual_alias_domains
+// and virtual_mailbox_domains. Lookup tables are read from their source files, and notes describes those that could not
+// be read, such as databases and directories. The error wraps exec.ErrNotFound if Postfix is not installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
-	opts.defaults()
+	opts.setDefaults()
 	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains")
 	if err != nil {
 		return nil, nil, err
@@ -41,16 +41,16 @@ func parseDomains(value string) (domains, notes []string) {
 			domains, known[name] = append(domains, name), true
 		}
 	}
-	for _, word := range configWords(value) {
+	for _, word := range splitList(value) {
 		kind, path, table := strings.Cut(word, ":")
 		if strings.HasPrefix(word, "/") {
 			path, table, kind = word, true, "texthash"
 		}
 		if !table {
-			add(word) // !example.org and what else is no name is not added
+			add(word) // add ignores exclusions such as !example.org and other non-domains
 			continue
 		}
-		list, err := domainsOf(kind, path)
+		list, err := readTableKeys(kind, path)
 		if err != nil {
 			notes = append(notes, fmt.Sprintf("the domains in %.200q are not known (%v): name under own_domains those whose MXs must never be blocked", word, err))
 			continue
@@ -62,12 +62,12 @@ func parseDomains(value string) (domains, notes []string) {
 	return domains, notes
 }
 
-// domainsOf reads the first words of the source of a table (postmap(1)).
-func domainsOf(kind, path string) (list []string, err error) {
+// readTableKeys returns the keys in the source file of a Postfix lookup table (see postmap(1)).
+func readTableKeys(kind, path string) (list []string, err error) {
 	if !slices.Contains([]string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}, kind) || !filepath.IsAbs(path) {
 		return nil, fmt.Errorf("a table of type %.20q cannot be read", kind)
 	}
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO would be waited for
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func domainsOf(kind, path string) (list []string, err error) {
 	return firstWords(string(b)), nil
 }
 
-// firstWords returns the first word of each line that is no comment and does not continue the line before.
+// firstWords returns the first word of each line that is neither a comment nor a continuation line.
 func firstWords(text string) (list []string) {
 	for line := range strings.Lines(text) {
 		if w := strings.Fields(line); len(w) > 0 && !strings.HasPrefix(w[0], "#") && !strings.HasPrefix(line, " ") && !strings.HasPrefix(line, "\t") {
@@ -92,7 +92,7 @@ func firstWords(text string) (list []string) {
 	return list
 }
 
-// isDomain says whether a name in lower case can have an MX.
+// isDomain reports whether a lower-case name is a domain that can have an MX record.
 func isDomain(name string) bool {
 	labels := strings.Split(name, ".")
 	if len(labels) < 2 || len(name) > 253 || labels[len(labels)-1] == "localdomain" || labels[0] == "localhost" {

@@ -11,12 +11,12 @@ import (
 	"testing"
 )
 
-func TestMailDomains(t *testing.T) {
+func TestMailDomainsReadsParametersAndTables(t *testing.T) {
 	dir := t.TempDir()
 	table, list := filepath.Join(dir, "virtual"), filepath.Join(dir, "list")
 	must(t, os.WriteFile(table, []byte("# domains\nV1.example.org\tok\n  goes.on.example.org\n\nv2.example.org. x\nuser@v3.example.org x\nv1.example.org ok\n"), 0o644))
 	must(t, os.WriteFile(list, []byte("l1.example.org\n"), 0o644))
-	postconf := fake(t, `[ "$*" = "-x -h mydestination relay_domains virtual_alias_domains virtual_mailbox_domains" ] || exit 1
+	postconf := fakeCommand(t, `[ "$*" = "-x -h mydestination relay_domains virtual_alias_domains virtual_mailbox_domains" ] || exit 1
 echo 'mx1.example.org, localhost.localdomain, localhost Example.org !no.example.org'
 echo
 echo 'hash:`+table+` `+list+`'
@@ -40,8 +40,8 @@ echo 'mysql:/etc/postfix/domains.cf, texthash:`+dir+`/missing static:all'`)
 	}
 }
 
-// FuzzDomains: whatever stands in Postfix's parameters and tables, only names come out that can have an MX, each once, and not
-// many.
+// FuzzDomains checks that any content of Postfix's parameters and tables yields only a bounded number of distinct,
+// valid domains.
 func FuzzDomains(f *testing.F) {
 	for _, s := range []string{
 		"example.org, example.net mail.example.com localhost.localdomain !example.com $myhostname", "# comment\nexample.org OK\n  more.example.org\nexample.net.\tx\n\n@example.com y",
@@ -58,11 +58,11 @@ func FuzzDomains(f *testing.F) {
 			text = strings.ToLower(text)
 			for i, d := range list {
 				if !isDomain(d) || slices.Contains(list[:i], d) || !strings.Contains(text, d) {
-					t.Fatalf("%q of %q", d, text)
+					t.Fatalf("unexpected domain %q from %q", d, text)
 				}
 			}
 		}
-		if !strings.Contains(s, "/") { // the fuzzer is to read no files
+		if !strings.Contains(s, "/") { // the fuzzer must not read arbitrary files
 			list, _ := parseDomains(s)
 			check(list, s)
 		}

@@ -7,9 +7,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// HeloName asks Postfix for the name that it says in HELO and EHLO (smtp_helo_name). The error wraps exec.ErrNotFound if there is no Postfix.
+// HeloName returns the name that Postfix sends in HELO and EHLO (smtp_helo_name). The error wraps exec.ErrNotFound if
+// Postfix is not installed.
 func HeloName(ctx context.Context, opts DiscoverOptions) (string, error) {
-	opts.defaults()
+	opts.setDefaults()
 	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "smtp_helo_name")
 	return strings.TrimSuffix(strings.TrimSpace(value), "."), err
 }

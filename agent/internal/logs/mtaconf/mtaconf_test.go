@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// fake writes a shell script that replaces a command, and returns its path.
-func fake(t *testing.T, script string) string {
+// fakeCommand writes a shell script that replaces a command, and returns its path.
+func fakeCommand(t *testing.T, script string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "fake")
 	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o755))

@@ -10,10 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// MyNetworks asks Postfix for mynetworks. notes tell people what could not be used: tables, files and exclusions. The error wraps
-// exec.ErrNotFound if there is no Postfix.
+// MyNetworks returns the networks in Postfix's mynetworks parameter. notes describes, for the operator, the items that
+// could not be used: tables, files and exclusions. The error wraps exec.ErrNotFound if Postfix is not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
-	opts.defaults()
+	opts.setDefaults()
 	value, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", "mynetworks")
 	if err != nil {
 		return nil, nil, err
@@ -22,11 +22,11 @@ func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix,
 	return nets, notes, nil
 }
 
-// parseNetworks reads the value of mynetworks:
+// parseNetworks parses the value of mynetworks, for example:
 //
 //	127.0.0.0/8 [::ffff:127.0.0.0]/104, [::1]/128 192.0.2.7 !192.0.2.8 hash:/etc/postfix/networks
 func parseNetworks(value string) (nets []netip.Prefix, notes []string) {
-	for _, word := range configWords(value) {
+	for _, word := range splitList(value) {
 		p, ok := parseNetwork(word)
 		switch {
 		case ok:
@@ -42,8 +42,8 @@ func parseNetworks(value string) (nets []netip.Prefix, notes []string) {
 	return nets, notes
 }
 
-// configWords splits a list as Postfix does.
-func configWords(value string) []string {
+// splitList splits a parameter value at whitespace and commas, as Postfix does.
+func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t\r\n,", r) })
 }
 

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-func TestMyNetworks(t *testing.T) {
+func TestMyNetworksParsesPostconfOutput(t *testing.T) {
 	value := "127.0.0.0/8 [::ffff:127.0.0.0]/104, [::1]/128 192.0.2.7,[2001:db8::1] 198.51.100.9/24\t!10.0.0.1 hash:/etc/postfix/nets /etc/nets $mynetworks 1.2.3 [::1 10.0.0.0/33 [::ffff:1.2.3.4]/90"
-	conf := fake(t, `[ "$*" = "-x -h mynetworks" ] || exit 1; cat <<'END'`+"\n"+value+"\nEND")
+	conf := fakeCommand(t, `[ "$*" = "-x -h mynetworks" ] || exit 1; cat <<'END'`+"\n"+value+"\nEND")
 	nets, notes, err := MyNetworks(t.Context(), DiscoverOptions{Postconf: conf})
 	var want []netip.Prefix
 	for _, s := range []string{"127.0.0.0/8", "::1/128", "192.0.2.7/32", "2001:db8::1/128", "198.51.100.0/24"} {
@@ -27,6 +27,6 @@ func TestMyNetworks(t *testing.T) {
 		t.Errorf("without Postfix: %v", err)
 	}
 	if nets, notes := parseNetworks(" , \n"); nets != nil || notes != nil {
-		t.Errorf("of nothing: %v %v", nets, notes)
+		t.Errorf("empty value: %v %v", nets, notes)
 	}
 }

@@ -11,95 +11,99 @@ import (
 	"time"
 )
 
-// Bounds of a mark.
+// These constants define the version and the size limits of a checkpoint.
 const (
-	markVersion  = 1
-	maxMark      = 64 << 10
-	maxPositions = 128
-	maxCursor    = 1024
-	headMax      = 256 // bytes at the start of a file that are hashed
-	headHex      = 32  // hex digits of the hash that are kept
+	checkpointVersion = 1
+	maxCheckpointSize = 64 << 10
+	maxPositions      = 128
+	maxCursorLen      = 1024
+	maxHeadSize       = 256 // number of bytes at the start of a file that are hashed
+	headHashDigits    = 32  // number of hex digits of the hash that are stored
 )
 
-// errMark is wrapped by every error about a mark that cannot be used.
-var errMark = errors.New("unusable checkpoint")
+// errBadCheckpoint is wrapped by every error about an unusable checkpoint.
+var errBadCheckpoint = errors.New("unusable checkpoint")
 
-// mark is the checkpoint of an input. It has positions in files, or a cursor in the journal. It is stored as JSON of at most 64 KiB:
+// checkpoint is the read position of an input: either positions in files or a journal cursor. It is stored as at most
+// 64 KiB of JSON:
 //
 //	{"v":1,"time":1795316820674122,"files":[{"dev":2049,"ino":131,"off":5120,"n":256,"head":"9f86d081884c7d65..."}]}
 //	{"v":1,"time":1795316820674122,"cursor":"s=aa5d66...;i=3;b=eb9d18...;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"}
 //
-// There are several files while a rotated one is being finished. Without a cursor, all journal records after the time are still to be read.
-type mark struct {
-	Version int        `json:"v"`
-	Time    int64      `json:"time"` // microseconds since 1970: of the newest journal record, or of the last complete look at the files
-	Files   []position `json:"files,omitempty"`
-	Cursor  string     `json:"cursor,omitempty"`
-	// Zones is set if stamps of the files are in another time zone than the host's. 0.1.0 refuses such a mark.
+// It lists several files while a rotated file is still being read. If a journal checkpoint has no cursor, all records
+// after Time are unread.
+type checkpoint struct {
+	Version int `json:"v"`
+	// Time is the time of the newest journal record or of the last complete poll of the files, in Unix microseconds.
+	Time   int64      `json:"time"`
+	Files  []position `json:"files,omitempty"`
+	Cursor string     `json:"cursor,omitempty"`
+	// Zones is set if the files have timestamps in another time zone than the host's. Version 0.1.0 rejects such a
+	// checkpoint.
 	Zones map[string]int `json:"zones,omitempty"`
 }
 
-// position is a place in a file. The hash of the first bytes identifies the file, because the inode number of a deleted file is
-// soon that of another one.
+// position is an offset in a specific file. The file is identified by a hash of its first bytes, because inode numbers
+// are quickly reused after a file is deleted.
 type position struct {
 	Dev    uint64 `json:"dev"`
 	Ino    uint64 `json:"ino"`
 	Offset int64  `json:"off"`
-	N      int    `json:"n"`    // the hash is of so many bytes
-	Head   string `json:"head"` // the first half of their SHA-256; empty if N is 0
+	N      int    `json:"n"`    // number of leading bytes that were hashed
+	Head   string `json:"head"` // first half of the SHA-256 of those bytes; empty if N is 0
 }
 
-func (m mark) encode() []byte {
-	m.Version = markVersion
+func (m checkpoint) encode() []byte {
+	m.Version = checkpointVersion
 	b, err := json.Marshal(m)
-	if err != nil { // cannot be: plain numbers and strings
+	if err != nil { // unreachable: the struct holds only numbers and strings
 		return nil
 	}
 	return b
 }
 
-func (m mark) when() time.Time { return time.UnixMicro(m.Time) }
+func (m checkpoint) timestamp() time.Time { return time.UnixMicro(m.Time) }
 
-// decodeMark reads what encode wrote. Anything else is an error.
-func decodeMark(b []byte) (mark, error) {
-	if len(b) > maxMark {
-		return mark{}, fmt.Errorf("%w: %d bytes long", errMark, len(b))
+// decodeCheckpoint parses and validates the output of encode.
+func decodeCheckpoint(b []byte) (checkpoint, error) {
+	if len(b) > maxCheckpointSize {
+		return checkpoint{}, fmt.Errorf("%w: %d bytes long", errBadCheckpoint, len(b))
 	}
-	var m mark
+	var m checkpoint
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&m); err != nil {
-		return mark{}, fmt.Errorf("%w: %v", errMark, err)
+		return checkpoint{}, fmt.Errorf("%w: %v", errBadCheckpoint, err)
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return mark{}, fmt.Errorf("%w: text after its end", errMark)
+		return checkpoint{}, fmt.Errorf("%w: text after its end", errBadCheckpoint)
 	}
 	switch {
-	case m.Version != markVersion:
-		return mark{}, fmt.Errorf("%w: version %d, want %d", errMark, m.Version, markVersion)
+	case m.Version != checkpointVersion:
+		return checkpoint{}, fmt.Errorf("%w: version %d, want %d", errBadCheckpoint, m.Version, checkpointVersion)
 	case m.Time < 0:
-		return mark{}, fmt.Errorf("%w: time %d", errMark, m.Time)
+		return checkpoint{}, fmt.Errorf("%w: time %d", errBadCheckpoint, m.Time)
 	case len(m.Files) > maxPositions:
-		return mark{}, fmt.Errorf("%w: %d files", errMark, len(m.Files))
+		return checkpoint{}, fmt.Errorf("%w: %d files", errBadCheckpoint, len(m.Files))
 	case len(m.Files) > 0 && m.Cursor != "":
-		return mark{}, fmt.Errorf("%w: both of files and of the journal", errMark)
+		return checkpoint{}, fmt.Errorf("%w: both of files and of the journal", errBadCheckpoint)
 	case !validZones(m.Zones):
-		return mark{}, fmt.Errorf("%w: time zones %.200v", errMark, m.Zones)
+		return checkpoint{}, fmt.Errorf("%w: time zones %.200v", errBadCheckpoint, m.Zones)
 	case !validCursor(m.Cursor):
-		return mark{}, fmt.Errorf("%w: cursor %.40q", errMark, m.Cursor)
+		return checkpoint{}, fmt.Errorf("%w: cursor %.40q", errBadCheckpoint, m.Cursor)
 	}
 	for _, p := range m.Files {
 		digits, err := hex.DecodeString(p.Head)
-		if err != nil || p.Offset < 0 || p.N < 0 || p.N > headMax || (p.N > 0) != (len(digits) == headHex/2) || (p.N == 0 && p.Head != "") {
-			return mark{}, fmt.Errorf("%w: position %+v", errMark, p)
+		if err != nil || p.Offset < 0 || p.N < 0 || p.N > maxHeadSize || (p.N > 0) != (len(digits) == headHashDigits/2) || (p.N == 0 && p.Head != "") {
+			return checkpoint{}, fmt.Errorf("%w: position %+v", errBadCheckpoint, p)
 		}
 	}
 	return m, nil
 }
 
-// validCursor says whether s can be an argument of journalctl: empty, or printable ASCII without blanks.
+// validCursor reports whether s is safe to pass to journalctl: it must be empty, or printable ASCII without spaces.
 func validCursor(s string) bool {
-	if len(s) > maxCursor {
+	if len(s) > maxCursorLen {
 		return false
 	}
 	for i := range len(s) {
@@ -115,5 +119,5 @@ func headHash(head []byte) string {
 		return ""
 	}
 	sum := sha256.Sum256(head)
-	return hex.EncodeToString(sum[:])[:headHex]
+	return hex.EncodeToString(sum[:])[:headHashDigits]
 }

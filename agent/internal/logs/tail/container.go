@@ -9,106 +9,108 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// ContainerOptions changes how a container's log is followed. Zero values mean the defaults.
+// ContainerOptions configures a Container. Zero values select the defaults.
 type ContainerOptions struct {
-	Root    string            // in front of the paths of Docker and podman; default: none
-	File    FileOptions       // of the log, if it is a file
-	Journal JournalOptions    // of the journal, if the container writes there
-	Marks   map[string][]byte // committed marks by ID; those of other inputs may be among them
-	Look    time.Duration     // between looks for the container; default 2 s
+	Root         string            // prefix for the paths of Docker and podman; default: none
+	File         FileOptions       // used if the container logs to a file
+	Journal      JournalOptions    // used if the container logs to the journal
+	Checkpoints  map[string][]byte // committed checkpoints by input ID; may include other inputs
+	PollInterval time.Duration     // interval between lookups of the container; default 2 s
 }
 
-// Container follows the standard output of a container of Docker or podman, by the container's name. There may be no such
-// container yet. If it is replaced by another one of that name, the old log is read to its end, and the new one from its start.
+// Container follows the standard output of a Docker or podman container, identified by name. The container need not
+// exist yet. If it is replaced by another one with the same name, the old log is read to its end and the new one from
+// its start.
 //
-// Docker's own files say whether the log is a file (driver json-file) or in the journal (journald). Status has an error for other drivers.
+// Docker's state files show whether the log is a file (json-file driver) or in the journal (journald driver). Status
+// reports an error for other drivers.
 //
-// Docker removes the log with the container. What the agent has not read by then is lost.
+// Docker deletes the log together with the container. Lines that have not been read by then are lost.
 type Container struct {
 	name  string
 	opts  ContainerOptions
 	files *Glob
 
 	mu      sync.Mutex
-	docker  *dockerFiles
-	journal *Journal // once the container writes there
-	running bool     // Run is running
-	found   []container
+	store   *containerStore
+	journal *Journal // nil until the container is found to log to the journal
+	running bool     // true while Run is executing
+	matches []container
 	err     error
 }
 
-// NewContainer returns the input for the container of that name.
+// NewContainer returns an input for the named container.
 func NewContainer(name string, opts ContainerOptions) *Container {
-	opts.Look = positive(opts.Look, 2*time.Second)
-	c := &Container{name: name, opts: opts, docker: newDockerFiles(opts.Root)}
-	c.files = NewGlob("", GlobOptions{File: opts.File, Marks: opts.Marks, Scan: opts.Look, Log: opts.File.Log, id: c.ID(), list: c.logs, program: c.program})
+	opts.PollInterval = positiveOr(opts.PollInterval, 2*time.Second)
+	c := &Container{name: name, opts: opts, store: newContainerStore(opts.Root)}
+	c.files = NewGlob("", GlobOptions{File: opts.File, Marks: opts.Checkpoints, Scan: opts.PollInterval, Log: opts.File.Log, id: c.ID(), list: c.logFiles, program: c.programFor})
 	return c
 }
 
-// ID is "docker:" and the name.
+// ID returns "docker:" followed by the container name.
 func (c *Container) ID() string { return "docker:" + c.name }
 
-// look finds the container. There may be two while it is being replaced.
-func (c *Container) look() []container {
-	all, err := c.docker.list()
+// lookup returns the containers with the configured name. There can be two while one replaces the other.
+func (c *Container) lookup() []container {
+	all, err := c.store.list()
 	found := slices.DeleteFunc(all, func(o container) bool { return o.name != c.name })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.found, c.err = found, err
+	c.matches, c.err = found, err
 	return found
 }
 
-// logs are the files to follow.
-func (c *Container) logs() (paths []string) {
-	for _, o := range c.look() {
-		if o.log != "" {
-			paths = append(paths, o.log)
+// logFiles returns the paths of the container's log files.
+func (c *Container) logFiles() (paths []string) {
+	for _, o := range c.lookup() {
+		if o.logPath != "" {
+			paths = append(paths, o.logPath)
 		}
 	}
 	return paths
 }
 
-func (c *Container) program(path string) string {
+func (c *Container) programFor(path string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, o := range c.found {
-		if o.log == path || path == "" {
+	for _, o := range c.matches {
+		if o.logPath == path || path == "" {
 			return o.program
 		}
 	}
 	return c.name
 }
 
-// Check says what would keep Run from reading now; nil if nothing. The error may have a hint.
+// Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (c *Container) Check() error {
-	c.look()
-	return c.problem()
+	c.lookup()
+	return c.lookupError()
 }
 
-// problem says why there is nothing to read.
-func (c *Container) problem() error {
+// lookupError returns why the last lookup found no readable log, or nil if it found one.
+func (c *Container) lookupError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.found) == 0 {
+	if len(c.matches) == 0 {
 		if c.err != nil {
 			return c.err
 		}
 		return hint.New("`docker ps` has the names", "there is no container named %s", c.name)
 	}
-	for _, o := range c.found {
-		if o.log != "" || o.driver == "journald" {
+	for _, o := range c.matches {
+		if o.logPath != "" || o.driver == "journald" {
 			return nil
 		}
 	}
-	return unreadable(c.found[0])
+	return unsupportedDriverError(c.matches[0])
 }
 
-func unreadable(c container) error {
+func unsupportedDriverError(c container) error {
 	return hint.New("give it the driver json-file or journald, in docker-compose.yml with logging: {driver: json-file}, and make it anew",
 		"the container %s logs with the driver %q, which others cannot read", c.name, c.driver)
 }
 
-// Status is that of the file and the journal together.
+// Status returns the combined status of the container's log files and journal.
 func (c *Container) Status() Status {
 	s := c.files.Status()
 	c.mu.Lock()
@@ -120,11 +122,11 @@ func (c *Container) Status() Status {
 	if j != nil {
 		o := j.Status()
 		s.Lines, s.Truncated, s.Suppressed, s.Untrusted = s.Lines+o.Lines, s.Truncated+o.Truncated, s.Suppressed+o.Suppressed, s.Untrusted+o.Untrusted
-		s.LastLine = later(s.LastLine, o.LastLine)
+		s.LastLine = laterTime(s.LastLine, o.LastLine)
 		s.State, s.Detail, s.LastError, s.Missing = o.State, o.Detail, o.LastError, false
 	}
-	if err := c.problem(); err != nil {
-		s.State, s.Detail, s.LastError = Waiting, "waiting for a container of that name that logs with json-file or journald", describe(err)
+	if err := c.lookupError(); err != nil {
+		s.State, s.Detail, s.LastError = Waiting, "waiting for a container of that name that logs with json-file or journald", describeError(err)
 		s.Missing = true
 	}
 	return s
@@ -141,7 +143,7 @@ func (c *Container) Parts() []Status {
 	return parts
 }
 
-// Run implements Input. The batches are those of the logs, with Of set.
+// Run implements Input. It forwards the batches of the container's logs with Parent set.
 func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	ctx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -155,15 +157,15 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		defer c.mu.Unlock()
 		c.running = false
 	}()
-	if !c.forget(ctx, out) {
+	if !c.dropStaleCheckpoints(ctx, out) {
 		return nil
 	}
-	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // its errors are about patterns
-	tick := time.NewTicker(c.opts.Look)
+	all.Go(func() { _ = c.files.Run(ctx, nil, out) }) // it fails only for a bad pattern, and none is used
+	tick := time.NewTicker(c.opts.PollInterval)
 	defer tick.Stop()
 	for {
-		if c.journal == nil && slices.ContainsFunc(c.look(), func(o container) bool { return o.driver == "journald" }) {
-			all.Go(c.follow(ctx, out))
+		if c.journal == nil && slices.ContainsFunc(c.lookup(), func(o container) bool { return o.driver == "journald" }) {
+			all.Go(c.startJournal(ctx, out))
 		}
 		select {
 		case <-ctx.Done():
@@ -173,11 +175,11 @@ func (c *Container) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	}
 }
 
-// follow makes the reader of the journal, and returns the function that runs it.
-func (c *Container) follow(ctx context.Context, out chan<- Batch) func() {
+// startJournal creates the journal input for the container and returns a function that runs it.
+func (c *Container) startJournal(ctx context.Context, out chan<- Batch) func() {
 	o := c.opts.Journal
 	o.Name, o.Container, o.Stamp = "", c.name, c.opts.File.Stamp
-	o.program = func() string { return c.program("") }
+	o.program = func() string { return c.programFor("") }
 	j := NewJournal(nil, o)
 	c.mu.Lock()
 	c.journal = j
@@ -186,7 +188,7 @@ func (c *Container) follow(ctx context.Context, out chan<- Batch) func() {
 		lines := make(chan Batch)
 		var run sync.WaitGroup
 		defer run.Wait()
-		run.Go(func() { _ = j.Run(ctx, c.opts.Marks[j.ID()], lines) })
+		run.Go(func() { _ = j.Run(ctx, c.opts.Checkpoints[j.ID()], lines) })
 		for {
 			select {
 			case <-ctx.Done():
@@ -199,10 +201,11 @@ func (c *Container) follow(ctx context.Context, out chan<- Batch) func() {
 	}
 }
 
-// forget lets the consumer delete the marks of logs that were removed with their containers.
-func (c *Container) forget(ctx context.Context, out chan<- Batch) bool {
-	for id := range c.opts.Marks {
-		if c.docker.gone(id) && !send(ctx, out, Batch{Input: id, Of: c.ID(), Read: time.Now()}) {
+// dropStaleCheckpoints sends batches that make the consumer delete the checkpoints of removed containers. It returns
+// false when ctx is done.
+func (c *Container) dropStaleCheckpoints(ctx context.Context, out chan<- Batch) bool {
+	for id := range c.opts.Checkpoints {
+		if c.store.isRemoved(id) && !send(ctx, out, Batch{Input: id, Of: c.ID(), Read: time.Now()}) {
 			return false
 		}
 	}

@@ -17,58 +17,60 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// A container is what the files of Docker or podman say of one.
+// A container holds the metadata that Docker or podman stores on disk about a container.
 type container struct {
 	id, name string
-	driver   string   // of its log: json-file, journald, ...
-	log      string   // the file of the log; empty if the driver writes none
-	program  string   // the mail server that it runs directly, else the name
-	project  string   // of docker compose
-	service  string   // in the project
-	running  bool     // or to be started with Docker
-	ports    []string // of this host that lead to it, such as "25"
+	driver   string   // logging driver, such as json-file or journald
+	logPath  string   // path of the log file; empty if the driver writes none
+	program  string   // mail server that the container runs directly, or else the container name
+	project  string   // Docker Compose project
+	service  string   // service name within the Compose project
+	running  bool     // currently running, or set to start with Docker
+	ports    []string // published host ports, such as "25"
 }
 
-// dockerFiles knows the containers of this host from the files that Docker has of them. It does not use Docker's socket, because
-// whoever may do that has all of the host. Files are read again only when they have changed.
-type dockerFiles struct {
-	roots  []string // of Docker: /var/lib/docker
-	podman string   // /var/lib/containers/storage
+// containerStore lists the local containers by reading the state files of Docker and podman. It avoids the Docker
+// socket, because access to that socket gives full control of the host. A Docker container's files are reread only when
+// they have changed.
+type containerStore struct {
+	dockerRoots []string // Docker data directories, such as /var/lib/docker
+	podmanRoot  string   // podman's storage directory, /var/lib/containers/storage
 
 	mu    sync.Mutex
-	cache map[string]cachedContainer // by folder
+	cache map[string]cachedContainer // keyed by container directory
 }
 
 type cachedContainer struct {
-	at time.Time // of its config file
-	c  container
+	modTime   time.Time // modification time of the container's config file
+	container container
 }
 
-// newDockerFiles looks under root for the places of Docker's packages, of the snap, and of daemon.json.
-func newDockerFiles(root string) *dockerFiles {
+// newContainerStore returns a store that searches, under root, the data directories of Docker's packages, of its snap,
+// and the one set in daemon.json.
+func newContainerStore(root string) *containerStore {
 	at := func(p string) string { return filepath.Join(root, p) }
-	d := &dockerFiles{podman: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
+	d := &containerStore{podmanRoot: at("/var/lib/containers/storage"), cache: map[string]cachedContainer{}}
 	var conf struct {
 		Root string `json:"data-root"`
 	}
 	if readJSON(at("/etc/docker/daemon.json"), &conf) == nil && filepath.IsAbs(conf.Root) {
-		d.roots = append(d.roots, at(conf.Root))
+		d.dockerRoots = append(d.dockerRoots, at(conf.Root))
 	}
 	for _, p := range []string{"/var/lib/docker", "/var/snap/docker/common/var-lib-docker"} {
-		if p = at(p); !slices.Contains(d.roots, p) {
-			d.roots = append(d.roots, p)
+		if p = at(p); !slices.Contains(d.dockerRoots, p) {
+			d.dockerRoots = append(d.dockerRoots, p)
 		}
 	}
 	return d
 }
 
 func readJSON(path string, v any) error {
-	const most = 4 << 20
+	const maxSize = 4 << 20
 	fi, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
-	if !fi.Mode().IsRegular() || fi.Size() > most {
+	if !fi.Mode().IsRegular() || fi.Size() > maxSize {
 		return fmt.Errorf("read %s: no small file", path)
 	}
 	b, err := os.ReadFile(path)
@@ -81,27 +83,27 @@ func readJSON(path string, v any) error {
 	return nil
 }
 
-// list returns all containers. The error is about those that could not be read.
-func (d *dockerFiles) list() (all []container, err error) {
+// list returns all readable containers. The error describes the containers that could not be read.
+func (d *containerStore) list() (all []container, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	seen := map[string]bool{}
-	var faults []error
-	for _, root := range d.roots {
-		folder := filepath.Join(root, "containers")
-		entries, err := os.ReadDir(folder)
+	var errs []error
+	for _, root := range d.dockerRoots {
+		containersDir := filepath.Join(root, "containers")
+		entries, err := os.ReadDir(containersDir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			faults = append(faults, hint.New("run the agent as its unit does, or as root", "look for Docker's containers: %w", err))
+			errs = append(errs, hint.New("run the agent as its unit does, or as root", "look for Docker's containers: %w", err))
 		}
 		for _, e := range entries {
-			dir := filepath.Join(folder, e.Name())
+			dir := filepath.Join(containersDir, e.Name())
 			seen[dir] = true
-			c, err := d.docker(dir)
+			c, err := d.readDockerContainer(dir)
 			switch {
 			case err == nil:
 				all = append(all, c)
-			case !errors.Is(err, fs.ErrNotExist): // it was just removed
-				faults = append(faults, err)
+			case !errors.Is(err, fs.ErrNotExist): // a missing file means that the container was just removed
+				errs = append(errs, err)
 			}
 		}
 	}
@@ -110,18 +112,18 @@ func (d *dockerFiles) list() (all []container, err error) {
 			delete(d.cache, dir)
 		}
 	}
-	return append(all, d.podmans()...), errors.Join(faults...)
+	return append(all, d.listPodman()...), errors.Join(errs...)
 }
 
-// docker reads config.v2.json and hostconfig.json, as dockerd has written them since 1.10.
-func (d *dockerFiles) docker(dir string) (container, error) {
+// readDockerContainer reads config.v2.json and hostconfig.json in the format that dockerd has used since version 1.10.
+func (d *containerStore) readDockerContainer(dir string) (container, error) {
 	path := filepath.Join(dir, "config.v2.json")
 	fi, err := os.Stat(path)
 	if err != nil {
 		return container{}, err
 	}
-	if k, ok := d.cache[dir]; ok && k.at.Equal(fi.ModTime()) {
-		return k.c, nil
+	if k, ok := d.cache[dir]; ok && k.modTime.Equal(fi.ModTime()) {
+		return k.container, nil
 	}
 	var conf struct {
 		ID, Name, Path, LogPath string
@@ -145,13 +147,14 @@ func (d *dockerFiles) docker(dir string) (container, error) {
 		return container{}, err
 	}
 	c := container{id: conf.ID, name: strings.TrimPrefix(conf.Name, "/"), driver: host.LogConfig.Type,
-		// After a start of the machine the agent may be there before Docker starts them.
+		// A restart policy counts as running, because after boot the agent may start before Docker starts its
+		// containers.
 		running: conf.State.Running || host.RestartPolicy.Name != "" && host.RestartPolicy.Name != "no",
 		project: conf.Config.Labels["com.docker.compose.project"], service: conf.Config.Labels["com.docker.compose.service"]}
 	if c.driver == "" || c.driver == "json-file" {
-		c.driver, c.log = "json-file", filepath.Join(dir, conf.ID+"-json.log")
+		c.driver, c.logPath = "json-file", filepath.Join(dir, conf.ID+"-json.log")
 	}
-	c.program = programIn(append([]string{conf.Path}, conf.Args...), c.name)
+	c.program = mailProgramIn(append([]string{conf.Path}, conf.Args...), c.name)
 	for inside, list := range host.PortBindings {
 		for _, b := range list {
 			ip, err := netip.ParseAddr(b.HostIp)
@@ -169,25 +172,25 @@ func (d *dockerFiles) docker(dir string) (container, error) {
 	return c, nil
 }
 
-// podmans reads the list of podman's storage, which has no ports and drivers. A container with the driver k8s-file has a log
-// file. The others are taken to write to the journal, podman's default.
-func (d *dockerFiles) podmans() (all []container) {
+// listPodman reads podman's container list, which records neither ports nor logging drivers. A container with a log
+// file uses the k8s-file driver. All others are assumed to log to the journal, which is podman's default.
+func (d *containerStore) listPodman() (all []container) {
 	for _, name := range []string{"containers.json", "volatile-containers.json"} {
 		var list []struct {
 			ID    string   `json:"id"`
 			Names []string `json:"names"`
 		}
-		if readJSON(filepath.Join(d.podman, "overlay-containers", name), &list) != nil {
+		if readJSON(filepath.Join(d.podmanRoot, "overlay-containers", name), &list) != nil {
 			continue
 		}
 		for _, p := range list {
-			if len(p.Names) == 0 || !containerID.MatchString(p.ID) {
+			if len(p.Names) == 0 || !containerIDPattern.MatchString(p.ID) {
 				continue
 			}
 			c := container{id: p.ID, name: p.Names[0], program: p.Names[0], driver: "journald", running: true}
-			log := filepath.Join(d.podman, "overlay-containers", p.ID, "userdata", "ctr.log")
+			log := filepath.Join(d.podmanRoot, "overlay-containers", p.ID, "userdata", "ctr.log")
 			if fi, err := os.Stat(log); err == nil && fi.Size() > 0 {
-				c.driver, c.log = "k8s-file", log
+				c.driver, c.logPath = "k8s-file", log
 			}
 			all = append(all, c)
 		}
@@ -195,37 +198,38 @@ func (d *dockerFiles) podmans() (all []container) {
 	return all
 }
 
-var containerID = regexp.MustCompile(`^[0-9a-f]{12,64}$`)
+var containerIDPattern = regexp.MustCompile(`^[0-9a-f]{12,64}$`)
 
-// programIn finds the mail server in a container's command.
-func programIn(command []string, name string) string {
+// mailProgramIn returns the mail server program in a container's command line, or name if there is none.
+func mailProgramIn(command []string, name string) string {
 	for _, word := range command {
-		if word = filepath.Base(word); tagOwner(word) >= 0 {
+		if word = filepath.Base(word); daemonForTag(word) >= 0 {
 			return word
 		}
 	}
 	return name
 }
 
-// What shows that a container runs a mail server, see mailContainers.
+// mailContainers uses these ports and name patterns to recognize containers that run a mail server.
 var (
-	mailPorts    = []string{"25", "465", "587"}
-	mailboxPorts = []string{"110", "143", "993", "995", "4190"}
-	besideWords  = regexp.MustCompile(`(?i)tlspol|mta-sts|webmail|exporter|auto(discover|config)`)
-	mailWords    = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
+	smtpPorts             = []string{"25", "465", "587"}
+	mailboxPorts          = []string{"110", "143", "993", "995", "4190"}
+	auxiliaryNamePattern  = regexp.MustCompile(`(?i)tlspol|mta-sts|webmail|exporter|auto(discover|config)`)
+	mailServerNamePattern = regexp.MustCompile(`(?i)postfix|dovecot|exim|opensmtpd|sendmail|smtp|imap|mailserver|(^|[-_])(mta|mx|mail)([-_]|$)`)
 )
 
-func (c *container) leads(ports []string) bool {
+func (c *container) publishesAny(ports []string) bool {
 	return slices.ContainsFunc(c.ports, func(p string) bool { return slices.Contains(ports, p) })
 }
 
-// mailContainers picks the containers that run mail servers: those that publish a mail port, and those of the same compose
-// project that publish a mailbox port or have a name like a mail server's. If there is such a name, another container that
-// publishes the mail port may be a proxy, as Mailu has one. Its log has no lines of a mail server, so it is returned apart.
+// mailContainers selects the containers that run mail servers: those that publish an SMTP port, and those in the same
+// Compose project that publish an IMAP or POP3 port or are named like a mail server. If a project has a container with
+// such a name, another container that publishes the SMTP port may be a proxy, as in Mailu. Proxies are returned
+// separately, because their logs contain no mail server lines.
 func mailContainers(all []container) (mail, proxies []container) {
 	projects := map[string]bool{}
 	for _, c := range all {
-		if c.running && c.project != "" && c.leads(mailPorts) {
+		if c.running && c.project != "" && c.publishesAny(smtpPorts) {
 			projects[c.project] = true
 		}
 	}
@@ -235,7 +239,7 @@ func mailContainers(all []container) (mail, proxies []container) {
 		if word == "" {
 			word = c.name
 		}
-		return mailWords.MatchString(word) && !besideWords.MatchString(word)
+		return mailServerNamePattern.MatchString(word) && !auxiliaryNamePattern.MatchString(word)
 	}
 	for _, c := range all {
 		if c.running && projects[c.project] && called(c) {
@@ -247,9 +251,9 @@ func mailContainers(all []container) (mail, proxies []container) {
 		case !c.running:
 		case projects[c.project] && called(c):
 			mail = append(mail, c)
-		case c.leads(mailPorts) && named[c.project]:
+		case c.publishesAny(smtpPorts) && named[c.project]:
 			proxies = append(proxies, c)
-		case c.leads(mailPorts), projects[c.project] && c.leads(mailboxPorts) && !named[c.project]:
+		case c.publishesAny(smtpPorts), projects[c.project] && c.publishesAny(mailboxPorts) && !named[c.project]:
 			mail = append(mail, c)
 		}
 	}
@@ -257,14 +261,14 @@ func mailContainers(all []container) (mail, proxies []container) {
 	return mail, proxies
 }
 
-// gone says whether an input is the log of a Docker container that was removed.
-func (d *dockerFiles) gone(id string) bool {
+// isRemoved reports whether id identifies the log file of a Docker container that has been removed.
+func (d *containerStore) isRemoved(id string) bool {
 	path, ok := strings.CutPrefix(id, "file:")
 	if !ok || !strings.HasSuffix(path, "-json.log") {
 		return false
 	}
 	dir := filepath.Dir(path)
-	if !slices.ContainsFunc(d.roots, func(root string) bool { return filepath.Dir(dir) == filepath.Join(root, "containers") }) {
+	if !slices.ContainsFunc(d.dockerRoots, func(root string) bool { return filepath.Dir(dir) == filepath.Join(root, "containers") }) {
 		return false
 	}
 	_, err := os.Stat(dir)

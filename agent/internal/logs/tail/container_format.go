@@ -6,137 +6,146 @@ import (
 	"time"
 )
 
-// A wrapping is what a container's log has around each line. It is the same in the whole file, so the beginning of the file shows
-// it. No other one is taken off, because a client may write text that looks like one.
-type wrapping uint8
+// A lineFormat is the envelope that a container runtime puts around each log line. It is the same throughout a file and
+// is detected from the start of the file. No other envelope is removed, because a client could send text that imitates
+// one.
+type lineFormat uint8
 
 const (
-	bare       wrapping = iota // the line itself
-	dockerJSON                 // {"log":"LINE\n","stream":"stdout","time":"2026-12-10T08:00:00.123456789Z"}: Docker's driver json-file
-	criLog                     // 2026-12-10T08:00:00.123456789Z stdout F LINE: Kubernetes, and podman's k8s-file
+	formatPlain lineFormat = iota // no envelope
+	// formatDockerJSON is the format of Docker's json-file driver:
+	//
+	//	{"log":"LINE\n","stream":"stdout","time":"2026-12-10T08:00:00.123456789Z"}
+	formatDockerJSON
+	// formatCRI is the format of Kubernetes and of podman's k8s-file driver:
+	//
+	//	2026-12-10T08:00:00.123456789Z stdout F LINE
+	formatCRI
 )
 
-// wrappingOf returns the wrapping in a file that begins with head.
-func wrappingOf(head []byte) wrapping {
+// detectLineFormat returns the line format of a file that starts with head.
+func detectLineFormat(head []byte) lineFormat {
 	if bytes.HasPrefix(head, []byte(`{"log":"`)) {
-		return dockerJSON
+		return formatDockerJSON
 	}
-	if _, ok := criRecord(head); ok {
-		return criLog
+	if _, ok := parseCRIRecord(head); ok {
+		return formatCRI
 	}
-	return bare
+	return formatPlain
 }
 
-// A wrapped line, or a piece of one.
-type wrapped struct {
-	at     time.Time // when the container wrote it
-	stream string    // stdout or stderr
-	text   []byte
-	more   bool // the line goes on in the next record of the stream
+// A containerRecord is a line, or a fragment of a line, from a container log.
+type containerRecord struct {
+	writtenAt time.Time // time at which the container wrote the record
+	stream    string    // "stdout" or "stderr"
+	text      []byte
+	partial   bool // the line continues in the next record of the same stream
 }
 
-// open takes the wrapping off a line.
-func (w wrapping) open(line []byte) (wrapped, bool) {
-	if w == criLog {
-		return criRecord(line)
+// decode parses one line of a container log file.
+func (w lineFormat) decode(line []byte) (containerRecord, bool) {
+	if w == formatCRI {
+		return parseCRIRecord(line)
 	}
 	var r struct {
 		Log, Stream string
 		Time        time.Time
 	}
 	if json.Unmarshal(line, &r) != nil || r.Time.IsZero() {
-		return wrapped{}, false
+		return containerRecord{}, false
 	}
 	text, whole := bytes.CutSuffix([]byte(r.Log), []byte("\n"))
-	return wrapped{at: r.Time, stream: r.Stream, text: text, more: !whole}, true
+	return containerRecord{writtenAt: r.Time, stream: r.Stream, text: text, partial: !whole}, true
 }
 
-// criRecord reads "TIME STREAM TAGS LINE" (CRI logging format). Colons separate the tags. The first one is F for a whole line or
-// the end of one, and P for a piece.
-func criRecord(line []byte) (wrapped, bool) {
+// parseCRIRecord parses "TIME STREAM TAGS LINE", the CRI logging format. Tags are separated by colons. The first tag is
+// F for a complete line or its last fragment, and P for a partial line.
+func parseCRIRecord(line []byte) (containerRecord, bool) {
 	var f [3][]byte
 	for i := range f {
 		var ok bool
 		if f[i], line, ok = bytes.Cut(line, []byte(" ")); !ok {
-			return wrapped{}, false
+			return containerRecord{}, false
 		}
 	}
 	stream, tag := string(f[1]), f[2][:min(len(f[2]), 1)]
 	at, err := time.Parse(time.RFC3339Nano, string(f[0]))
 	if err != nil || stream != "stdout" && stream != "stderr" || string(tag) != "F" && string(tag) != "P" {
-		return wrapped{}, false
+		return containerRecord{}, false
 	}
-	return wrapped{at: at, stream: stream, text: line, more: string(tag) == "P"}, true
+	return containerRecord{writtenAt: at, stream: stream, text: line, partial: string(tag) == "P"}, true
 }
 
-// joiner joins lines that come in pieces. A piece must never count as a line, because a client may have written its beginning.
-type joiner map[string]*joining // by stream
+// lineAssembler reassembles lines that were split over several records. A fragment must never be treated as a line,
+// because a client may control how it starts.
+type lineAssembler map[string]*partialLine // keyed by stream
 
-type joining struct {
-	text  []byte
-	since time.Time
-	lost  bool // a piece of this line is missing
+type partialLine struct {
+	text      []byte
+	startedAt time.Time
+	discarded bool // a fragment of this line is missing
 }
 
-// joinPatience is how long the next piece of a line may take. The container wrote them all at once.
-const joinPatience = 10 * time.Second
+// fragmentTimeout is how long to wait for the next fragment of a line. The container writes all fragments at once.
+const fragmentTimeout = 10 * time.Second
 
-// add returns a line once it is whole.
-func (j joiner) add(w wrapped) (line []byte, whole bool) {
+// add adds a record and returns the line if it is now complete.
+func (j lineAssembler) add(w containerRecord) (line []byte, whole bool) {
 	p := j[w.stream]
-	if p == nil && !w.more {
+	if p == nil && !w.partial {
 		return w.text, true
 	}
 	if p == nil {
-		p = &joining{since: w.at}
+		p = &partialLine{startedAt: w.writtenAt}
 		j[w.stream] = p
 	}
-	if !p.lost {
+	if !p.discarded {
 		p.text = append(p.text, w.text[:min(len(w.text), maxLine-len(p.text))]...)
 	}
-	if w.more {
+	if w.partial {
 		return nil, false
 	}
 	delete(j, w.stream)
-	return p.text, !p.lost
+	return p.text, !p.discarded
 }
 
-// lose drops the unfinished line of a stream, and its rest when that comes. It is also called when a record cannot be read, which
-// may have been a piece.
-func (j joiner) lose(stream string) {
+// discard drops the incomplete line of a stream, including its remaining fragments. It is also called after an
+// unparsable record, which may have been a fragment.
+func (j lineAssembler) discard(stream string) {
 	p := j[stream]
 	if p == nil {
-		p = &joining{}
+		p = &partialLine{}
 		j[stream] = p
 	}
-	p.text, p.lost = nil, true
+	p.text, p.discarded = nil, true
 }
 
-// waits says whether there is an unfinished line. One without a new piece for joinPatience is dropped.
-func (j joiner) waits(now time.Time) bool {
+// hasPending reports whether any line is incomplete. It discards lines that have been incomplete for longer than
+// fragmentTimeout.
+func (j lineAssembler) hasPending(now time.Time) bool {
 	wait := false
 	for stream, p := range j {
-		if !p.lost && now.Sub(p.since) > joinPatience {
-			j.lose(stream)
+		if !p.discarded && now.Sub(p.startedAt) > fragmentTimeout {
+			j.discard(stream)
 		}
-		wait = wait || !p.lost
+		wait = wait || !p.discarded
 	}
 	return wait
 }
 
-// inner makes a log line of what a container wrote at a time, and returns the time zone of its stamp. Text without a header gets
-// one with the name of the program that the container runs.
-func (z *zones) inner(text []byte, at time.Time, program string) ([]byte, *time.Location) {
+// containerLine converts text that a container wrote at the given time into a log line, and returns the time zone of
+// its timestamp. Text without a syslog header gets one that names the container's program.
+func (z *zoneDetector) containerLine(text []byte, at time.Time, program string) ([]byte, *time.Location) {
 	text = cleanDatagram(text)
-	if z.stamp != nil {
-		if _, ok := z.stamp(text, at); ok {
-			z.arrived = arrival{since: at, read: at}
-			return text, z.of(text)
+	if z.parseTimestamp != nil {
+		if _, ok := z.parseTimestamp(text, at); ok {
+			z.arrival = arrival{writtenAfter: at, readAt: at}
+			return text, z.zoneForLine(text)
 		}
 	}
 	line := at.UTC().AppendFormat(make([]byte, 0, len(text)+64), "2006-01-02T15:04:05.000000Z07:00")
 	line = append(line, " localhost "...)
-	line = appendWord(line, program, "container", identMax)
+	line = appendWord(line, program, "container", maxIdentLen)
 	line = append(line, ": "...)
 	return append(line, text...), z.host
 }

@@ -11,27 +11,28 @@ import (
 	"time"
 )
 
-// DiscoverOptions says where to look. Zero values mean the defaults; tests set them.
+// DiscoverOptions specifies where Discover searches. Zero values select the defaults, which tests override.
 type DiscoverOptions struct {
-	Root       string   // in front of every default path; default: none
+	Root       string   // prefix for every default path; default: none
 	Postconf   string   // name or path of postconf; default "postconf"
-	Doveconf   string   // default "doveconf"
-	Exim       []string // default exim4, exim
-	Journalctl []string // how journalctl is called; default {"journalctl"}
-	Files      []string // to which syslog daemons write the lines of mail servers, the most usual first; default syslogFiles
+	Doveconf   string   // name or path of doveconf; default "doveconf"
+	Exim       []string // names or paths of Exim; default exim4, exim
+	Journalctl []string // command line that runs journalctl; default {"journalctl"}
+	Files      []string // syslog files for mail, most common first; default syslogFiles
 	Now        func() time.Time
-	Others     []Found // logs of programs that this package does not know: they are taken if they are there
+	Others     []DiscoveredLog // logs of programs unknown to this package; used if they exist
 }
 
-// syslogFiles are the files for mail in the syslog configs of Debian and Ubuntu, RHEL and Slackware, openSUSE, docker-mailserver,
-// Zimbra, Cyrus and iRedMail, which has a file for each service of Dovecot.
+// syslogFiles lists the mail log files in the syslog configs of Debian, Ubuntu, RHEL, Slackware, openSUSE,
+// docker-mailserver, Zimbra, Cyrus and iRedMail. iRedMail has one file per Dovecot service.
 var syslogFiles = []string{"/var/log/mail.log", "/var/log/maillog", "/var/log/mail", "/var/log/mail/mail.log", "/var/log/mail.info", "/var/log/zimbra.log", "/var/log/imapd.log",
 	"/var/log/dovecot.log", "/var/log/dovecot/dovecot.log", "/var/log/dovecot/imap.log", "/var/log/dovecot/pop3.log", "/var/log/dovecot/sieve.log"}
 
-// allFiles have the syslog lines of all programs. Alpine and small systems have no other file.
-var allFiles = []string{"/var/log/messages", "/var/log/syslog"}
+// catchAllFiles lists the files that receive the syslog lines of all programs. Alpine and small systems have no
+// separate mail log.
+var catchAllFiles = []string{"/var/log/messages", "/var/log/syslog"}
 
-func (o *DiscoverOptions) defaults() {
+func (o *DiscoverOptions) setDefaults() {
 	o.Postconf = cmp.Or(o.Postconf, "postconf")
 	o.Doveconf = cmp.Or(o.Doveconf, "doveconf")
 	if o.Exim == nil {
@@ -42,7 +43,7 @@ func (o *DiscoverOptions) defaults() {
 	}
 	if len(o.Files) == 0 {
 		for _, p := range syslogFiles {
-			o.Files = append(o.Files, o.at(p))
+			o.Files = append(o.Files, o.underRoot(p))
 		}
 	}
 	if o.Now == nil {
@@ -50,30 +51,30 @@ func (o *DiscoverOptions) defaults() {
 	}
 }
 
-func (o *DiscoverOptions) at(path string) string { return filepath.Join(o.Root, path) }
+func (o *DiscoverOptions) underRoot(path string) string { return filepath.Join(o.Root, path) }
 
-// Found is one input to follow: File, the log of Container, or the journal of Units.
-type Found struct {
-	File      string // a path or a pattern
+// DiscoveredLog describes one log to follow: a file, a container's log, or the journal of some units.
+type DiscoveredLog struct {
+	File      string // a path or glob pattern
 	Container string
 	Units     []string
-	Users     []string // as whom Units write, if no other mail server does; they make a journal of their own
-	Wrote     []string // those of Units that have records in the journal
-	Why       string   // for people
+	Users     []string // users that Units run as, if not mail server users; such units get a separate input
+	Wrote     []string // the subset of Units that has records in the journal
+	Why       string   // human-readable reason for reading this log
 }
 
-// Left is a log that was found and will not be read.
-type Left struct{ What, Why string }
+// SkippedLog is a log that was found but will not be read.
+type SkippedLog struct{ What, Why string }
 
 // Discovered is the result of Discover.
 type Discovered struct {
-	Inputs   []Found // at least one
-	Left     []Left
-	Notes    []string // good to know
-	Warnings []string // to be mended
+	Inputs   []DiscoveredLog // logs to follow; never empty
+	Left     []SkippedLog
+	Notes    []string // informational messages for the operator
+	Warnings []string // problems that the operator should fix
 }
 
-// Open returns the inputs.
+// Open returns an input for each discovered log.
 func (d Discovered) Open(fo FileOptions, g GlobOptions, jo JournalOptions) (list []Input) {
 	for _, f := range d.Inputs {
 		list = append(list, f.Open(fo, g, jo))
@@ -81,21 +82,21 @@ func (d Discovered) Open(fo FileOptions, g GlobOptions, jo JournalOptions) (list
 	return list
 }
 
-// Unread returns what was found and is read by none of the inputs with the given IDs.
-func (d Discovered) Unread(ids []string) (list []Found) {
+// NotReadBy returns the discovered logs that none of the inputs with the given IDs reads.
+func (d Discovered) Unread(ids []string) (list []DiscoveredLog) {
 	for _, f := range d.Inputs {
-		if !slices.ContainsFunc(ids, f.readBy) && (f.Container != "" || len(f.Wrote) > 0 || anyFile(f.File)) {
+		if !slices.ContainsFunc(ids, f.isReadBy) && (f.Container != "" || len(f.Wrote) > 0 || matchesAnyFile(f.File)) {
 			list = append(list, f)
 		}
 	}
 	return list
 }
 
-// readBy says whether an input reads at least a part of what was found.
-func (f Found) readBy(id string) bool {
+// isReadBy reports whether the input with the given ID reads at least part of the log.
+func (f DiscoveredLog) isReadBy(id string) bool {
 	kind, what, _ := strings.Cut(id, ":")
 	switch kind {
-	case "syslog", "stdin": // nobody knows what comes there
+	case "syslog", "stdin": // these inputs may receive the lines of any log
 		return true
 	case "docker":
 		return f.Container == what
@@ -111,18 +112,20 @@ func (f Found) readBy(id string) bool {
 	return false
 }
 
-func (f *Found) at(opts *DiscoverOptions) string {
+func (f *DiscoveredLog) fileUnderRoot(opts *DiscoverOptions) string {
 	if f.File == "" {
 		return ""
 	}
-	return opts.at(f.File)
+	return opts.underRoot(f.File)
 }
 
-// Name is the ID of the input.
-func (f Found) Name() string { return f.Open(FileOptions{}, GlobOptions{}, JournalOptions{}).ID() }
+// Name returns the ID of the log's input.
+func (f DiscoveredLog) Name() string {
+	return f.Open(FileOptions{}, GlobOptions{}, JournalOptions{}).ID()
+}
 
-// Open returns the input.
-func (f Found) Open(fo FileOptions, g GlobOptions, jo JournalOptions) Input {
+// Open returns an input that follows the log.
+func (f DiscoveredLog) Open(fo FileOptions, g GlobOptions, jo JournalOptions) Input {
 	switch {
 	case IsGlob(f.File):
 		g.File = fo
@@ -130,252 +133,255 @@ func (f Found) Open(fo FileOptions, g GlobOptions, jo JournalOptions) Input {
 	case f.File != "":
 		return NewFile(f.File, fo)
 	case f.Container != "":
-		return NewContainer(f.Container, ContainerOptions{File: fo, Journal: jo, Marks: g.Marks})
+		return NewContainer(f.Container, ContainerOptions{File: fo, Journal: jo, Checkpoints: g.Marks})
 	}
 	if f.Users != nil {
 		jo.Users = f.Users
 		return NewJournal(f.Units, jo)
 	}
-	jo.Name = cmp.Or(jo.Name, MailJournal) // not the units: they may be others the next time
+	jo.Name = cmp.Or(jo.Name, MailJournal) // the ID must stay the same if the set of units changes
 	return NewJournal(f.Units, jo)
 }
 
-// MailJournal is what the journal of the mail servers' units is called, in the config and in the input's ID.
+// MailJournal is the name, in the config and in input IDs, for the journal of all mail server units.
 const MailJournal = "mail"
 
-const forgeable = "any local user can write lines into %s through syslog (logger -t postfix/smtpd): maillog_file in Postfix's main.cf avoids that for Postfix"
+const forgeableLogNote = "any local user can write lines into %s through syslog (logger -t postfix/smtpd): maillog_file in Postfix's main.cf avoids that for Postfix"
 
-// staleAfter is how long a file must have been silent for the journal to be taken instead if that has the same mail server.
+// staleAfter is how long a log file must be unmodified before the journal is preferred, provided that the journal has
+// records of the same mail server.
 const staleAfter = 24 * time.Hour
 
-// Discover finds the logs of all mail servers of this host. Each mail server is read from one place: the file that it writes
-// itself, else the file that syslog writes, else the journal. If its file is no longer written and the journal is, the journal is
-// read.
+// Discover finds the logs of all mail servers on this host. Each mail server is read from one source. In order of
+// preference, that is the file it writes directly, the file that syslog writes, or the journal. The journal is also
+// chosen if it still receives records and the file is no longer written.
 //
-// It runs postconf, doveconf, exim and journalctl, for at most 5 s each. The error is ctx's.
+// Discover runs postconf, doveconf, exim and journalctl, each for at most 5 s. It fails only if ctx is done.
 func Discover(ctx context.Context, opts DiscoverOptions) (Discovered, error) {
-	opts.defaults()
-	s := &finder{opts: &opts, covered: map[int]string{}}
-	var own []ownLog
-	own, s.Warnings = ownLogs(ctx, &opts)
+	opts.setDefaults()
+	s := &discoverer{opts: &opts, fileByDaemon: map[int]string{}}
+	var own []directLog
+	own, s.Warnings = findDirectLogs(ctx, &opts)
 	for _, l := range own {
-		s.own(l, false)
+		s.addDirectLog(l, false)
 	}
-	j := journalUnits(ctx, opts.Journalctl, opts.at("/run/systemd/journal"))
+	j := journalUnits(ctx, opts.Journalctl, opts.underRoot("/run/systemd/journal"))
 	if j.err != nil {
 		s.Warnings = append(s.Warnings, fmt.Sprintf("could not ask the journal for its units: %v", j.err))
 	}
 	for _, path := range opts.Files {
-		s.syslogFile(ctx, path, j, false)
+		s.addSyslogFile(ctx, path, j, false)
 	}
-	for _, path := range allFiles {
-		s.syslogFile(ctx, opts.at(path), j, true)
+	for _, path := range catchAllFiles {
+		s.addSyslogFile(ctx, opts.underRoot(path), j, true)
 	}
-	s.leftovers(j)
-	s.containers()
-	s.journal(j)
+	s.resolveStaleLogs(j)
+	s.addContainers()
+	s.addJournal(j)
 	for _, f := range opts.Others {
-		if f.File != "" && anyFile(opts.at(f.File)) || f.File == "" && slices.ContainsFunc(j.others, func(u string) bool { return slices.Contains(f.Units, u) }) {
-			f.File, f.Wrote = f.at(&opts), f.Units
+		if f.File != "" && matchesAnyFile(opts.underRoot(f.File)) || f.File == "" && slices.ContainsFunc(j.otherUnits, func(u string) bool { return slices.Contains(f.Units, u) }) {
+			f.File, f.Wrote = f.fileUnderRoot(&opts), f.Units
 			s.Inputs = append(s.Inputs, f)
 		}
 	}
 	if len(s.Inputs) == 0 {
-		s.Inputs = []Found{{File: opts.Files[0], Why: "there is neither a log of a mail server nor a systemd journal; waiting for this file to appear"}}
+		s.Inputs = []DiscoveredLog{{File: opts.Files[0], Why: "there is neither a log of a mail server nor a systemd journal; waiting for this file to appear"}}
 	}
 	return s.Discovered, ctx.Err()
 }
 
-// finder is one search for logs.
-type finder struct {
+// discoverer holds the state of one call of Discover.
+type discoverer struct {
 	Discovered
-	opts    *DiscoverOptions
-	covered map[int]string // the file from which a mail server is read
-	probes  []*probe       // of the syslog files that are read
-	old     []ownLog       // files in usual places that were silent for long
+	opts         *DiscoverOptions
+	fileByDaemon map[int]string // file chosen for each mail server, by index into daemons
+	samples      []*logSample   // samples of the chosen syslog files
+	staleLogs    []directLog    // files at default paths that have not been written for a long time
 }
 
-func (s *finder) leave(what, why string, a ...any) {
-	s.Left = append(s.Left, Left{what, fmt.Sprintf(why, a...)})
+func (s *discoverer) skipLog(what, why string, a ...any) {
+	s.Left = append(s.Left, SkippedLog{what, fmt.Sprintf(why, a...)})
 }
 
-// own takes the file that a mail server writes itself. A silent file in a usual place may be left from before the mail server was
-// set to use syslog. It is only taken if there is nothing else: then leftovers calls own with last.
-func (s *finder) own(l ownLog, last bool) {
-	why := daemons[l.who].name + " writes it itself"
-	empty := false // then another file may have the lines: syslog may write to this one too
-	if l.why != "" {
-		why += " (" + l.why + ")"
+// addDirectLog selects a file that a mail server writes directly. A stale file at a default path may date from before
+// the server was switched to syslog. Such a file is set aside, and resolveStaleLogs calls addDirectLog again with
+// lastResort set if there is no other log.
+func (s *discoverer) addDirectLog(l directLog, lastResort bool) {
+	why := daemons[l.daemon].name + " writes it itself"
+	empty := false // if the file is empty, the server's lines may be in another file
+	if l.setting != "" {
+		why += " (" + l.setting + ")"
 	} else if fi, err := os.Stat(l.path); err == nil {
-		if !last && s.opts.Now().Sub(fi.ModTime()) > staleAfter {
-			s.old = append(s.old, l)
+		if !lastResort && s.opts.Now().Sub(fi.ModTime()) > staleAfter {
+			s.staleLogs = append(s.staleLogs, l)
 			return
 		}
 		empty = fi.Size() == 0
 	}
-	if i := slices.IndexFunc(s.Inputs, func(f Found) bool { return sameFile(f.File, l.path) }); i >= 0 { // two write to one file
+	// Two mail servers may share one file.
+	if i := slices.IndexFunc(s.Inputs, func(f DiscoveredLog) bool { return sameFile(f.File, l.path) }); i >= 0 {
 		s.Inputs[i].Why += ", and " + why
 	} else {
-		s.Inputs = append(s.Inputs, Found{File: l.path, Why: why})
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: l.path, Why: why})
 	}
-	if s.covered[l.who] == "" && !empty {
-		s.covered[l.who] = l.path
+	if s.fileByDaemon[l.daemon] == "" && !empty {
+		s.fileByDaemon[l.daemon] = l.path
 	}
 }
 
-// leftovers takes or leaves the silent files that own has put aside.
-func (s *finder) leftovers(j journalState) {
-	for _, l := range s.old {
-		switch at := s.covered[l.who]; {
-		case at != "" && !slices.ContainsFunc(s.old, func(o ownLog) bool { return o.path == at }):
-			s.leave(l.path, "silent for long; %s is read from %s", daemons[l.who].name, at)
-		case at == "" && len(j.units[l.who]) > 0:
-			s.leave(l.path, "silent for long; %s writes to the journal", daemons[l.who].name)
+// resolveStaleLogs selects or skips each stale file that addDirectLog has set aside.
+func (s *discoverer) resolveStaleLogs(j journalState) {
+	for _, l := range s.staleLogs {
+		switch at := s.fileByDaemon[l.daemon]; {
+		case at != "" && !slices.ContainsFunc(s.staleLogs, func(o directLog) bool { return o.path == at }):
+			s.skipLog(l.path, "silent for long; %s is read from %s", daemons[l.daemon].name, at)
+		case at == "" && len(j.units[l.daemon]) > 0:
+			s.skipLog(l.path, "silent for long; %s writes to the journal", daemons[l.daemon].name)
 		default:
-			s.own(l, true)
+			s.addDirectLog(l, true)
 		}
 	}
 }
 
-// syslogFile takes a file of the syslog daemon if it has lines of a mail server that is not read elsewhere. A file with
-// everything is only read for mail servers that no other file has.
-func (s *finder) syslogFile(ctx context.Context, path string, j journalState, everything bool) {
+// addSyslogFile selects a syslog file if it has lines from a mail server that is not read elsewhere. A catch-all file
+// is selected only for mail servers that appear in no other file.
+func (s *discoverer) addSyslogFile(ctx context.Context, path string, j journalState, catchAll bool) {
 	fi, err := os.Stat(path)
-	if err != nil || fi.IsDir() || slices.ContainsFunc(s.Inputs, func(f Found) bool { return sameFile(f.File, path) }) ||
-		slices.ContainsFunc(s.old, func(l ownLog) bool { return l.path == path }) {
+	if err != nil || fi.IsDir() || slices.ContainsFunc(s.Inputs, func(f DiscoveredLog) bool { return sameFile(f.File, path) }) ||
+		slices.ContainsFunc(s.staleLogs, func(l directLog) bool { return l.path == path }) {
 		return
 	}
-	p := lookInto(path)
+	p := sampleLog(path)
 	if p.err != nil {
-		if !everything {
-			s.leave(path, "%s", describe(p.err))
+		if !catchAll {
+			s.skipLog(path, "%s", describeError(p.err))
 		}
 		return
 	}
-	var takes, twice, moved []string
-	for _, who := range p.writers() {
-		name := daemons[who].name
+	var selected, twice, moved []string
+	for _, server := range p.writers() {
+		name := daemons[server].name
 		switch {
-		case s.covered[who] != "" && (everything || s.readElsewhere(p, who)):
-			twice = append(twice, name+" is read from "+s.covered[who])
-		case s.journalIsNewer(ctx, p, j, who):
+		case s.fileByDaemon[server] != "" && (catchAll || s.isReadElsewhere(p, server)):
+			twice = append(twice, name+" is read from "+s.fileByDaemon[server])
+		case s.journalIsNewer(ctx, p, j, server):
 			moved = append(moved, name)
 		default:
-			takes = append(takes, name)
-			if s.covered[who] == "" {
-				s.covered[who] = path
+			selected = append(selected, name)
+			if s.fileByDaemon[server] == "" {
+				s.fileByDaemon[server] = path
 			}
 		}
 	}
 	age := s.opts.Now().Sub(p.mtime)
 	switch {
-	case len(takes) > 0:
-		s.probes = append(s.probes, p)
-		s.Inputs = append(s.Inputs, Found{File: path, Why: "syslog writes there what comes from " + and(takes)})
-		if slices.Contains(takes, daemons[postfix].name) {
-			s.Notes = append(s.Notes, fmt.Sprintf(forgeable, path))
+	case len(selected) > 0:
+		s.samples = append(s.samples, p)
+		s.Inputs = append(s.Inputs, DiscoveredLog{File: path, Why: "syslog writes there what comes from " + joinWithAnd(selected)})
+		if slices.Contains(selected, daemons[postfix].name) {
+			s.Notes = append(s.Notes, fmt.Sprintf(forgeableLogNote, path))
 		}
 		if age > 7*24*time.Hour {
-			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago: if the mail server logs elsewhere by now, name that place in the config (logs:)", path, roughly(age)))
+			s.Warnings = append(s.Warnings, fmt.Sprintf("%s was last written %s ago: if the mail server logs elsewhere by now, name that place in the config (logs:)", path, formatApproxDuration(age)))
 		}
 	case len(moved) > 0:
-		s.leave(path, "last written %s ago; the journal has what came from %s since", roughly(age), and(moved))
+		s.skipLog(path, "last written %s ago; the journal has what came from %s since", formatApproxDuration(age), joinWithAnd(moved))
 	case len(twice) > 0:
-		s.leave(path, "%s", strings.Join(twice, ", "))
-	case !everything:
-		s.leave(path, "there is no line of a mail server in it")
+		s.skipLog(path, "%s", strings.Join(twice, ", "))
+	case !catchAll:
+		s.skipLog(path, "there is no line of a mail server in it")
 	}
 }
 
-// readElsewhere says whether another file has the lines of a mail server in p, or newer ones.
-func (s *finder) readElsewhere(p *probe, who int) bool {
-	i := slices.IndexFunc(s.probes, func(o *probe) bool { return o.path == s.covered[who] })
+// isReadElsewhere reports whether an already selected file has the mail server's lines from p, or newer ones.
+func (s *discoverer) isReadElsewhere(p *logSample, server int) bool {
+	i := slices.IndexFunc(s.samples, func(o *logSample) bool { return o.path == s.fileByDaemon[server] })
 	if i < 0 {
-		return true // it writes a file of its own: what it wrote to syslog was before that
+		return true // the server writes its own file, so its syslog lines are older
 	}
-	o := s.probes[i]
-	return o.has(p, who) || p.has(o, who) || o.mtime.Sub(p.mtime) > staleAfter
+	o := s.samples[i]
+	return o.sharesLines(p, server) || p.sharesLines(o, server) || o.mtime.Sub(p.mtime) > staleAfter
 }
 
-// journalIsNewer says whether a mail server has stopped writing to a file and writes to the journal. An upgrade of the
-// distribution may have removed syslog.
-func (s *finder) journalIsNewer(ctx context.Context, p *probe, j journalState, who int) bool {
-	if len(j.units[who]) == 0 {
+// journalIsNewer reports whether a mail server has stopped logging to a file and now logs to the journal. This happens
+// when a distribution upgrade removes the syslog daemon.
+func (s *discoverer) journalIsNewer(ctx context.Context, p *logSample, j journalState, server int) bool {
+	if len(j.units[server]) == 0 {
 		return false
 	}
 	age := s.opts.Now().Sub(p.mtime)
-	if age < 10*time.Minute { // too fresh to tell
+	if age < 10*time.Minute { // the file was written too recently to decide
 		return false
 	}
-	last, ok := lastRecord(ctx, s.opts.Journalctl, daemons[who].units)
+	last, ok := lastRecordTime(ctx, s.opts.Journalctl, daemons[server].units)
 	if !ok {
 		return age > staleAfter
 	}
 	return last.Sub(p.mtime) > 10*time.Minute
 }
 
-// containers takes the logs of those that run mail servers.
-func (s *finder) containers() {
-	all, err := newDockerFiles(s.opts.Root).list()
+// addContainers selects the logs of the containers that run mail servers.
+func (s *discoverer) addContainers() {
+	all, err := newContainerStore(s.opts.Root).list()
 	if err != nil {
-		s.Warnings = append(s.Warnings, describe(err))
+		s.Warnings = append(s.Warnings, describeError(err))
 	}
 	mail, proxies := mailContainers(all)
 	for _, c := range mail {
 		why := "the container belongs to a mail server, " + c.project
-		if c.leads(mailPorts) {
-			why = "the container has port " + and(c.ports)
+		if c.publishesAny(smtpPorts) {
+			why = "the container has port " + joinWithAnd(c.ports)
 		}
-		if c.log == "" && c.driver != "journald" {
-			s.Warnings = append(s.Warnings, describe(unreadable(c)))
+		if c.logPath == "" && c.driver != "journald" {
+			s.Warnings = append(s.Warnings, describeError(unsupportedDriverError(c)))
 			continue
 		}
-		s.Inputs = append(s.Inputs, Found{Container: c.name, Why: why})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Container: c.name, Why: why})
 	}
 	for _, c := range proxies {
-		s.leave("docker:"+c.name, "it has port %s, but is no mail server by its name; those behind it are read", and(c.ports))
+		s.skipLog("docker:"+c.name, "it has port %s, but is no mail server by its name; those behind it are read", joinWithAnd(c.ports))
 	}
 }
 
-// journal takes the units of the mail servers that are not read from a file. One that has not written anywhere yet will write to
-// the syslog file for mail, if there is one, else to the journal.
-func (s *finder) journal(j journalState) {
-	if !j.there {
+// addJournal selects the units of the mail servers that are not read from a file. A server that has not logged anything
+// yet is expected to log to the syslog mail file if there is one, and to the journal otherwise.
+func (s *discoverer) addJournal(j journalState) {
+	if !j.exists {
 		return
 	}
 	var wrote, twice []string
-	units := unitsOf(func(who int) bool {
-		if at := s.covered[who]; at != "" {
-			if len(j.units[who]) > 0 {
-				twice = append(twice, daemons[who].name+" is read from "+at)
+	units := selectUnits(func(server int) bool {
+		if at := s.fileByDaemon[server]; at != "" {
+			if len(j.units[server]) > 0 {
+				twice = append(twice, daemons[server].name+" is read from "+at)
 			}
 			return false
 		}
-		wrote = append(wrote, j.units[who]...)
-		return len(j.units[who]) > 0 || len(s.probes) == 0
+		wrote = append(wrote, j.units[server]...)
+		return len(j.units[server]) > 0 || len(s.samples) == 0
 	})
 	if len(twice) > 0 {
-		s.leave("the same in the journal", "%s", strings.Join(twice, ", "))
+		s.skipLog("the same in the journal", "%s", strings.Join(twice, ", "))
 	}
 	switch {
 	case len(units) == 0:
 	case len(wrote) == 0:
-		s.Inputs = append(s.Inputs, Found{Units: units, Why: "for mail servers that come to write there; none has yet"})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Why: "for mail servers that come to write there; none has yet"})
 	default:
-		s.Inputs = append(s.Inputs, Found{Units: units, Wrote: wrote, Why: "has the lines of " + and(wrote)})
+		s.Inputs = append(s.Inputs, DiscoveredLog{Units: units, Wrote: wrote, Why: "has the lines of " + joinWithAnd(wrote)})
 	}
 }
 
-// and joins names as a sentence does.
-func and(list []string) string {
+// joinWithAnd formats a list as "a, b and c".
+func joinWithAnd(list []string) string {
 	if n := len(list); n > 1 {
 		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
 	}
 	return strings.Join(list, "")
 }
 
-// roughly says a duration in its largest unit.
-func roughly(d time.Duration) string {
+// formatApproxDuration formats d in the largest suitable unit, such as "3 days".
+func formatApproxDuration(d time.Duration) string {
 	for _, u := range []struct {
 		d    time.Duration
 		name string

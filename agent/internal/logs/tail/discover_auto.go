@@ -10,112 +10,116 @@ import (
 	"time"
 )
 
-// AutoOptions changes how logs are found and followed. Zero values mean the defaults.
+// AutoOptions configures an AutoDiscovery input. Zero values select the defaults.
 type AutoOptions struct {
-	Discover DiscoverOptions
-	File     FileOptions
-	Journal  JournalOptions
-	Marks    map[string][]byte // committed marks by ID; those of other inputs may be among them
-	Quiet    time.Duration     // how often logs are looked for again; without a line for so long, others may take their place; default 10 min
-	First    time.Duration     // the same at the start, doubling up to Quiet; default 15 s
-	Found    func(Discovered)  // is called when other logs are found
-	Log      *slog.Logger      // default: none
+	Discover    DiscoverOptions
+	File        FileOptions
+	Journal     JournalOptions
+	Checkpoints map[string][]byte // committed checkpoints by input ID; may include other inputs
+	// RescanInterval is the interval between discovery runs. Logs that were idle for this long may be replaced. The
+	// default is 10 min.
+	RescanInterval time.Duration
+	// InitialRescanInterval is the first interval after startup. It doubles up to RescanInterval. The default is 15 s.
+	InitialRescanInterval time.Duration
+	OnChange              func(Discovered) // called when the set of followed logs changes
+	Log                   *slog.Logger     // logger; default: discard
 }
 
-// Auto follows the logs that Discover finds, and looks for more from time to time: the agent may have started before Docker or the
-// mail server, syslog may have been removed, or a log may have moved. A log that replaces another is read from where that one ended, by
-// the stamps of its lines.
+// AutoDiscovery follows the logs that Discover finds and repeats the discovery periodically, because the agent may have
+// started before Docker or the mail server, syslog may have been removed, or a log may have moved. A log that replaces
+// another is read from the timestamp at which the old one ended.
 //
-// While lines come, no log is replaced, and new ones are read beside the others: Postfix may have got a log of its own while Dovecot still
-// writes to syslog.
-type Auto struct {
-	opts  AutoOptions
-	lines chan Batch // of all parts
+// While lines are arriving, logs are added but never replaced. For example, Postfix may have been given its own log
+// file while Dovecot still logs to syslog.
+type AutoDiscovery struct {
+	opts    AutoOptions
+	batches chan Batch // receives the batches of all followed logs
 
-	caughtUp bool // the logs of the start were read to their ends, and a batch said so
+	caughtUp bool // the initial logs were read to the end and a CaughtUp batch was sent
 
-	mu     sync.Mutex
-	parts  []*autoPart
-	marks  map[string][]byte
-	latest time.Time // when a line last came
+	mu          sync.Mutex
+	parts       []*autoPart
+	checkpoints map[string][]byte
+	lastLineAt  time.Time // time at which the last line arrived
 }
 
-// autoPart is one log that is followed.
+// autoPart is one log that an AutoDiscovery input follows.
 type autoPart struct {
-	found  Found
-	in     Input
-	caught bool
-	cancel context.CancelFunc
-	done   chan struct{}
+	log      DiscoveredLog
+	input    Input
+	caughtUp bool
+	cancel   context.CancelFunc
+	done     chan struct{}
 }
 
-// NewAuto returns the input for what was found.
-func NewAuto(found Discovered, opts AutoOptions) *Auto {
-	opts.Quiet = positive(opts.Quiet, 10*time.Minute)
-	opts.First = positive(opts.First, 15*time.Second)
-	if opts.Found == nil {
-		opts.Found = func(Discovered) {}
+// NewAutoDiscovery returns an input that starts by following the logs in found.
+func NewAutoDiscovery(found Discovered, opts AutoOptions) *AutoDiscovery {
+	opts.RescanInterval = positiveOr(opts.RescanInterval, 10*time.Minute)
+	opts.InitialRescanInterval = positiveOr(opts.InitialRescanInterval, 15*time.Second)
+	if opts.OnChange == nil {
+		opts.OnChange = func(Discovered) {}
 	}
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
-	a := &Auto{opts: opts, lines: make(chan Batch), marks: map[string][]byte{}}
-	for id, m := range opts.Marks {
-		a.marks[id] = m
-		if k, err := decodeMark(m); err == nil {
-			a.latest = later(a.latest, k.when())
+	a := &AutoDiscovery{opts: opts, batches: make(chan Batch), checkpoints: map[string][]byte{}}
+	for id, m := range opts.Checkpoints {
+		a.checkpoints[id] = m
+		if k, err := decodeCheckpoint(m); err == nil {
+			a.lastLineAt = laterTime(a.lastLineAt, k.timestamp())
 		}
 	}
 	for _, f := range found.Inputs {
-		a.parts = append(a.parts, a.open(f))
+		a.parts = append(a.parts, a.newPart(f))
 	}
 	return a
 }
 
-// ID is "found".
-func (a *Auto) ID() string { return "found" }
+// ID returns "found".
+func (a *AutoDiscovery) ID() string { return "found" }
 
-// Inputs returns those that are followed now.
-func (a *Auto) Inputs() (list []Input) {
+// Inputs returns the inputs that are currently followed.
+func (a *AutoDiscovery) Inputs() (list []Input) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, p := range a.parts {
-		list = append(list, p.in)
+		list = append(list, p.input)
 	}
 	return list
 }
 
-// Parts returns the status of each.
-func (a *Auto) Parts() (list []Status) {
+// Parts returns the status of each followed log.
+func (a *AutoDiscovery) Parts() (list []Status) {
 	for _, in := range a.Inputs() {
 		list = append(list, in.Status())
 	}
 	return list
 }
 
-// Status is that of all together.
-func (a *Auto) Status() Status {
+// Status returns the combined status of all followed logs.
+func (a *AutoDiscovery) Status() Status {
 	s := Status{Input: a.ID(), State: Stopped}
 	for i, p := range a.Parts() {
 		if i == 0 || p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State
 		}
-		s.Lines, s.Lag, s.LastLine = s.Lines+p.Lines, s.Lag+p.Lag, later(s.LastLine, p.LastLine)
+		s.Lines, s.Lag, s.LastLine = s.Lines+p.Lines, s.Lag+p.Lag, laterTime(s.LastLine, p.LastLine)
 	}
 	return s
 }
 
-// open makes an input. Without a mark of its own it goes on where the others are, so that no line counts twice.
-func (a *Auto) open(f Found) *autoPart {
+// newPart creates the input for a log. If the log has no checkpoint, it starts at the time that the other logs have
+// reached, so that no line is counted twice.
+func (a *AutoDiscovery) newPart(f DiscoveredLog) *autoPart {
 	fo, jo := a.opts.File, a.opts.Journal
-	fo.After = a.latest
-	if !a.latest.IsZero() {
-		jo.Since = min(time.Since(a.latest)+time.Second, time.Hour)
+	fo.After = a.lastLineAt
+	if !a.lastLineAt.IsZero() {
+		jo.Since = min(time.Since(a.lastLineAt)+time.Second, time.Hour)
 	}
-	return &autoPart{found: f, in: f.Open(fo, GlobOptions{Marks: maps.Clone(a.marks), Log: a.opts.Log}, jo), done: make(chan struct{})}
+	return &autoPart{log: f, input: f.Open(fo, GlobOptions{Marks: maps.Clone(a.checkpoints), Log: a.opts.Log}, jo), done: make(chan struct{})}
 }
 
-// Run implements Input. The batches are those of the logs. One more, without lines, comes when the logs of the start have been
-// read to their ends.
-func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
+// Run implements Input. It forwards the batches of all followed logs, and sends one extra batch without lines once the
+// initial logs have been read to the end.
+func (a *AutoDiscovery) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer func() {
 		stop()
@@ -124,93 +128,94 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		}
 	}()
 	for _, p := range a.parts {
-		a.start(ctx, p)
+		a.startPart(ctx, p)
 	}
-	pause := a.opts.First
+	pause := a.opts.InitialRescanInterval
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
-	looked := make(chan Discovered, 1) // lines are read on meanwhile
-	var looking sync.WaitGroup
-	defer looking.Wait()
+	results := make(chan Discovered, 1) // discovery runs in the background while reading continues
+	var discovering sync.WaitGroup
+	defer discovering.Wait()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case b := <-a.lines:
-			if !a.pass(ctx, b, out) {
+		case b := <-a.batches:
+			if !a.forward(ctx, b, out) {
 				return nil
 			}
 		case <-timer.C:
-			looking.Add(1)
+			discovering.Add(1)
 			go func() {
-				defer looking.Done()
-				if found, err := Discover(ctx, a.opts.Discover); err == nil { // else ctx has ended
-					looked <- found
+				defer discovering.Done()
+				if found, err := Discover(ctx, a.opts.Discover); err == nil { // Discover fails only if ctx is done
+					results <- found
 				}
 			}()
-		case found := <-looked:
+		case found := <-results:
 			a.mu.Lock()
-			busy := time.Since(a.latest) < pause
+			busy := time.Since(a.lastLineAt) < pause
 			a.mu.Unlock()
-			if !a.change(ctx, found, busy, out) {
+			if !a.updateParts(ctx, found, busy, out) {
 				return nil
 			}
-			if pause = min(2*pause, a.opts.Quiet); busy {
-				pause = a.opts.Quiet
+			if pause = min(2*pause, a.opts.RescanInterval); busy {
+				pause = a.opts.RescanInterval
 			}
 			timer.Reset(pause)
 		}
 	}
 }
 
-// pass hands a part's batch on. It returns false when ctx is done.
-func (a *Auto) pass(ctx context.Context, b Batch, out chan<- Batch) bool {
+// forward sends the batch of a followed log to out. It returns false when ctx is done.
+func (a *AutoDiscovery) forward(ctx context.Context, b Batch, out chan<- Batch) bool {
 	if !send(ctx, out, b) {
 		return false
 	}
-	if !a.saw(&b) || a.caughtUp {
+	if !a.recordBatch(&b) || a.caughtUp {
 		return true
 	}
 	a.caughtUp = true
 	return send(ctx, out, Batch{Input: a.ID(), CaughtUp: true, Read: time.Now()})
 }
 
-// saw notes the mark of a batch, and says whether all logs have been read to their ends.
-func (a *Auto) saw(b *Batch) (all bool) {
+// recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
+func (a *AutoDiscovery) recordBatch(b *Batch) (all bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(b.Lines) > 0 {
-		a.latest = b.Read
+		a.lastLineAt = b.Read
 	}
 	if b.Mark == nil {
-		delete(a.marks, b.Input)
+		delete(a.checkpoints, b.Input)
 	} else {
-		a.marks[b.Input] = b.Mark
+		a.checkpoints[b.Input] = b.Mark
 	}
 	all = true
 	for _, p := range a.parts {
-		p.caught = p.caught || b.CaughtUp && b.Input == p.in.ID()
-		all = all && p.caught
+		p.caughtUp = p.caughtUp || b.CaughtUp && b.Input == p.input.ID()
+		all = all && p.caughtUp
 	}
 	return all
 }
 
-func (a *Auto) start(ctx context.Context, p *autoPart) {
+func (a *AutoDiscovery) startPart(ctx context.Context, p *autoPart) {
 	ctx, p.cancel = context.WithCancel(ctx)
-	mark := a.marks[p.in.ID()]
+	checkpointData := a.checkpoints[p.input.ID()]
 	go func() {
 		defer close(p.done)
-		if err := p.in.Run(ctx, mark, a.lines); err != nil { // its Status has it too
-			a.opts.Log.Warn("a log that was found cannot be followed", "input", p.in.ID(), "error", describe(err))
+		if err := p.input.Run(ctx, checkpointData, a.batches); err != nil { // the input's Status also reports the error
+			a.opts.Log.Warn("a log that was found cannot be followed", "input", p.input.ID(), "error", describeError(err))
 		}
 	}()
 }
 
-// change follows the logs that were found in place of the old ones. If those are busy it only adds logs. It returns false when ctx is done.
-func (a *Auto) change(ctx context.Context, found Discovered, busy bool, out chan<- Batch) bool {
-	same := func(p *autoPart) func(Found) bool {
-		return func(f Found) bool {
-			return f.File == p.found.File && f.Container == p.found.Container && slices.Equal(f.Units, p.found.Units)
+// updateParts replaces the followed logs with the newly discovered ones. If busy is set, it only adds logs. It returns
+// false when ctx is done.
+func (a *AutoDiscovery) updateParts(ctx context.Context, found Discovered, busy bool, out chan<- Batch) bool {
+	same := func(p *autoPart) func(DiscoveredLog) bool {
+		return func(f DiscoveredLog) bool {
+			return f.File == p.log.File && f.Container == p.log.Container && slices.Equal(f.Units, p.log.Units)
 		}
 	}
 	a.mu.Lock()
@@ -226,31 +231,31 @@ func (a *Auto) change(ctx context.Context, found Discovered, busy bool, out chan
 		return true
 	}
 	for _, p := range old {
-		if !slices.Contains(parts, p) && !a.end(ctx, p, out) {
+		if !slices.Contains(parts, p) && !a.stopPart(ctx, p, out) {
 			return false
 		}
 	}
 	for _, f := range found.Inputs {
 		if !slices.ContainsFunc(old, func(p *autoPart) bool { return same(p)(f) }) {
-			p := a.open(f)
-			a.start(ctx, p)
+			p := a.newPart(f)
+			a.startPart(ctx, p)
 			parts = append(parts, p)
 		}
 	}
 	a.mu.Lock()
 	a.parts = parts
 	a.mu.Unlock()
-	a.opts.Found(found)
+	a.opts.OnChange(found)
 	return true
 }
 
-// end stops a part. It returns false when ctx is done.
-func (a *Auto) end(ctx context.Context, p *autoPart, out chan<- Batch) bool {
+// stopPart stops following a log and waits for its goroutine. It returns false when ctx is done.
+func (a *AutoDiscovery) stopPart(ctx context.Context, p *autoPart, out chan<- Batch) bool {
 	p.cancel()
 	for {
 		select {
-		case b := <-a.lines: // it may be from another part
-			if !a.pass(ctx, b, out) {
+		case b := <-a.batches: // the batch may belong to another log, so it must not be dropped
+			if !a.forward(ctx, b, out) {
 				return false
 			}
 		case <-p.done:

@@ -14,19 +14,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
-// An ownLog is a file that a mail server writes itself, without syslog.
-type ownLog struct {
-	path string
-	who  int
-	why  string // which setting says so; empty: it is a usual place
+// A directLog is a file that a mail server writes directly, without syslog.
+type directLog struct {
+	path    string
+	daemon  int
+	setting string // the setting that names the file; empty for a default path
 }
 
-// ownLogs asks the mail servers where they write. If one does not answer, the files in its usual places are taken.
-func ownLogs(ctx context.Context, opts *DiscoverOptions) (logs []ownLog, warnings []string) {
-	add := func(who int, why string, paths ...string) {
+// findDirectLogs queries each mail server for its log files. If a server cannot be queried, the files at its default
+// paths are used.
+func findDirectLogs(ctx context.Context, opts *DiscoverOptions) (logs []directLog, warnings []string) {
+	add := func(server int, why string, paths ...string) {
 		for _, p := range paths {
-			if p = filepath.Clean(p); !slices.ContainsFunc(logs, func(l ownLog) bool { return l.path == p }) {
-				logs = append(logs, ownLog{p, who, why})
+			if p = filepath.Clean(p); !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == p }) {
+				logs = append(logs, directLog{p, server, why})
 			}
 		}
 	}
@@ -36,40 +37,43 @@ func ownLogs(ctx context.Context, opts *DiscoverOptions) (logs []ownLog, warning
 	} else if path != "" {
 		add(postfix, "maillog_file in Postfix's main.cf", path)
 	}
-	told := map[int]bool{}
+	configured := map[int]bool{}
 	list, ok := eximLogs(ctx, opts.Exim, opts.Root)
 	add(exim, "log_file_path in Exim's config", list...)
-	told[exim] = ok
-	list, ok = dovecotLogs(ctx, opts.Doveconf, opts.at("/etc/dovecot"))
+	configured[exim] = ok
+	list, ok = dovecotLogs(ctx, opts.Doveconf, opts.underRoot("/etc/dovecot"))
 	add(dovecot, "log_path in Dovecot's config", list...)
-	told[dovecot] = ok
-	for who, d := range daemons {
-		if told[who] {
+	configured[dovecot] = ok
+	for server, d := range daemons {
+		if configured[server] {
 			continue
 		}
 		for _, p := range d.files {
-			if fi, err := os.Stat(opts.at(p)); err == nil && fi.Mode().IsRegular() && !(slices.Contains(opts.Files, opts.at(p)) && bySyslog(opts.at(p))) {
-				add(who, "", opts.at(p))
+			if fi, err := os.Stat(opts.underRoot(p)); err == nil && fi.Mode().IsRegular() && !(slices.Contains(opts.Files, opts.underRoot(p)) && isWrittenBySyslog(opts.underRoot(p))) {
+				add(server, "", opts.underRoot(p))
 			}
 		}
 	}
 	return logs, warnings
 }
 
-// bySyslog says that syslog wrote the last line of a log of Dovecot's. Some hosts sort Dovecot's lines into several files, and one
-// of these has the name of a file that Dovecot itself would write. Only syslog puts "HOST dovecot: " in front.
-func bySyslog(path string) bool {
-	text := bytes.TrimSpace(lookInto(path).text)
+// isWrittenBySyslog reports whether syslog wrote the last line of a Dovecot log. Some hosts have syslog sort Dovecot's
+// lines into several files, one of which has a name that Dovecot itself would use. Only syslog adds the prefix "HOST
+// dovecot: ".
+func isWrittenBySyslog(path string) bool {
+	text := bytes.TrimSpace(sampleLog(path).text)
 	words := bytes.Fields(text[bytes.LastIndexByte(text, '\n')+1:])
-	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' }) // what follows may be a client's
+	// Only the first tag counts, because the text after it may be client-controlled.
+	tag := slices.IndexFunc(words, func(w []byte) bool { return w[len(w)-1] == ':' })
 	return tag > 0 && string(words[tag]) == "dovecot:"
 }
 
-// postfixLog is the file that Postfix writes itself (3.4 and later); empty if it uses syslog or its standard output.
+// postfixLog returns the file that Postfix (3.4 or later) writes directly, or "" if Postfix logs to syslog or standard
+// output.
 func postfixLog(ctx context.Context, postconf string) (string, error) {
 	value, err := privsep.Output(ctx, postconf, "-x", "-h", "maillog_file")
 	switch value = strings.TrimSpace(value); {
-	case mtaconf.NotInstalled(err): // no Postfix here
+	case mtaconf.IsNotInstalled(err): // Postfix is not installed
 		return "", nil
 	case err != nil:
 		return "", fmt.Errorf("could not ask Postfix for its log file: %w", err)
@@ -81,11 +85,11 @@ func postfixLog(ctx context.Context, postconf string) (string, error) {
 	return value, nil
 }
 
-// eximSetting is the line of Exim's config that names its logs.
-var eximSetting = regexp.MustCompile(`(?m)^[ \t]*log_file_path[ \t]*=[ \t]*(.+)$`)
+// eximLogPathPattern matches the log_file_path setting in Exim's config.
+var eximLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*log_file_path[ \t]*=[ \t]*(.+)$`)
 
-// eximLogs are the main and the reject log. If Exim does not answer, which the sandbox of the agent's unit may cause, its config
-// is read. ok is false if neither names a log.
+// eximLogs returns the paths of Exim's main and reject logs. If running Exim fails, for example because of the agent's
+// systemd sandbox, its config file is read instead. ok is false if neither method yields a path.
 func eximLogs(ctx context.Context, programs []string, root string) (logs []string, ok bool) {
 	for _, program := range programs {
 		value, err := privsep.Output(ctx, program, "-bP", "log_file_path")
@@ -93,50 +97,50 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 			continue
 		}
 		if _, value, _ = strings.Cut(strings.TrimSpace(value), "="); value == "" {
-			break // where it was built to write
+			break // Exim uses its compiled-in default path
 		}
-		return eximFiles(value), true
+		return parseEximLogPath(value), true
 	}
 	for _, path := range mtaconf.EximConfigs {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {
 			continue
 		}
-		if m := eximSetting.FindSubmatch(text); m != nil {
-			logs = eximFiles(string(m[1]))
-			return logs, len(logs) > 0 // else it may be a macro
+		if m := eximLogPathPattern.FindSubmatch(text); m != nil {
+			logs = parseEximLogPath(string(m[1]))
+			return logs, len(logs) > 0 // a value without a path may be a macro
 		}
 	}
 	return nil, false
 }
 
-// eximFiles reads log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject or panic, and %D
-// and %M for the date (Exim's specification, chapter 53).
-func eximFiles(value string) (logs []string) {
+// parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
+// or panic, and %D and %M stand for the date (Exim specification, chapter 53).
+func parseEximLogPath(value string) (logs []string) {
 	for _, p := range strings.Split(value, ":") {
 		if p = strings.TrimSpace(p); !filepath.IsAbs(p) || !strings.Contains(p, "%s") {
 			continue
 		}
 		p = strings.NewReplacer("%D", "*", "%M", "*").Replace(p)
 		logs = append(logs, strings.Replace(p, "%s", "main", 1))
-		// The main log has the refusals as well, unless an access list says otherwise (log_reject_target).
-		if reject := strings.Replace(p, "%s", "reject", 1); anyFile(reject) {
+		// The main log also contains the rejections, unless an ACL overrides that with log_reject_target.
+		if reject := strings.Replace(p, "%s", "reject", 1); matchesAnyFile(reject) {
 			logs = append(logs, reject)
 		}
 	}
 	return logs
 }
 
-func anyFile(pattern string) bool {
+func matchesAnyFile(pattern string) bool {
 	list, _ := filepath.Glob(pattern)
 	return len(list) > 0
 }
 
-// dovecotLog is a line of Dovecot's config that names a log file. Logins stand in the one for "info".
-var dovecotLog = regexp.MustCompile(`(?m)^[ \t]*(?:info_)?log_path[ \t]*=[ \t]*(/[^\s#]+)`)
+// dovecotLogPathPattern matches a log file setting in Dovecot's config. Logins are written to the info log.
+var dovecotLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*(?:info_)?log_path[ \t]*=[ \t]*(/[^\s#]+)`)
 
-// dovecotLogs are the files of log_path and info_log_path. If doveconf does not answer, the config is read, without what it
-// includes from other folders. ok is false if neither names a log.
+// dovecotLogs returns the files named by log_path and info_log_path. If doveconf fails, the config files are read
+// instead, without following includes into other directories. ok is false if neither method yields a path.
 func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok bool) {
 	add := func(p string) {
 		if filepath.IsAbs(p) && !strings.HasPrefix(p, "/dev/") && !slices.Contains(logs, p) {
@@ -157,7 +161,7 @@ func dovecotLogs(ctx context.Context, doveconf, etc string) (logs []string, ok b
 		if err != nil {
 			continue
 		}
-		for _, m := range dovecotLog.FindAllSubmatch(text, -1) {
+		for _, m := range dovecotLogPathPattern.FindAllSubmatch(text, -1) {
 			add(string(m[1]))
 		}
 	}

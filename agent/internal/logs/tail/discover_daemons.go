@@ -6,16 +6,18 @@ import (
 	"strings"
 )
 
-// A daemon is a mail server program whose log is looked for. Each server that package maillog reads has a row here.
+// A daemon describes how to find the log of one mail server program.
 type daemon struct {
-	name  string
-	users []string // other than root, as whom it writes its log; not those as whom programs of others run (nobody, vmail, dovenull)
-	tags  []string // of its syslog lines; "postfix" stands for postfix/smtpd and postfix-in/smtpd too
-	units []string // systemd units, for journalctl; only plain names match units that are started later
-	files []string // logs that it writes itself, by default or by the config of a distribution or panel
+	name string
+	// users lists the non-root users under which the server logs. It excludes users that also run untrusted programs
+	// (nobody, vmail, dovenull).
+	users []string
+	tags  []string // syslog tags; "postfix" also matches postfix/smtpd and postfix-in/smtpd
+	units []string // systemd units for journalctl; only literal names match units that start later
+	files []string // files written directly, by default or as configured by a distribution or panel
 }
 
-// Indexes into daemons.
+// These constants are indexes into daemons.
 const (
 	postfix = iota
 	dovecot
@@ -26,8 +28,8 @@ const (
 	cyrus
 )
 
-// daemons are all mail servers that package maillog can read. The units and files are those of Debian, Ubuntu, RHEL, Fedora,
-// openSUSE, Arch and Alpine packages, and of cPanel, DirectAdmin, Hestia and iRedMail.
+// daemons lists all mail servers whose logs package maillog can parse. The units and files are those of the Debian,
+// Ubuntu, RHEL, Fedora, openSUSE, Arch and Alpine packages, and of cPanel, DirectAdmin, Hestia and iRedMail.
 var daemons = []daemon{
 	postfix: {name: "Postfix", users: []string{"postfix"},
 		tags:  []string{"postfix"},
@@ -57,13 +59,14 @@ var daemons = []daemon{
 		units: []string{"cyrus-imapd.service", "cyrus-imap.service", "cyrus.service", "cyrus*.service"}},
 }
 
-// postfixParts are programs of Postfix. In front of them syslog_name may put any name: mx2/smtpd.
-var postfixParts = []string{"smtpd", "smtp", "lmtp", "postscreen", "qmgr", "cleanup", "pickup", "master", "local", "virtual", "pipe", "bounce", "anvil"}
+// postfixPrograms lists Postfix's daemon programs. In a syslog tag they can have any prefix, set by syslog_name, as in
+// mx2/smtpd.
+var postfixPrograms = []string{"smtpd", "smtp", "lmtp", "postscreen", "qmgr", "cleanup", "pickup", "master", "local", "virtual", "pipe", "bounce", "anvil"}
 
-// MailUnits are the units of all mail servers, by whatever name a distribution gives them.
-func MailUnits() []string { return unitsOf(func(int) bool { return true }) }
+// MailUnits returns the systemd units of all mail servers, under the names that the various distributions use.
+func MailUnits() []string { return selectUnits(func(int) bool { return true }) }
 
-// mailUsers are the users other than root as whom mail servers write their logs.
+// mailUsers returns the non-root users under which mail servers log.
 func mailUsers() (users []string) {
 	for _, d := range daemons {
 		users = append(users, d.users...)
@@ -71,7 +74,7 @@ func mailUsers() (users []string) {
 	return users
 }
 
-func unitsOf(want func(int) bool) (units []string) {
+func selectUnits(want func(int) bool) (units []string) {
 	for i, d := range daemons {
 		if want(i) {
 			units = append(units, d.units...)
@@ -80,8 +83,8 @@ func unitsOf(want func(int) bool) (units []string) {
 	return units
 }
 
-// ownerOf returns the mail server whose unit this is, -1 if it is none's.
-func ownerOf(unit string) int {
+// daemonForUnit returns the index in daemons of the mail server that owns a systemd unit, or -1.
+func daemonForUnit(unit string) int {
 	return slices.IndexFunc(daemons, func(d daemon) bool {
 		return slices.ContainsFunc(d.units, func(u string) bool {
 			stem, isPattern := strings.CutSuffix(u, "*.service")
@@ -90,9 +93,9 @@ func ownerOf(unit string) int {
 	})
 }
 
-// writerOf returns the mail server that wrote a syslog line, by its tag, and the message; -1 if none did. It only serves to find
-// out which log is whose, so it accepts any header that has a tag among its first words.
-func writerOf(line []byte) (who int, message []byte) {
+// daemonForLine returns the index in daemons of the mail server that wrote a syslog line, or -1, along with the message
+// text. It is used only for discovery, so it accepts any header that has a known tag among its first words.
+func daemonForLine(line []byte) (server int, message []byte) {
 	rest := line
 	for range 8 {
 		rest = bytes.TrimLeft(rest, " ")
@@ -100,13 +103,13 @@ func writerOf(line []byte) (who int, message []byte) {
 		if len(word) == 0 {
 			break
 		}
-		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog: [tag]
+		name := strings.TrimPrefix(string(word[:min(len(word), 100)]), "[") // metalog writes the tag as [tag]
 		name, _, _ = strings.Cut(name, "[")
 		name = strings.TrimRight(name, ":]")
-		if who = tagOwner(name); who >= 0 {
-			return who, after
+		if server = daemonForTag(name); server >= 0 {
+			return server, after
 		}
-		if word[len(word)-1] == ':' { // that was the tag
+		if word[len(word)-1] == ':' { // this word was the tag, and it belongs to no mail server
 			break
 		}
 		rest = after
@@ -114,10 +117,10 @@ func writerOf(line []byte) (who int, message []byte) {
 	return -1, nil
 }
 
-func tagOwner(name string) int {
+func daemonForTag(name string) int {
 	if first, last, ok := strings.Cut(name, "/"); ok && first != "cyrus" {
 		last = last[strings.LastIndexByte(last, '/')+1:]
-		if slices.Contains(postfixParts, last) {
+		if slices.Contains(postfixPrograms, last) {
 			return postfix
 		}
 	}

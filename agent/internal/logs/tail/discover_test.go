@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// fake writes a shell script that stands for a command.
-func fake(t *testing.T, script string) string {
+// fakeCommand writes a shell script that replaces a command, and returns its path.
+func fakeCommand(t *testing.T, script string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "fake")
 	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	return path
 }
 
-// A mailHost is a host with some logs: a tree of files, and programs that answer.
+// A mailHost simulates a host for discovery, with a directory tree of logs and fake commands.
 type mailHost struct {
 	t    *testing.T
 	opts DiscoverOptions
@@ -30,29 +30,33 @@ func newMailHost(t *testing.T) *mailHost {
 	return &mailHost{t, DiscoverOptions{Root: t.TempDir(), Postconf: none, Doveconf: none, Exim: []string{none}, Journalctl: []string{none}}}
 }
 
-// file writes a log that was last written so long ago.
-func (w *mailHost) file(path string, age time.Duration, lines ...string) {
+// writeFile writes a file with the given lines and sets its modification time to age ago.
+func (w *mailHost) writeFile(path string, age time.Duration, lines ...string) {
 	w.t.Helper()
-	path = w.opts.at(path)
+	path = w.opts.underRoot(path)
 	must(w.t, os.MkdirAll(filepath.Dir(path), 0o755))
 	must(w.t, os.WriteFile(path, []byte(strings.Join(append(lines, ""), "\n")), 0o644))
 	at := time.Now().Add(-age)
 	must(w.t, os.Chtimes(path, at, at))
 }
 
-// journal has records of units; last is when they last wrote, if journalctl says so.
-func (w *mailHost) journal(last time.Time, units ...string) {
+// fakeJournal installs a fake journalctl that lists the units. If last is not zero, it is reported as the time of their
+// last record.
+func (w *mailHost) fakeJournal(last time.Time, units ...string) {
 	record := ""
 	if !last.IsZero() {
 		record = fmt.Sprintf(`echo '{"__REALTIME_TIMESTAMP" : "%d"}'`, last.UnixMicro())
 	}
-	w.opts.Journalctl = []string{fake(w.t, fmt.Sprintf(`case "$*" in *--field*) printf '%s\n';; *) %s ;; esac`, strings.Join(units, `\n`), cmp.Or(record, ":")))}
+	w.opts.Journalctl = []string{fakeCommand(w.t, fmt.Sprintf(`case "$*" in *--field*) printf '%s\n';; *) %s ;; esac`, strings.Join(units, `\n`), cmp.Or(record, ":")))}
 }
 
-func (w *mailHost) says(values string) string { return fake(w.t, "cat <<'END'\n"+values+"\nEND") }
+func (w *mailHost) commandPrinting(values string) string {
+	return fakeCommand(w.t, "cat <<'END'\n"+values+"\nEND")
+}
 
-// finds compares the inputs' IDs and what stands in Why with "ID|word", and what is left out with "what|word".
-func (w *mailHost) finds(inputs, left []string) Discovered {
+// wantDiscovered runs Discover and compares the selected and skipped logs. Each expectation has the form
+// "NAME|substring of the reason".
+func (w *mailHost) wantDiscovered(inputs, left []string) Discovered {
 	w.t.Helper()
 	d, err := Discover(w.t.Context(), w.opts)
 	must(w.t, err)
@@ -73,7 +77,7 @@ func (w *mailHost) finds(inputs, left []string) Discovered {
 			name, word, _ := strings.Cut(x, "|")
 			names = append(names, name)
 			if !strings.Contains(why[name], word) {
-				w.t.Errorf("%s: %q does not say %q", name, why[name], word)
+				w.t.Errorf("%s: reason %q does not contain %q", name, why[name], word)
 			}
 		}
 		if !slices.Equal(got, names) {
@@ -86,30 +90,30 @@ func (w *mailHost) finds(inputs, left []string) Discovered {
 }
 
 const (
-	fromPostfix = "Dec 10 08:00:00 mx1 postfix/smtpd[71]: connect from unknown[192.0.2.1]"
-	fromDovecot = "Dec 10 08:00:00 mx1 dovecot: imap-login: Login: user=<anna>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9"
-	ownDovecot  = "Dec 10 08:00:00 imap-login: Info: Login: user=<x dovecot: y>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9"
-	fromExim    = "2026-12-10 08:00:00 1tNabc-00000000ABC-1def <= a@example.net H=mail.example.net [203.0.113.1] P=esmtp S=3456"
-	fromOthers  = "Dec 10 08:00:00 mx1 CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect"
+	postfixLine       = "Dec 10 08:00:00 mx1 postfix/smtpd[71]: connect from unknown[192.0.2.1]"
+	dovecotSyslogLine = "Dec 10 08:00:00 mx1 dovecot: imap-login: Login: user=<anna>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9"
+	dovecotDirectLine = "Dec 10 08:00:00 imap-login: Info: Login: user=<x dovecot: y>, method=PLAIN, rip=192.0.2.1, lip=192.0.2.9"
+	eximLine          = "2026-12-10 08:00:00 1tNabc-00000000ABC-1def <= a@example.net H=mail.example.net [203.0.113.1] P=esmtp S=3456"
+	cronLine          = "Dec 10 08:00:00 mx1 CRON[7]: (root) CMD (true) by postfix/smtpd[71]: dovecot: connect"
 )
 
-func TestDiscover(t *testing.T) {
+func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 	const day = 24 * time.Hour
 	t.Run("Debian 12: the journal alone", func(t *testing.T) {
 		w := newMailHost(t)
-		w.journal(time.Time{}, "postfix@-.service", "dovecot.service", "ssh.service")
-		d := w.finds([]string{"journal:mail|postfix@-.service and dovecot.service"}, nil)
+		w.fakeJournal(time.Time{}, "postfix@-.service", "dovecot.service", "ssh.service")
+		d := w.wantDiscovered([]string{"journal:mail|postfix@-.service and dovecot.service"}, nil)
 		if u := d.Inputs[0].Units; !slices.Contains(u, "postfix@-.service") || !slices.Contains(u, "dovecot.service") || !slices.Contains(u, "exim4.service") || slices.Contains(u, "ssh.service") {
 			t.Errorf("units %q", u)
 		}
 	})
 	t.Run("Debian 11: syslog's file, and its copies", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/mail.log", 0, fromPostfix, fromDovecot)
-		w.file("/var/log/mail.info", 0, fromPostfix, fromDovecot)
-		w.file("/var/log/syslog", 0, fromOthers, fromPostfix, fromDovecot)
-		w.journal(time.Now(), "postfix@-.service", "dovecot.service")
-		d := w.finds([]string{"file:/var/log/mail.log|Postfix and Dovecot"},
+		w.writeFile("/var/log/mail.log", 0, postfixLine, dovecotSyslogLine)
+		w.writeFile("/var/log/mail.info", 0, postfixLine, dovecotSyslogLine)
+		w.writeFile("/var/log/syslog", 0, cronLine, postfixLine, dovecotSyslogLine)
+		w.fakeJournal(time.Now(), "postfix@-.service", "dovecot.service")
+		d := w.wantDiscovered([]string{"file:/var/log/mail.log|Postfix and Dovecot"},
 			[]string{"/var/log/mail.info|Postfix is read from", "/var/log/syslog|Dovecot is read from", "the same in the journal|Postfix is read from"})
 		if len(d.Warnings) > 0 || len(d.Notes) != 1 {
 			t.Errorf("warnings %q, notes %q", d.Warnings, d.Notes)
@@ -117,122 +121,122 @@ func TestDiscover(t *testing.T) {
 	})
 	t.Run("upgraded: syslog is gone, its file is not", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/mail.log", 90*day, fromPostfix, fromDovecot)
-		w.journal(time.Time{}, "postfix@-.service", "dovecot.service")
-		w.finds([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|90 days ago"})
-		w.file("/var/log/mail.log", time.Hour, fromPostfix)
-		w.journal(time.Now(), "postfix@-.service")
-		w.finds([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|60 minutes ago"})
+		w.writeFile("/var/log/mail.log", 90*day, postfixLine, dovecotSyslogLine)
+		w.fakeJournal(time.Time{}, "postfix@-.service", "dovecot.service")
+		w.wantDiscovered([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|90 days ago"})
+		w.writeFile("/var/log/mail.log", time.Hour, postfixLine)
+		w.fakeJournal(time.Now(), "postfix@-.service")
+		w.wantDiscovered([]string{"journal:mail|postfix@-.service"}, []string{"/var/log/mail.log|60 minutes ago"})
 	})
 	t.Run("a quiet host: the file is as new as the journal", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/mail.log", 3*day, fromPostfix)
-		w.journal(time.Now().Add(-3*day), "postfix@-.service")
-		w.finds([]string{"file:/var/log/mail.log"}, []string{"the same in the journal"})
+		w.writeFile("/var/log/mail.log", 3*day, postfixLine)
+		w.fakeJournal(time.Now().Add(-3*day), "postfix@-.service")
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"the same in the journal"})
 	})
 	t.Run("Postfix by syslog, Dovecot only in the journal", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/maillog", 0, fromPostfix)
-		w.journal(time.Now(), "postfix.service", "dovecot.service")
-		d := w.finds([]string{"file:/var/log/maillog|Postfix", "journal:mail|dovecot.service"}, []string{"the same in the journal|Postfix"})
+		w.writeFile("/var/log/maillog", 0, postfixLine)
+		w.fakeJournal(time.Now(), "postfix.service", "dovecot.service")
+		d := w.wantDiscovered([]string{"file:/var/log/maillog|Postfix", "journal:mail|dovecot.service"}, []string{"the same in the journal|Postfix"})
 		if u := d.Inputs[1].Units; slices.Contains(u, "postfix.service") || !slices.Contains(u, "dovecot.service") {
 			t.Errorf("units %q", u)
 		}
 	})
 	t.Run("cPanel", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/exim_mainlog", 0, fromExim)
-		w.file("/var/log/exim_rejectlog", 0, fromExim)
-		w.file("/var/log/maillog", 0, fromDovecot)
-		w.finds([]string{"file:/var/log/exim_mainlog|Exim", "file:/var/log/exim_rejectlog", "file:/var/log/maillog|Dovecot"}, nil)
+		w.writeFile("/var/log/exim_mainlog", 0, eximLine)
+		w.writeFile("/var/log/exim_rejectlog", 0, eximLine)
+		w.writeFile("/var/log/maillog", 0, dovecotSyslogLine)
+		w.wantDiscovered([]string{"file:/var/log/exim_mainlog|Exim", "file:/var/log/exim_rejectlog", "file:/var/log/maillog|Dovecot"}, nil)
 	})
 	t.Run("iRedMail: syslog has a file for each service", func(t *testing.T) {
 		w := newMailHost(t)
-		w.opts.Doveconf = w.says("syslog\n")
-		w.file("/var/log/maillog", 0, fromPostfix)
-		w.file("/var/log/dovecot/dovecot.log", 0, "Dec 10 08:00:00 mx1 dovecot: master: Dovecot v2.3.21 starting up")
-		w.file("/var/log/dovecot/imap.log", 0, fromDovecot)
+		w.opts.Doveconf = w.commandPrinting("syslog\n")
+		w.writeFile("/var/log/maillog", 0, postfixLine)
+		w.writeFile("/var/log/dovecot/dovecot.log", 0, "Dec 10 08:00:00 mx1 dovecot: master: Dovecot v2.3.21 starting up")
+		w.writeFile("/var/log/dovecot/imap.log", 0, dovecotSyslogLine)
 		all := []string{"file:/var/log/maillog|Postfix", "file:/var/log/dovecot/dovecot.log|Dovecot", "file:/var/log/dovecot/imap.log|Dovecot"}
-		w.finds(all, nil)
+		w.wantDiscovered(all, nil)
 		w.opts.Doveconf = "no-such-doveconf"
-		w.finds(all, nil)
-		w.file("/var/log/dovecot/dovecot.log", 0) // just rotated
-		w.finds([]string{all[1], all[0], all[2]}, nil)
-		w.file("/var/log/dovecot/dovecot.log", 0, ownDovecot) // imap.log is from before
-		w.finds([]string{all[1], all[0]}, []string{"/var/log/dovecot/imap.log|Dovecot is read from"})
+		w.wantDiscovered(all, nil)
+		w.writeFile("/var/log/dovecot/dovecot.log", 0) // the file is empty right after a rotation
+		w.wantDiscovered([]string{all[1], all[0], all[2]}, nil)
+		w.writeFile("/var/log/dovecot/dovecot.log", 0, dovecotDirectLine) // this makes imap.log obsolete
+		w.wantDiscovered([]string{all[1], all[0]}, []string{"/var/log/dovecot/imap.log|Dovecot is read from"})
 	})
 	t.Run("what the programs say", func(t *testing.T) {
 		w := newMailHost(t)
-		log := func(name string) string { return w.opts.at("/srv/log/" + name) }
-		w.file("/srv/log/rejectlog-20261210", 0, fromExim)
-		w.file("/var/log/dovecot.log", 0, fromDovecot)
-		w.opts.Postconf = fake(t, `[ "$*" = "-x -h maillog_file" ] && echo `+log("postfix.log"))
-		w.opts.Exim = []string{"no-such-exim", fake(t, `[ "$*" = "-bP log_file_path" ] && echo 'log_file_path = syslog : `+log("%slog-%D")+`'`)}
-		w.opts.Doveconf = fake(t, `[ "$*" = "-h log_path info_log_path" ] && printf '/dev/stderr\n`+log("dovecot-info.log")+`\n'`)
-		w.finds([]string{"file:/srv/log/postfix.log|maillog_file", "file:/srv/log/mainlog-*|log_file_path", "file:/srv/log/rejectlog-*", "file:/srv/log/dovecot-info.log|log_path"},
+		log := func(name string) string { return w.opts.underRoot("/srv/log/" + name) }
+		w.writeFile("/srv/log/rejectlog-20261210", 0, eximLine)
+		w.writeFile("/var/log/dovecot.log", 0, dovecotSyslogLine)
+		w.opts.Postconf = fakeCommand(t, `[ "$*" = "-x -h maillog_file" ] && echo `+log("postfix.log"))
+		w.opts.Exim = []string{"no-such-exim", fakeCommand(t, `[ "$*" = "-bP log_file_path" ] && echo 'log_file_path = syslog : `+log("%slog-%D")+`'`)}
+		w.opts.Doveconf = fakeCommand(t, `[ "$*" = "-h log_path info_log_path" ] && printf '/dev/stderr\n`+log("dovecot-info.log")+`\n'`)
+		w.wantDiscovered([]string{"file:/srv/log/postfix.log|maillog_file", "file:/srv/log/mainlog-*|log_file_path", "file:/srv/log/rejectlog-*", "file:/srv/log/dovecot-info.log|log_path"},
 			[]string{"/var/log/dovecot.log|Dovecot is read from"})
 	})
 	t.Run("Dovecot uses syslog now, its own file is old", func(t *testing.T) {
 		w := newMailHost(t)
-		w.opts.Doveconf = w.says("syslog\n")
-		w.file("/var/log/dovecot.log", 0, fromDovecot)
-		w.file("/var/log/mail.log", 0, fromDovecot)
-		w.finds([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|Dovecot is read from"})
+		w.opts.Doveconf = w.commandPrinting("syslog\n")
+		w.writeFile("/var/log/dovecot.log", 0, dovecotSyslogLine)
+		w.writeFile("/var/log/mail.log", 0, dovecotSyslogLine)
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|Dovecot is read from"})
 		w.opts.Doveconf = "no-such-doveconf"
-		w.file("/var/log/dovecot.log", 30*day, ownDovecot)
-		w.finds([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|silent for long"})
+		w.writeFile("/var/log/dovecot.log", 30*day, dovecotDirectLine)
+		w.wantDiscovered([]string{"file:/var/log/mail.log"}, []string{"/var/log/dovecot.log|silent for long"})
 	})
 	t.Run("Dovecot's config, without doveconf", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/etc/dovecot/conf.d/10-logging.conf", 0, "# log_path = /no", "log_path = syslog", "  info_log_path = /srv/imap.log # logins")
-		w.finds([]string{"file:/srv/imap.log|Dovecot"}, nil)
+		w.writeFile("/etc/dovecot/conf.d/10-logging.conf", 0, "# log_path = /no", "log_path = syslog", "  info_log_path = /srv/imap.log # logins")
+		w.wantDiscovered([]string{"file:/srv/imap.log|Dovecot"}, nil)
 	})
 	t.Run("Exim's config, without an answer of Exim's", func(t *testing.T) {
 		w := newMailHost(t)
-		w.opts.Exim = []string{fake(t, "exit 1")}
-		w.file("/etc/exim/exim.conf", 0, "# log_file_path = /no/%slog", "log_file_path = /srv/%s.log:syslog")
-		w.finds([]string{"file:/srv/main.log|Exim"}, nil)
-		w.file("/etc/exim/exim.conf", 0, "log_file_path = MACRO")
-		w.file("/var/log/exim/main.log", 0, fromExim)
-		w.finds([]string{"file:/var/log/exim/main.log|Exim"}, nil)
+		w.opts.Exim = []string{fakeCommand(t, "exit 1")}
+		w.writeFile("/etc/exim/exim.conf", 0, "# log_file_path = /no/%slog", "log_file_path = /srv/%s.log:syslog")
+		w.wantDiscovered([]string{"file:/srv/main.log|Exim"}, nil)
+		w.writeFile("/etc/exim/exim.conf", 0, "log_file_path = MACRO")
+		w.writeFile("/var/log/exim/main.log", 0, eximLine)
+		w.wantDiscovered([]string{"file:/var/log/exim/main.log|Exim"}, nil)
 	})
 	t.Run("Alpine: one file for everything", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/messages", 0, fromOthers, "Dec 10 08:00:00 mx1 mail.info postfix/smtpd[71]: connect from unknown[192.0.2.1]")
-		w.finds([]string{"file:/var/log/messages|Postfix"}, nil)
+		w.writeFile("/var/log/messages", 0, cronLine, "Dec 10 08:00:00 mx1 mail.info postfix/smtpd[71]: connect from unknown[192.0.2.1]")
+		w.wantDiscovered([]string{"file:/var/log/messages|Postfix"}, nil)
 	})
 	t.Run("just rotated", func(t *testing.T) {
 		w := newMailHost(t)
-		w.file("/var/log/mail.log", 0)
-		w.file("/var/log/mail.log.1", time.Hour, fromPostfix)
-		w.finds([]string{"file:/var/log/mail.log|Postfix"}, nil)
+		w.writeFile("/var/log/mail.log", 0)
+		w.writeFile("/var/log/mail.log.1", time.Hour, postfixLine)
+		w.wantDiscovered([]string{"file:/var/log/mail.log|Postfix"}, nil)
 	})
 	t.Run("nothing yet", func(t *testing.T) {
 		w := newMailHost(t)
-		w.finds([]string{"file:/var/log/mail.log|neither"}, nil)
-		w.file("/var/log/mail.log", 0, fromOthers)
-		w.finds([]string{"file:/var/log/mail.log|neither"}, []string{"/var/log/mail.log|no line of a mail server"})
-		w.journal(time.Time{}, "ssh.service")
-		w.finds([]string{"journal:mail|none has yet"}, []string{"/var/log/mail.log|no line of a mail server"})
+		w.wantDiscovered([]string{"file:/var/log/mail.log|neither"}, nil)
+		w.writeFile("/var/log/mail.log", 0, cronLine)
+		w.wantDiscovered([]string{"file:/var/log/mail.log|neither"}, []string{"/var/log/mail.log|no line of a mail server"})
+		w.fakeJournal(time.Time{}, "ssh.service")
+		w.wantDiscovered([]string{"journal:mail|none has yet"}, []string{"/var/log/mail.log|no line of a mail server"})
 	})
 	t.Run("programs that fail", func(t *testing.T) {
 		w := newMailHost(t)
-		w.opts.Postconf = fake(t, "echo broken main.cf >&2; exit 1")
-		w.opts.Journalctl = []string{fake(t, "echo no >&2; exit 1")}
-		must(t, os.MkdirAll(w.opts.at("/run/systemd/journal"), 0o755))
-		if d := w.finds([]string{"journal:mail"}, nil); len(d.Warnings) != 2 || !strings.Contains(d.Warnings[0], "broken main.cf") || !strings.Contains(d.Warnings[1], "journal") {
+		w.opts.Postconf = fakeCommand(t, "echo broken main.cf >&2; exit 1")
+		w.opts.Journalctl = []string{fakeCommand(t, "echo no >&2; exit 1")}
+		must(t, os.MkdirAll(w.opts.underRoot("/run/systemd/journal"), 0o755))
+		if d := w.wantDiscovered([]string{"journal:mail"}, nil); len(d.Warnings) != 2 || !strings.Contains(d.Warnings[0], "broken main.cf") || !strings.Contains(d.Warnings[1], "journal") {
 			t.Errorf("warnings %q", d.Warnings)
 		}
-		w.opts.Postconf = w.says("relative")
-		if d := w.finds([]string{"journal:mail"}, nil); !strings.Contains(d.Warnings[0], "not a path") {
+		w.opts.Postconf = w.commandPrinting("relative")
+		if d := w.wantDiscovered([]string{"journal:mail"}, nil); !strings.Contains(d.Warnings[0], "not a path") {
 			t.Errorf("warnings %q", d.Warnings)
 		}
 	})
 }
 
-func TestWriterOf(t *testing.T) {
+func TestDaemonForLineRecognizesSyslogTags(t *testing.T) {
 	for line, want := range map[string]int{
-		fromPostfix: postfix, fromDovecot: dovecot, fromOthers: -1, "": -1, "     ": -1,
+		postfixLine: postfix, dovecotSyslogLine: dovecot, cronLine: -1, "": -1, "     ": -1,
 		"2026-12-10T08:00:00.123456+01:00 mx1 postfix-in/smtpd[7]: x":               postfix,
 		"Dec 10 08:00:00 mx1 mx2/submission/smtpd[7]: x":                            postfix,
 		"<22>1 2026-12-10T08:00:00Z mx1 postfix/smtpd 7 - - x":                      postfix,
@@ -244,23 +248,23 @@ func TestWriterOf(t *testing.T) {
 		"Dec 10 08:00:00 mx1 cyrus/imaps[7]: badlogin":                              cyrus,
 		"Dec 10 08:00:00 mx1 kernel: postfix/smtpd[7]: x":                           -1,
 	} {
-		if who, _ := writerOf([]byte(line)); who != want {
-			t.Errorf("%q: %d, want %d", line, who, want)
+		if server, _ := daemonForLine([]byte(line)); server != want {
+			t.Errorf("%q: %d, want %d", line, server, want)
 		}
 	}
 }
 
-func TestMailUnits(t *testing.T) {
+func TestDaemonForUnitRecognizesMailUnits(t *testing.T) {
 	for unit, want := range map[string]int{"postfix@-.service": postfix, "postfix@mx2.service": postfix, "dovecot.service": dovecot, "exim4.service": exim,
 		"opensmtpd.service": opensmtpd, "smtpd.service": opensmtpd, "courier-imap-ssl.service": courier, "cyrus-imapd.service": cyrus, "sm-client.service": sendmail,
 		"ssh.service": -1, "postfix.slice": -1, "": -1} {
-		if who := ownerOf(unit); who != want {
-			t.Errorf("%s: %d, want %d", unit, who, want)
+		if server := daemonForUnit(unit); server != want {
+			t.Errorf("%s: %d, want %d", unit, server, want)
 		}
 	}
 }
 
-func TestLookupUsers(t *testing.T) {
+func TestLookupUsersParsesPasswd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "passwd")
 	must(t, os.WriteFile(path, []byte("root:x:0:0::/:\npostfix:x:108:113::/:\npostfixx:x:5:5::/:\nbad\nexim:x:-1:1::/:\n"), 0o644))
 	if got := fmt.Sprint(lookupUsers(path, []string{"postfix", "exim"})); got != "[108]" {

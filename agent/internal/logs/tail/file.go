@@ -15,77 +15,80 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// FileOptions changes how a file is followed. Zero values mean the defaults.
+// FileOptions configures a File. Zero values select the defaults.
 type FileOptions struct {
-	Back   int64         // bytes of an existing file to read when there is no mark; default 256 MiB
-	After  time.Time     // without a mark: skip lines with an older stamp
-	Linger time.Duration // a rotated file is given up once it was quiet for so long; default 3 s
-	Poll   time.Duration // look at the file at least this often; default 1 s
-	Pace   *Pace         // keeps several files in step at the start; default: none
-	Stamp  Stamp         // reads the time of a line, to notice a log in another time zone; default: none
-	Log    *slog.Logger  // default: none
+	Back         int64         // bytes of an existing file to read if there is no checkpoint; default 256 MiB
+	After        time.Time     // if there is no checkpoint, lines with an older timestamp are skipped
+	Linger       time.Duration // idle time after which a rotated file is closed; default 3 s
+	Poll         time.Duration // maximum time between polls of the file; default 1 s
+	Synchronizer *Synchronizer // keeps several files in step during backfill; optional
+	Stamp        TimestampFunc // parses timestamps to detect the log's time zone; optional
+	Log          *slog.Logger  // logger; default: discard
 
-	program string         // that a container runs, for lines that do not name it
-	hub     *watchHub      // shared by the files of a glob
-	host    *time.Location // tests: the time zone of this host
-	left    func(position) // is called with the place where the reading of a rotated file ended
-	between func()         // tests: what happens between two looks at the files
+	program      string         // program that a container runs, for lines without a syslog tag
+	hub          *watchHub      // inotify instance shared by the files of a glob
+	hostZone     *time.Location // overrides the host's time zone in tests
+	onFileClosed func(position) // called with the final position in a rotated file
+	testHook     func()         // called between file system operations in tests
 }
 
-// Lines that come in quick succession share a batch, because each batch costs more than the lines in it. After a large one they do so for longer.
+// Lines that arrive in quick succession are collected into one batch, because the overhead of a batch exceeds the cost
+// of its lines. The delay is longer after a large batch.
 const (
-	together   = 5 * time.Millisecond
-	longer     = 20 * time.Millisecond
-	largeBatch = 10
+	batchDelay      = 5 * time.Millisecond
+	largeBatchDelay = 20 * time.Millisecond
+	largeBatchLines = 10
 )
 
-// File follows a log file by name, through rotation.
+// File follows a log file by name, across rotations.
 //
-// Without a mark, an existing file is read from its start, but at most its last Back bytes. With a mark, reading goes on where it
-// ended. If the file was rotated since, the rotated files (mail.log.1, mail.log-20260131, mail-20260131.log, mail.log.2.gz and the
-// like) are read first, in their order. A rotated file is given up when it was quiet for Linger and the new one has lines;
-// until then both are read. A file that was truncated is read from its start, after the rest of the copy that logrotate made of
-// it.
+// Without a checkpoint, an existing file is read from its start, limited to its last MaxBackfill bytes. With a
+// checkpoint, reading resumes where it stopped. If the file has been rotated since then, the rotated files (mail.log.1,
+// mail.log-20260131, mail-20260131.log, mail.log.2.gz and similar) are read first, in order. A rotated file is closed
+// once it has been idle for Linger and the new file has lines; until then, both are read. A truncated file is read from
+// its start, after the remainder of the copy that logrotate made.
 //
 // Lines are lost
-//   - if they are written to a rotated file that has been quiet for Linger while the new one has lines;
-//   - if they are written between logrotate's copy and its truncate (copytruncate), or the last one has no newline then;
-//   - if their file is compressed while the agent is down, and has more than Back bytes of them or cannot be unpacked (xz may be missing);
-//   - if the agent is down and files are removed or moved to another directory (olddir);
-//   - if an old file is moved back before the lines of the new one were committed.
+//   - if they are written to a rotated file that has been idle for Linger while the new file has lines;
+//   - if they are written between logrotate's copy and truncate steps (copytruncate), or if the last line has no
+//     newline at that point;
+//   - if their file is compressed while the agent is down, and either has more than MaxBackfill unread bytes or cannot
+//     be decompressed (xz may be missing);
+//   - if files are removed or moved to another directory (olddir) while the agent is down;
+//   - if an old file is moved back before the lines of the new file were committed.
 //
 // Lines are read twice
-//   - if the file is written anew with the same text (sed -i);
-//   - if an old file is moved back after the agent had given it up and was restarted;
-//   - if an old file that was given up gets new lines, or is copied, and the newer file is gone at the next start.
+//   - if the file is rewritten with the same content (sed -i);
+//   - if an old file is moved back after the agent has closed it and restarted;
+//   - if a closed old file is appended to or copied, and the newer file is missing at the next start.
 type File struct {
-	path  string
-	opts  FileOptions
-	board board
+	path   string
+	opts   FileOptions
+	status statusHolder
 
 	mu   sync.Mutex
-	ino  uint64 // of the current file
-	size int64  // of the current file when Status.Lag was computed
+	ino  uint64 // inode of the current file
+	size int64  // size of the current file when Status.Lag was computed
 }
 
-// NewFile returns the input for the log file at path, which need not exist.
+// NewFile returns an input for the log file at path, which need not exist.
 func NewFile(path string, opts FileOptions) *File {
-	opts.Back = positive(opts.Back, 256<<20)
-	opts.Linger = positive(opts.Linger, 3*time.Second)
-	opts.Poll = positive(opts.Poll, time.Second)
+	opts.Back = positiveOr(opts.Back, 256<<20)
+	opts.Linger = positiveOr(opts.Linger, 3*time.Second)
+	opts.Poll = positiveOr(opts.Poll, time.Second)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	f := &File{path: filepath.Clean(path), opts: opts}
-	f.board.s = Status{Input: f.ID(), State: Stopped}
-	if opts.Pace != nil {
-		opts.Pace.join(f.ID())
+	f.status.current = Status{Input: f.ID(), State: Stopped}
+	if opts.Synchronizer != nil {
+		opts.Synchronizer.join(f.ID())
 	}
 	return f
 }
 
-// ID is "file:" and the path.
+// ID returns "file:" followed by the path.
 func (f *File) ID() string { return "file:" + f.path }
 
-// Check says what would keep Run from reading now; nil if nothing. The error may have a hint.
+// Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (f *File) Check() error {
 	file, _, err := openRegular(f.path)
 	if err != nil {
@@ -96,12 +99,12 @@ func (f *File) Check() error {
 
 // Status is safe to call from any goroutine.
 func (f *File) Status() Status {
-	s := f.board.get()
+	s := f.status.get()
 	if s.State == Following || s.State == Reading {
 		f.mu.Lock()
 		ino, size := f.ino, f.size
 		f.mu.Unlock()
-		// The consumer may have kept us waiting while the file grew.
+		// The file may have grown while Run was blocked on the consumer.
 		if fi, err := os.Stat(f.path); err == nil && fi.Sys().(*syscall.Stat_t).Ino == ino {
 			s.Lag += max(0, fi.Size()-size)
 		}
@@ -109,134 +112,137 @@ func (f *File) Status() Status {
 	return s
 }
 
-// Run implements Input. It returns an error only if there is something at the path that is no regular file.
-func (f *File) Run(ctx context.Context, markBytes []byte, out chan<- Batch) error {
+// Run implements Input. It returns an error only if the path refers to something other than a regular file.
+func (f *File) Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error {
 	fo := f.newFollower(out)
 	defer fo.close()
-	defer fo.ownPace()
-	if err := f.Check(); errors.Is(err, errKind) {
-		fo.board.update(func(s *Status) { s.State, s.LastError = Failed, describe(err) })
+	defer fo.leaveSync()
+	if err := f.Check(); errors.Is(err, errNotRegular) {
+		fo.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return err
 	}
-	if markBytes != nil {
-		fo.begin(markBytes)
+	if checkpointData != nil {
+		fo.restoreCheckpoint(checkpointData)
 	}
-	w := newWatch(f.path, f.opts.hub, fo.log)
+	w := newDirWatch(f.path, f.opts.hub, fo.log)
 	defer w.close()
 	for ctx.Err() == nil {
 		w.update()
-		began := time.Now()
+		started := time.Now()
 		if err := fo.step(ctx); err != nil {
 			if ctx.Err() != nil {
 				break
 			}
-			fo.fail(err)
+			fo.reportError(err)
 		}
-		pause := together
-		if fo.sent >= largeBatch {
-			pause = longer
+		pause := batchDelay
+		if fo.lastBatchLines >= largeBatchLines {
+			pause = largeBatchDelay
 		}
-		w.wait(ctx, began.Add(pause), fo.opts.Poll)
+		w.wait(ctx, started.Add(pause), fo.opts.Poll)
 	}
 	return nil
 }
 
-// follower is the state of one Run.
+// follower holds the state of one call of File.Run.
 type follower struct {
-	file  *File
-	path  string
-	opts  FileOptions
-	log   *slog.Logger
-	board *board
-	id    string
-	out   chan<- Batch
-	watch suppressWatch
-	chunk []byte // tests: what is read at once; else it is lent for each read
+	file        *File
+	path        string
+	opts        FileOptions
+	log         *slog.Logger
+	status      *statusHolder
+	id          string
+	out         chan<- Batch
+	suppression suppressionMonitor
+	readBuf     []byte // read buffer set by tests; if nil, one is taken from the pool
 
-	srcs []*source // files being read, oldest first; the last is the current one, the others have been rotated away
-	gather
-	fresh    bool       // started without a mark, and the file was never seen missing
-	resume   []position // of the mark, until their files are found
-	since    time.Time  // of the mark, until its last file is found; files that were rotated later are unread
-	left     []position // where the reading of rotated files ended
-	caughtUp bool       // the last batch had CaughtUp set
-	sent     int        // lines in it
-	news     bool       // some source was read on since the last batch
-	truncs   uint64     // cut lines that are not in Status yet
-	dropped  uint64     // suppressed messages that are not in Status yet
+	files []*openFile // open files, oldest first; all but the last have been rotated
+	batchBuilder
+	freshStart bool       // started without a checkpoint, and the file has never been missing
+	resume     []position // positions from the checkpoint, until their files are found
+	// unreadSince is the checkpoint's time until its last file is found. Files that were rotated after this time are
+	// unread.
+	unreadSince        time.Time
+	finalPositions     []position // final positions in rotated files that have been closed
+	caughtUp           bool       // the last batch had CaughtUp set
+	lastBatchLines     int        // number of lines in the last batch
+	dirty              bool       // a read position has changed since the last batch
+	truncatedLines     uint64     // truncated lines not yet added to Status
+	suppressedMessages uint64     // suppressed messages not yet added to Status
 
-	zones *zones    // of the stamps
-	after time.Time // FileOptions.After, until a later line came
-	joins joiner    // lines of a container that come in pieces
-	pace  *Pace     // nil once the end was reached for the first time
-	first time.Time // stamp of the first line of the batch, while there is a pace to keep
+	zones        *zoneDetector // detects the time zone of the timestamps
+	skipBefore   time.Time     // FileOptions.SkipBefore; cleared once a newer line is read
+	assembler    lineAssembler // reassembles fragmented container lines
+	synchronizer *Synchronizer // nil once the end of the file has been reached
+	batchStart   time.Time     // timestamp of the batch's first line, while synchronizing
 
-	live    bool      // the first look is done
-	looked  time.Time // when this step began
-	before  time.Time // when the last step began
-	seen    time.Time // when the last complete look at the files began; at first the time of the mark
-	absent  bool      // there was no file at the path
-	missing bool      // the log says that the file does not exist
-	problem string    // the last error in the log
+	polledOnce      bool      // the first poll is complete
+	stepStart       time.Time // start time of the current step
+	prevStepStart   time.Time // start time of the previous step
+	lastPoll        time.Time // start time of the last complete poll; initially the checkpoint's time
+	absent          bool      // the last poll found no file at the path
+	loggedMissing   bool      // a warning about the missing file has been logged
+	lastLoggedError string    // the most recently logged error
 }
 
 func (f *File) newFollower(out chan<- Batch) *follower {
 	return &follower{
-		file: f, path: f.path, opts: f.opts, log: f.opts.Log, board: &f.board, id: f.ID(), out: out,
-		watch: suppressWatch{log: f.opts.Log, input: f.ID()},
-		fresh: true, pace: f.opts.Pace, zones: newZones(f.opts.Stamp, f.opts.host), joins: joiner{}, after: f.opts.After,
+		file: f, path: f.path, opts: f.opts, log: f.opts.Log, status: &f.status, id: f.ID(), out: out,
+		suppression: suppressionMonitor{log: f.opts.Log, input: f.ID()},
+		freshStart:  true, synchronizer: f.opts.Synchronizer, zones: newZoneDetector(f.opts.Stamp, f.opts.hostZone), assembler: lineAssembler{}, skipBefore: f.opts.After,
 	}
 }
 
-// begin makes the follower go on at a mark.
-func (fo *follower) begin(markBytes []byte) {
-	m, err := decodeMark(markBytes)
+// restoreCheckpoint makes the follower resume at an encoded checkpoint.
+func (fo *follower) restoreCheckpoint(checkpointData []byte) {
+	m, err := decodeCheckpoint(checkpointData)
 	if err == nil && m.Cursor != "" {
-		err = fmt.Errorf("%w: it is one of the journal", errMark)
+		err = fmt.Errorf("%w: it is one of the journal", errBadCheckpoint)
 	}
 	if err != nil {
 		fo.log.Warn("starting without a checkpoint: lines may be counted twice", "input", fo.id, "error", err)
 		return
 	}
-	fo.fresh, fo.resume, fo.since, fo.seen = false, append([]position{}, m.Files...), m.when(), m.when() // never nil: packed files are looked for
-	fo.after = time.Time{}
+	// resume must not be nil even if there are no positions, so that compressed files are searched.
+	fo.freshStart, fo.resume, fo.unreadSince, fo.lastPoll = false, append([]position{}, m.Files...), m.timestamp(), m.timestamp()
+	fo.skipBefore = time.Time{}
 	fo.zones.load(m.Zones)
 }
 
 func (fo *follower) close() {
-	for _, s := range fo.srcs {
+	for _, s := range fo.files {
 		s.close()
 	}
-	fo.board.update(func(s *Status) {
+	fo.status.update(func(s *Status) {
 		if s.State != Failed {
 			s.State, s.Detail = Stopped, ""
 		}
 	})
 }
 
-// step reads everything there is and looks for rotation, once.
+// step reads all available lines and checks once for rotation.
 func (fo *follower) step(ctx context.Context) error {
-	before := fo.looked
-	fo.looked = time.Now()
+	before := fo.stepStart
+	fo.stepStart = time.Now()
 	if before.IsZero() {
-		before = fo.looked
+		before = fo.stepStart
 	}
-	fo.before = before
+	fo.prevStepStart = before
 	if fo.resume != nil {
-		if ok, err := fo.find(ctx); !ok {
+		if ok, err := fo.openCheckpointFiles(ctx); !ok {
 			return err
 		}
 	}
 	if err := fo.drainAll(ctx); err != nil {
 		return fo.reopen(ctx, err)
 	}
-	fo.pause()
-	switched, err := fo.look()
-	if !fo.live && err == nil && len(fo.srcs) > 0 {
-		fo.leaveOld()
+	fo.runTestHook()
+	switched, err := fo.checkRotation()
+	if !fo.polledOnce && err == nil && len(fo.files) > 0 {
+		fo.recordOldFileEnds()
 	}
-	fo.live = true
-	if switched { // the old file to its end once more, then the new one
+	fo.polledOnce = true
+	if switched { // drain the old file once more, then read the new one
 		if derr := fo.drainAll(ctx); derr != nil {
 			return fo.reopen(ctx, derr)
 		}
@@ -244,69 +250,69 @@ func (fo *follower) step(ctx context.Context) error {
 	if ferr := fo.flush(ctx, true); ferr != nil {
 		return ferr
 	}
-	if err != nil || fo.nothing() {
+	if err != nil || fo.hasNoFile() {
 		return err
 	}
-	if fo.problem != "" || fo.missing {
+	if fo.lastLoggedError != "" || fo.loggedMissing {
 		fo.log.Info("following", "input", fo.id)
-		fo.problem, fo.missing = "", false
+		fo.lastLoggedError, fo.loggedMissing = "", false
 	}
 	return nil
 }
 
-func (fo *follower) pause() {
-	if fo.opts.between != nil {
-		fo.opts.between()
+func (fo *follower) runTestHook() {
+	if fo.opts.testHook != nil {
+		fo.opts.testHook()
 	}
 }
 
-// reopen is called when a file could not be read (a stale NFS handle, a bad disk). It hands over what was gathered, and lets the next step
-// open the files anew.
+// reopen handles a read error, such as a stale NFS handle or a disk failure. It flushes the pending lines and makes the
+// next step reopen the files.
 func (fo *follower) reopen(ctx context.Context, cause error) error {
-	if err := fo.flush(ctx, false); err != nil || len(fo.srcs) == 0 {
+	if err := fo.flush(ctx, false); err != nil || len(fo.files) == 0 {
 		return cause
 	}
 	fo.resume = nil
-	for _, s := range fo.srcs {
+	for _, s := range fo.files {
 		fo.resume = append(fo.resume, s.position())
 		s.close()
 	}
-	fo.srcs, fo.since, fo.live = nil, fo.seen, false
-	clear(fo.joins) // read again from the checkpoint
+	fo.files, fo.unreadSince, fo.polledOnce = nil, fo.lastPoll, false
+	clear(fo.assembler) // the fragments will be reread from the checkpoint
 	return cause
 }
 
-// ownPace no longer waits for other files.
-func (fo *follower) ownPace() {
-	if fo.pace != nil {
-		fo.pace.leave(fo.id)
-		fo.pace = nil
+// leaveSync stops synchronizing this file with other files.
+func (fo *follower) leaveSync() {
+	if fo.synchronizer != nil {
+		fo.synchronizer.leave(fo.id)
+		fo.synchronizer = nil
 	}
 }
 
-// fail reports an error. The next step tries again.
-func (fo *follower) fail(err error) {
-	fo.ownPace()
-	text := describe(err)
-	if text != fo.problem {
+// reportError logs err and shows it in Status. The next step retries.
+func (fo *follower) reportError(err error) {
+	fo.leaveSync()
+	text := describeError(err)
+	if text != fo.lastLoggedError {
 		fo.log.Warn("cannot read the log; trying again", "input", fo.id, "error", err, "hint", hint.Of(err))
-		fo.problem = text
+		fo.lastLoggedError = text
 	}
-	fo.board.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, "trying again", text })
+	fo.status.update(func(s *Status) { s.State, s.Detail, s.LastError = Failed, "trying again", text })
 }
 
-// wait reports that there is nothing to read yet.
-func (fo *follower) wait() {
-	fo.ownPace()
-	if !fo.missing {
+// reportMissing logs that the file does not exist yet and shows that in Status.
+func (fo *follower) reportMissing() {
+	fo.leaveSync()
+	if !fo.loggedMissing {
 		fo.log.Warn("the log file does not exist; waiting for it", "input", fo.id, "path", fo.path)
-		fo.missing = true
+		fo.loggedMissing = true
 	}
 	detail, home := "waiting for "+fo.path+" to appear", hiddenHome(fo.path)
 	if home != "" {
 		detail += ": " + HomeHint(home)
 	}
-	fo.board.update(func(s *Status) {
+	fo.status.update(func(s *Status) {
 		s.State, s.Detail, s.LastError, s.Missing, s.Hidden = Waiting, detail, "", true, home != ""
 	})
 }

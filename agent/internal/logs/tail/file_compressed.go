@@ -13,24 +13,24 @@ import (
 	"time"
 )
 
-// This file reads on in logs that were rotated and packed while the agent was down.
+// This file resumes reading in logs that were rotated and compressed while the agent was down.
 
-// openPacked opens the packed files beside the log that have lines behind the mark, the oldest first. failed is how many could not be
-// read. found are the files that were there unpacked.
-func (fo *follower) openPacked(ctx context.Context, found []*source) (list []*source, failed int) {
+// openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. found
+// lists the uncompressed files that are already open. failed is the number of files that could not be read.
+func (fo *follower) openCompressed(ctx context.Context, found []*openFile) (list []*openFile, failed int) {
 	files := slices.DeleteFunc(olderFiles(fo.path), func(path string) bool {
 		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
-		return !compressed(path) || err == nil // it is being packed just now
+		return !isCompressed(path) || err == nil // if the uncompressed file exists, compression is in progress
 	})
 	files = files[:min(len(files), maxRotated)]
-	room := fo.opts.Back
+	budget := fo.opts.Back
 	for _, path := range slices.Backward(files) {
-		s, err := fo.unpackOn(ctx, path, &room)
+		s, err := fo.decompressUnread(ctx, path, &budget)
 		switch {
 		case err != nil:
 			failed++
 			fo.log.Warn("cannot read a packed log; skipping it", "input", fo.id, "error", err)
-		case s != nil && slices.ContainsFunc(found, func(o *source) bool { return string(o.head) == string(s.head) }):
+		case s != nil && slices.ContainsFunc(found, func(o *openFile) bool { return string(o.head) == string(s.head) }):
 			s.close()
 		case s != nil:
 			list = append(list, s)
@@ -39,20 +39,21 @@ func (fo *follower) openPacked(ctx context.Context, found []*source) (list []*so
 	return list, failed
 }
 
-// unpackOn unpacks what is behind the mark into a file without a name, so that it can be read like any other log. What is before the
-// mark becomes a hole. It returns nil if there is nothing behind the mark. room is how many bytes all such files may have.
-func (fo *follower) unpackOn(ctx context.Context, path string, room *int64) (s *source, err error) {
-	packed, _, err := openRegular(path)
+// decompressUnread decompresses the data after the checkpoint into an unlinked temporary file, so that it can be read
+// like any other log. The data before the checkpoint becomes a hole. It returns nil if nothing follows the checkpoint.
+// budget is the number of bytes that all such files may still use.
+func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (s *openFile, err error) {
+	compressedFile, _, err := openRegular(path)
 	if err != nil {
 		return nil, err
 	}
-	defer packed.Close()
-	fi, err := packed.Stat()
+	defer compressedFile.Close()
+	fi, err := compressedFile.Stat()
 	if err != nil {
 		return nil, err
 	}
-	later := fi.ModTime().After(fo.since) // programs that pack a file keep its time
-	text, done, err := unpack(ctx, packed, filepath.Ext(path))
+	later := fi.ModTime().After(fo.unreadSince) // compression tools preserve the modification time
+	text, done, err := decompress(ctx, compressedFile, filepath.Ext(path))
 	if err != nil {
 		if !later {
 			err = nil
@@ -60,7 +61,7 @@ func (fo *follower) unpackOn(ctx context.Context, path string, room *int64) (s *
 		return nil, err
 	}
 	defer done()
-	head := make([]byte, headMax)
+	head := make([]byte, maxHeadSize)
 	n, err := io.ReadFull(text, head)
 	if head = head[:n]; n == 0 || err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, nil
@@ -98,12 +99,12 @@ func (fo *follower) unpackOn(ctx context.Context, path string, room *int64) (s *
 			return nil, err
 		}
 	}
-	more, err := io.CopyN(f, text, *room+1)
+	more, err := io.CopyN(f, text, *budget+1)
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("unpack %s: %w", path, err)
 	}
-	if *room -= more; *room < 0 {
-		*room = 0
+	if *budget -= more; *budget < 0 {
+		*budget = 0
 		err = fmt.Errorf("unpack %s: it has more than %d MB since the checkpoint", path, fo.opts.Back>>20)
 		return nil, err
 	}
@@ -114,22 +115,22 @@ func (fo *follower) unpackOn(ctx context.Context, path string, room *int64) (s *
 		return nil, err
 	}
 	st := fi.Sys().(*syscall.Stat_t)
-	return &source{f: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
+	return &openFile{f: f, dev: uint64(st.Dev), ino: st.Ino, head: head, pos: from}, nil
 }
 
-// lostAfter counts the places of the mark that are in none of the files.
-func (fo *follower) lostAfter(list []*source) (lost int) {
+// countLostFiles returns the number of checkpoint positions that match none of the files in list.
+func (fo *follower) countLostFiles(list []*openFile) (lost int) {
 	for _, p := range fo.resume {
-		if p.N > 0 && !slices.ContainsFunc(list, func(s *source) bool { return s.isCopy(p) }) {
+		if p.N > 0 && !slices.ContainsFunc(list, func(s *openFile) bool { return s.matchesContent(p) }) {
 			lost++
 		}
 	}
 	return lost
 }
 
-// tellLost says that lines were missed.
-func (fo *follower) tellLost(files int) {
+// reportLostLines warns that lines may have been missed and records that in Status.
+func (fo *follower) reportLostLines(files int) {
 	fo.log.Warn("cannot find the file that the checkpoint is in; lines after the checkpoint may be missed", "input", fo.id,
 		"files", files, "hint", "rotate with delaycompress")
-	fo.board.update(func(s *Status) { s.Lost = time.Now() })
+	fo.status.update(func(s *Status) { s.Lost = time.Now() })
 }

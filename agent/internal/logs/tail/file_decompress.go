@@ -11,11 +11,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// unpackers are the programs for what the standard library cannot unpack.
-var unpackers = map[string][]string{".xz": {"xz", "-dc"}, ".lzma": {"xz", "-dc"}, ".zst": {"zstd", "-dcq"}, ".lz4": {"lz4", "-dc"}}
+// decompressors maps file extensions to external commands for the formats that the standard library cannot decompress.
+var decompressors = map[string][]string{".xz": {"xz", "-dc"}, ".lzma": {"xz", "-dc"}, ".zst": {"zstd", "-dcq"}, ".lz4": {"lz4", "-dc"}}
 
-// unpack returns the text of a packed file. Call done when it has been read.
-func unpack(ctx context.Context, f *os.File, ext string) (text io.Reader, done func(), err error) {
+// decompress returns a reader for the contents of a compressed file. The caller must call done after reading.
+func decompress(ctx context.Context, f *os.File, ext string) (text io.Reader, done func(), err error) {
 	switch ext {
 	case ".gz":
 		z, err := gzip.NewReader(f)
@@ -23,7 +23,7 @@ func unpack(ctx context.Context, f *os.File, ext string) (text io.Reader, done f
 	case ".bz2":
 		return bzip2.NewReader(f), func() {}, nil
 	}
-	args := unpackers[ext]
+	args := decompressors[ext]
 	if args == nil {
 		return nil, nil, fmt.Errorf("%s cannot be unpacked", ext)
 	}
@@ -38,5 +38,5 @@ func unpack(ctx context.Context, f *os.File, ext string) (text io.Reader, done f
 		stop()
 		return nil, nil, err
 	}
-	return out, func() { stop(); _ = cmd.Wait() }, nil // it is ended before it is done, and complains
+	return out, func() { stop(); _ = cmd.Wait() }, nil // the command may be killed early, so its error is ignored
 }

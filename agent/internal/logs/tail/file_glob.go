@@ -20,79 +20,79 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// GlobOptions changes how a glob of files is followed. Zero values mean the defaults.
+// GlobOptions configures a Glob. Zero values select the defaults.
 type GlobOptions struct {
-	File   FileOptions                     // of each file; Back is shared by those that are there at the start
-	Marks  map[string][]byte               // committed marks by ID; those of other inputs may be among them
-	Scan   time.Duration                   // between looks for new files; default 500 ms
-	Forget time.Duration                   // a file is forgotten when its path is gone and it was quiet for so long; default 5 min
-	Max    int                             // files followed at once; default 4096, or half of the files that the process may open
-	Log    *slog.Logger                    // default: none
-	input  func(string, FileOptions) Input // tests
+	File     FileOptions                     // options for each file; the initial files share MaxBackfill
+	Marks    map[string][]byte               // committed checkpoints by input ID; may include other inputs
+	Scan     time.Duration                   // interval between scans for new files; default 500 ms
+	Forget   time.Duration                   // idle time after which a deleted file is forgotten; default 5 min
+	Max      int                             // files followed at once; default 4096, capped at half of RLIMIT_NOFILE
+	Log      *slog.Logger                    // logger; default: discard
+	newInput func(string, FileOptions) Input // replaces NewFile in tests
 
-	id      string                   // instead of that of the pattern, with list
-	list    func() []string          // the files to follow, instead of those that the pattern matches
-	program func(path string) string // see FileOptions
+	id      string                   // overrides the pattern's ID; used with list
+	list    func() []string          // returns the files to follow instead of the pattern's matches
+	program func(path string) string // returns FileOptions.program for a file
 }
 
-// Glob follows all files that match a pattern of [filepath.Match], now and later. Each is a File with its own ID and mark, so it
-// keeps its place when the config names it in another way. If more than Max files match, the ones that were written to last are
-// followed.
+// Glob follows all files that match a [filepath.Match] pattern, including files created later. Each file is a File with
+// its own ID and checkpoint, so it keeps its position if the config refers to it differently. If more than MaxFiles
+// files match, the most recently written ones are followed.
 //
-// Rotated files that match are not read by themselves, but as part of the log that they were: compressed ones, and those with a
-// name like mail.log.1 if there is a mail.log. A file that gets another name that matches is read on where it was left, unless
-// the agent is killed just then. A symbolic link to a file that matches too is left out.
+// Rotated files that match are read as part of their original log, not separately. These are compressed files, and
+// files such as mail.log.1 if mail.log exists. If a file is renamed to another matching name, reading continues at the
+// same position, unless the agent is killed at that moment. A symbolic link to another matching file is ignored.
 type Glob struct {
 	pattern string
 	opts    GlobOptions
 
-	mu    sync.Mutex
-	board Status // of the glob itself
-	parts map[string]*part
+	mu     sync.Mutex
+	status Status // status of the glob itself, without its files
+	parts  map[string]*globFile
 }
 
-// part is one file that is followed.
-type part struct {
-	path   string
-	in     Input
-	cancel context.CancelFunc
-	done   chan error
-	inos   []uint64 // inodes of the files being read, by the last mark; at first that of the path
-	mark   []byte   // of the last batch
-	caught bool     // its end was reached once
-	gone   time.Time
+// globFile is one file that a Glob follows.
+type globFile struct {
+	path         string
+	input        Input
+	cancel       context.CancelFunc
+	done         chan error
+	inodes       []uint64 // inodes being read according to the last checkpoint; initially the path's inode
+	checkpoint   []byte   // checkpoint of the last batch
+	caughtUp     bool     // the end of the file has been reached at least once
+	missingSince time.Time
 }
 
-// NewGlob returns the input for an absolute pattern.
+// NewGlob returns an input for an absolute glob pattern.
 func NewGlob(pattern string, opts GlobOptions) *Glob {
-	opts.Scan = positive(opts.Scan, 500*time.Millisecond)
-	opts.Forget = positive(opts.Forget, 5*time.Minute)
-	opts.Max = positive(opts.Max, maxFiles())
-	opts.File.Back = positive(opts.File.Back, 256<<20)
+	opts.Scan = positiveOr(opts.Scan, 500*time.Millisecond)
+	opts.Forget = positiveOr(opts.Forget, 5*time.Minute)
+	opts.Max = positiveOr(opts.Max, maxFiles())
+	opts.File.Back = positiveOr(opts.File.Back, 256<<20)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.File.Log = opts.Log
-	if opts.input == nil {
-		opts.input = func(path string, o FileOptions) Input { return NewFile(path, o) }
+	if opts.newInput == nil {
+		opts.newInput = func(path string, o FileOptions) Input { return NewFile(path, o) }
 	}
-	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, parts: map[string]*part{}}
-	g.board = Status{Input: g.ID(), State: Stopped}
+	g := &Glob{pattern: filepath.Clean(pattern), opts: opts, parts: map[string]*globFile{}}
+	g.status = Status{Input: g.ID(), State: Stopped}
 	return g
 }
 
-// maxFiles is how many files may be followed. One that is quiet takes about 20 KiB and a look a second.
+// maxFiles returns the default limit on followed files. An idle file costs about 20 KiB and one poll per second.
 func maxFiles() int {
-	const most = 4096
+	const limit = 4096
 	var l unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &l) != nil {
 		return 64
 	}
-	return int(max(1, min(most, l.Cur/2)))
+	return int(max(1, min(limit, l.Cur/2)))
 }
 
-// IsGlob tells whether a path is a pattern.
+// IsGlob reports whether path contains glob metacharacters.
 func IsGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
-// ID is "file:" and the pattern.
+// ID returns "file:" followed by the pattern.
 func (g *Glob) ID() string {
 	if g.opts.id != "" {
 		return g.opts.id
@@ -100,17 +100,17 @@ func (g *Glob) ID() string {
 	return "file:" + g.pattern
 }
 
-// Status adds up lags and counts of all files, and has the worst state. Parts has the files one by one.
+// Status returns the summed lag and counters of all files, and their worst state. Use Parts for individual files.
 func (g *Glob) Status() Status {
 	g.mu.Lock()
-	s := g.board
+	s := g.status
 	g.mu.Unlock()
 	for _, p := range g.Parts() {
 		s.Lag += p.Lag
 		s.Lines += p.Lines
 		s.Truncated += p.Truncated
 		s.Suppressed += p.Suppressed
-		s.LastLine = later(s.LastLine, p.LastLine)
+		s.LastLine = laterTime(s.LastLine, p.LastLine)
 		if p.State == Failed || p.State == Reading && s.State == Following {
 			s.State = p.State
 		}
@@ -121,43 +121,43 @@ func (g *Glob) Status() Status {
 	return s
 }
 
-// Parts returns the status of each file, in the order of their names.
+// Parts returns the status of each file, sorted by path.
 func (g *Glob) Parts() []Status {
 	g.mu.Lock()
-	list := make([]*part, 0, len(g.parts))
+	list := make([]*globFile, 0, len(g.parts))
 	for _, p := range g.parts {
 		list = append(list, p)
 	}
 	g.mu.Unlock()
-	slices.SortFunc(list, func(a, b *part) int { return strings.Compare(a.path, b.path) })
+	slices.SortFunc(list, func(a, b *globFile) int { return strings.Compare(a.path, b.path) })
 	out := make([]Status, len(list))
 	for i, p := range list {
-		out[i] = p.in.Status()
+		out[i] = p.input.Status()
 	}
 	return out
 }
 
-// Run implements Input. The batches are those of the files, with Of set. One more, without lines and with the glob's own ID,
-// comes when all files that were there have been read to their ends.
+// Run implements Input. It forwards the batches of all files with Parent set. Once all initial files have been read to
+// the end, it sends one extra batch that has no lines and the glob's own ID.
 func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	if _, err := filepath.Match(g.pattern, ""); g.opts.list == nil && (err != nil || !filepath.IsAbs(g.pattern)) {
 		err := hint.New("for example /var/log/exim4/*log", "follow %.200q: not an absolute pattern", g.pattern)
-		g.set(func(s *Status) { s.State, s.LastError = Failed, describe(err) })
+		g.updateStatus(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	w := &globber{g: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), lefts: make(chan position, 16), left: map[uint64]position{}, marks: maps.Clone(g.opts.Marks), rests: map[string]bool{}, first: true}
-	if w.marks == nil {
-		w.marks = map[string][]byte{}
+	w := &globRunner{glob: g, opts: &g.opts, ctx: ctx, batches: make(chan Batch), closedFiles: make(chan position, 16), finalPositions: map[uint64]position{}, checkpoints: maps.Clone(g.opts.Marks), excessFiles: map[string]bool{}, firstScan: true}
+	if w.checkpoints == nil {
+		w.checkpoints = map[string][]byte{}
 	}
 	defer func() {
 		stop()
 		for _, p := range w.parts() {
 			<-p.done
 		}
-		g.set(func(s *Status) { s.State, s.Detail = Stopped, "" })
+		g.updateStatus(func(s *Status) { s.State, s.Detail = Stopped, "" })
 	}()
-	w.opts.File.hub = newHub(g.opts.Log)
+	w.opts.File.hub = newWatchHub(g.opts.Log)
 	var hub sync.WaitGroup
 	defer hub.Wait()
 	hub.Go(func() { w.opts.File.hub.run(ctx) })
@@ -171,127 +171,129 @@ func (g *Glob) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 		case <-ctx.Done():
 			return nil
 		case b := <-w.batches:
-			if !w.pass(b, out) {
+			if !w.forward(b, out) {
 				return nil
 			}
-		case pos := <-w.lefts:
-			w.leave(pos)
-		case began := <-tick.C:
+		case pos := <-w.closedFiles:
+			w.recordFinalPosition(pos)
+		case started := <-tick.C:
 			if !w.scan(out) {
 				return nil
 			}
-			// With thousands of files a scan takes long. It gets a twentieth of the time at most.
-			tick.Reset(max(g.opts.Scan, 20*time.Since(began)))
+			// Scanning thousands of files is slow, so scans are limited to a twentieth of the elapsed time.
+			tick.Reset(max(g.opts.Scan, 20*time.Since(started)))
 		}
 	}
 }
 
-func (g *Glob) set(fn func(*Status)) {
+func (g *Glob) updateStatus(fn func(*Status)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	fn(&g.board)
+	fn(&g.status)
 }
 
-// globber is the state of one Run.
-type globber struct {
-	g        *Glob
-	opts     *GlobOptions
-	ctx      context.Context
-	batches  chan Batch
-	lefts    chan position
-	left     map[uint64]position // where the reading of files ended that nobody reads now, by inode
-	marks    map[string][]byte   // of the start, until they are used
-	rests    map[string]bool     // IDs of files that there is no room for; their marks are kept while the file is there
-	known    map[uint64][]known  // the places in marks by inode; nil until they are needed
-	first    bool                // the first scan is not done
-	caughtUp bool
-	told     bool // the log says that there are too many files
+// globRunner holds the state of one call of Glob.Run.
+type globRunner struct {
+	glob           *Glob
+	opts           *GlobOptions
+	ctx            context.Context
+	batches        chan Batch
+	closedFiles    chan position
+	finalPositions map[uint64]position        // final positions in files that are no longer read, by inode
+	checkpoints    map[string][]byte          // initial checkpoints that have not been used yet
+	excessFiles    map[string]bool            // IDs of files over the limit; their checkpoints are kept while they exist
+	savedPositions map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
+	firstScan      bool                       // true until the first scan is complete
+	caughtUp       bool
+	loggedTooMany  bool // the warning about too many files has been logged
 }
 
-// maxLeft bounds globber.left.
-const maxLeft = 1024
+// maxFinalPositions limits the size of globRunner.finalPositions.
+const maxFinalPositions = 1024
 
-func (w *globber) leave(p position) {
-	if len(w.left) >= maxLeft {
-		for ino := range w.left { // any
-			delete(w.left, ino)
+func (w *globRunner) recordFinalPosition(p position) {
+	if len(w.finalPositions) >= maxFinalPositions {
+		for ino := range w.finalPositions { // evict an arbitrary entry
+			delete(w.finalPositions, ino)
 			break
 		}
 	}
-	w.left[p.Ino] = p
+	w.finalPositions[p.Ino] = p
 }
 
-// leaveAll takes in where parts have stopped reading. It must know that of a file before a scan finds the file under another name.
-func (w *globber) leaveAll() {
+// collectFinalPositions records the positions at which followers have closed files. A file's position must be recorded
+// before a scan finds the file under a new name.
+func (w *globRunner) collectFinalPositions() {
 	for {
 		select {
-		case p := <-w.lefts:
-			w.leave(p)
+		case p := <-w.closedFiles:
+			w.recordFinalPosition(p)
 		default:
 			return
 		}
 	}
 }
 
-func (w *globber) parts() []*part {
-	w.g.mu.Lock()
-	defer w.g.mu.Unlock()
-	out := make([]*part, 0, len(w.g.parts))
-	for _, p := range w.g.parts {
+func (w *globRunner) parts() []*globFile {
+	w.glob.mu.Lock()
+	defer w.glob.mu.Unlock()
+	out := make([]*globFile, 0, len(w.glob.parts))
+	for _, p := range w.glob.parts {
 		out = append(out, p)
 	}
 	return out
 }
 
-// pass hands a file's batch on. It returns false when ctx is done.
-func (w *globber) pass(b Batch, out chan<- Batch) bool {
-	w.g.mu.Lock()
-	p := w.g.parts[strings.TrimPrefix(b.Input, "file:")]
-	w.g.mu.Unlock()
+// forward sends a file's batch to out. It returns false when ctx is done.
+func (w *globRunner) forward(b Batch, out chan<- Batch) bool {
+	w.glob.mu.Lock()
+	p := w.glob.parts[strings.TrimPrefix(b.Input, "file:")]
+	w.glob.mu.Unlock()
 	if p == nil {
-		return true // cannot be: it was waited for when it was forgotten
+		return true // unreachable: a file's goroutine ends before the file is removed
 	}
-	p.mark = b.Mark
-	p.caught = p.caught || b.CaughtUp
-	if m, err := decodeMark(b.Mark); err == nil {
-		p.inos = p.inos[:0]
+	p.checkpoint = b.Mark
+	p.caughtUp = p.caughtUp || b.CaughtUp
+	if m, err := decodeCheckpoint(b.Mark); err == nil {
+		p.inodes = p.inodes[:0]
 		for _, f := range m.Files {
-			p.inos = append(p.inos, f.Ino)
+			p.inodes = append(p.inodes, f.Ino)
 		}
 	}
-	b.Of = w.g.ID()
-	return send(w.ctx, out, b) && w.catchUp(out)
+	b.Of = w.glob.ID()
+	return send(w.ctx, out, b) && w.sendCaughtUp(out)
 }
 
-// catchUp hands over one batch when all files were read to their ends, or cannot be read.
-func (w *globber) catchUp(out chan<- Batch) bool {
+// sendCaughtUp sends a single CaughtUp batch once every file has been read to the end or is unreadable. It returns
+// false when ctx is done.
+func (w *globRunner) sendCaughtUp(out chan<- Batch) bool {
 	if w.caughtUp {
 		return true
 	}
 	for _, p := range w.parts() {
-		if p.caught {
+		if p.caughtUp {
 			continue
 		}
-		if st := p.in.Status().State; st != Failed && st != Waiting {
+		if st := p.input.Status().State; st != Failed && st != Waiting {
 			return true
 		}
 	}
 	w.caughtUp = true
 	now := time.Now()
-	return send(w.ctx, out, Batch{Input: w.g.ID(), Of: w.g.ID(), Mark: mark{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: now})
+	return send(w.ctx, out, Batch{Input: w.glob.ID(), Of: w.glob.ID(), Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: now})
 }
 
-// Check says what would keep Run from reading now; nil if nothing. The error may have a hint.
+// Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (g *Glob) Check() error {
 	paths, err := filepath.Glob(g.pattern)
 	if err != nil {
 		return err
 	}
-	w := &globber{g: g, opts: &g.opts}
+	w := &globRunner{glob: g, opts: &g.opts}
 	var all []error
 	n := 0
 	for _, p := range paths {
-		if fi, err := os.Stat(p); err != nil || !fi.Mode().IsRegular() || w.rotated(p) {
+		if fi, err := os.Stat(p); err != nil || !fi.Mode().IsRegular() || w.isRotated(p) {
 			continue
 		}
 		n++
@@ -303,12 +305,12 @@ func (g *Glob) Check() error {
 		return fmt.Errorf("no file matches %s yet: %w", g.pattern, fs.ErrNotExist)
 	}
 	if n > g.opts.Max {
-		all = append(all, tooMany(n-g.opts.Max, g.opts.Max))
+		all = append(all, tooManyFilesError(n-g.opts.Max, g.opts.Max))
 	}
 	return errors.Join(all...)
 }
 
-// tooMany is the error for a pattern that matches more files than can be followed.
-func tooMany(more, limit int) error {
+// tooManyFilesError returns the error for a pattern that matches more files than can be followed.
+func tooManyFilesError(more, limit int) error {
 	return hint.New("narrow the pattern, or name several", "%d more files match than the %d that can be followed", more, limit)
 }

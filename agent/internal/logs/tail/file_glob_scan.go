@@ -13,90 +13,90 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// match is a file that the pattern matches.
-type match struct {
+// globMatch is a file that matches the pattern.
+type globMatch struct {
 	path  string
 	ino   uint64
 	mtime time.Time
 }
 
-// scan looks for files that came and went. It returns false when ctx is done.
-func (w *globber) scan(out chan<- Batch) bool {
+// scan checks for files that have appeared or disappeared. It returns false when ctx is done.
+func (w *globRunner) scan(out chan<- Batch) bool {
 	paths, err := w.paths()
 	if err != nil {
-		return true // cannot be: the pattern was checked
+		return true // unreachable: Run has validated the pattern
 	}
-	w.leaveAll()
-	there := make(map[string]bool, len(paths))
+	w.collectFinalPositions()
+	present := make(map[string]bool, len(paths))
 	for _, path := range paths {
-		there[path] = true
+		present[path] = true
 	}
-	if !w.forgetRests(there, out) || !w.forgetGone(there, out) {
+	if !w.forgetDeletedExcess(present, out) || !w.forgetObsolete(present, out) {
 		return false
 	}
 	found, ignored := w.newMatches(paths)
-	if w.first {
-		found = append(found, w.missingLogs(there)...)
+	if w.firstScan {
+		found = append(found, w.missingLogs(present)...)
 	}
-	found, left, err := w.choose(found, out)
+	found, left, err := w.selectFiles(found, out)
 	if err != nil {
 		return false
 	}
-	w.beginAll(found)
-	w.first = false
-	w.report(ignored, left)
-	return w.catchUp(out)
+	w.startFiles(found)
+	w.firstScan = false
+	w.updateStatus(ignored, left)
+	return w.sendCaughtUp(out)
 }
 
-// forgetRests forgets the files that there was no room for and that are gone. It returns false when ctx is done.
-func (w *globber) forgetRests(there map[string]bool, out chan<- Batch) bool {
-	for id := range w.rests {
-		if there[strings.TrimPrefix(id, "file:")] {
+// forgetDeletedExcess forgets files that were over the limit and no longer exist. It returns false when ctx is done.
+func (w *globRunner) forgetDeletedExcess(present map[string]bool, out chan<- Batch) bool {
+	for id := range w.excessFiles {
+		if present[strings.TrimPrefix(id, "file:")] {
 			continue
 		}
-		hasMark := w.marks[id] != nil
-		delete(w.rests, id)
-		delete(w.marks, id)
-		if hasMark && !send(w.ctx, out, Batch{Input: id, Of: w.g.ID(), Read: time.Now()}) {
+		hasCheckpoint := w.checkpoints[id] != nil
+		delete(w.excessFiles, id)
+		delete(w.checkpoints, id)
+		if hasCheckpoint && !send(w.ctx, out, Batch{Input: id, Of: w.glob.ID(), Read: time.Now()}) {
 			return false
 		}
 	}
 	return true
 }
 
-// forgetGone stops following files that are gone for long, that are no files any more, or that turn out to be rotated ones. It returns
-// false when ctx is done.
-func (w *globber) forgetGone(there map[string]bool, out chan<- Batch) bool {
+// forgetObsolete stops following files that were deleted long ago, are no longer regular files, or turn out to be
+// rotated logs. It returns false when ctx is done.
+func (w *globRunner) forgetObsolete(present map[string]bool, out chan<- Batch) bool {
 	now := time.Now()
 	for _, p := range w.parts() {
 		select {
-		case err := <-p.done: // it is no file any more, or never was
+		case err := <-p.done: // Run has returned, so the path is not a regular file
 			p.done <- err
-			w.drop(p)
+			w.removeFile(p)
 			continue
 		default:
 		}
-		if there[p.path] {
-			p.gone = time.Time{}
-			// A log that was rotated to this file may have come to be seen only now.
-			if st := p.in.Status(); st.State == Following && st.Lag == 0 && w.rotated(p.path) && !w.forget(p, out) {
+		if present[p.path] {
+			p.missingSince = time.Time{}
+			// The original log of this file may have appeared only now, which reveals the file as a rotation.
+			if st := p.input.Status(); st.State == Following && st.Lag == 0 && w.isRotated(p.path) && !w.forgetFile(p, out) {
 				return false
 			}
 			continue
 		}
-		if p.gone.IsZero() {
-			p.gone = now
+		if p.missingSince.IsZero() {
+			p.missingSince = now
 		}
-		if now.Sub(later(p.gone, p.in.Status().LastLine)) >= w.opts.Forget && !w.forget(p, out) {
+		if now.Sub(laterTime(p.missingSince, p.input.Status().LastLine)) >= w.opts.Forget && !w.forgetFile(p, out) {
 			return false
 		}
 	}
 	return true
 }
 
-// newMatches returns the files at paths that are not followed yet, and how many rotated ones it has left out.
-func (w *globber) newMatches(paths []string) (found []match, ignored int) {
-	names := map[uint64]bool{} // inodes of files with a name that is no link
+// newMatches returns the files in paths that are not followed yet, and the number of rotated files that it ignored.
+func (w *globRunner) newMatches(paths []string) (found []globMatch, ignored int) {
+	names := map[uint64]bool{} // inodes of the files that match directly, not through a symlink
 	links := map[string]bool{}
 	for _, path := range paths {
 		fi, err := os.Lstat(path)
@@ -104,15 +104,15 @@ func (w *globber) newMatches(paths []string) (found []match, ignored int) {
 		case err != nil:
 		case fi.Mode()&fs.ModeSymlink != 0:
 			links[path] = true
-		case fi.Mode().IsRegular() && !w.rotated(path):
+		case fi.Mode().IsRegular() && !w.isRotated(path):
 			names[fi.Sys().(*syscall.Stat_t).Ino] = true
 		}
 	}
 	for _, path := range paths {
-		if w.g.followed(path) {
+		if w.glob.isFollowed(path) {
 			continue
 		}
-		if w.rotated(path) {
+		if w.isRotated(path) {
 			ignored++
 			continue
 		}
@@ -121,76 +121,77 @@ func (w *globber) newMatches(paths []string) (found []match, ignored int) {
 			continue
 		}
 		ino := fi.Sys().(*syscall.Stat_t).Ino
-		if links[path] && names[ino] { // the file is followed by its name; later the link may lead to another one
+		if links[path] && names[ino] { // the target is already followed; the link may point elsewhere later
 			continue
 		}
-		found = append(found, match{path, ino, fi.ModTime()})
+		found = append(found, globMatch{path, ino, fi.ModTime()})
 	}
 	return found, ignored
 }
 
-// missingLogs returns the logs that have a mark, but no file at their path: they were rotated while the agent was down.
-func (w *globber) missingLogs(there map[string]bool) (found []match) {
+// missingLogs returns the logs that have a checkpoint but no file at their path, because they were rotated while the
+// agent was down.
+func (w *globRunner) missingLogs(present map[string]bool) (found []globMatch) {
 	now := time.Now()
-	for id := range w.marks {
-		if path := w.pathOf(id); path != "" && !there[path] && !w.rotated(path) {
-			found = append(found, match{path: path, mtime: now})
+	for id := range w.checkpoints {
+		if path := w.matchingPath(id); path != "" && !present[path] && !w.isRotated(path) {
+			found = append(found, globMatch{path: path, mtime: now})
 		}
 	}
 	return found
 }
 
-// choose returns those of found that can be followed, and how many files are left out. If there are too many, those that were written to
-// last are taken. The error is ctx's.
-func (w *globber) choose(found []match, out chan<- Batch) (chosen []match, left int, err error) {
+// selectFiles returns the files in found that fit within MaxFiles, preferring the most recently written, and the number
+// of files left out. It fails only if ctx is done.
+func (w *globRunner) selectFiles(found []globMatch, out chan<- Batch) (chosen []globMatch, left int, err error) {
 	left = max(0, len(found)+len(w.parts())-w.opts.Max)
 	if left == 0 {
 		return found, 0, nil
 	}
-	slices.SortStableFunc(found, func(a, b match) int { return b.mtime.Compare(a.mtime) })
+	slices.SortStableFunc(found, func(a, b globMatch) int { return b.mtime.Compare(a.mtime) })
 	if chosen, err = w.makeRoom(found, out); err != nil {
 		return nil, 0, err
 	}
 	for _, m := range found[len(chosen):] {
-		w.rests["file:"+m.path] = true
+		w.excessFiles["file:"+m.path] = true
 	}
-	if !w.told {
-		w.opts.Log.Warn("more files match than can be followed", "input", w.g.ID(), "left_out", left, "limit", w.opts.Max,
+	if !w.loggedTooMany {
+		w.opts.Log.Warn("more files match than can be followed", "input", w.glob.ID(), "left_out", left, "limit", w.opts.Max,
 			"hint", "narrow the pattern, or name several")
-		w.told = true
+		w.loggedTooMany = true
 	}
 	return chosen, left, nil
 }
 
-// beginAll follows files, in the order of their names. At the start they share Back.
-func (w *globber) beginAll(found []match) {
+// startFiles starts following the files in order of their paths. The files of the first scan share MaxBackfill.
+func (w *globRunner) startFiles(found []globMatch) {
 	if len(found) == 0 {
 		return
 	}
-	slices.SortStableFunc(found, func(a, b match) int { return strings.Compare(a.path, b.path) })
+	slices.SortStableFunc(found, func(a, b globMatch) int { return strings.Compare(a.path, b.path) })
 	back := w.opts.File.Back
-	if w.first && len(found) > 1 {
+	if w.firstScan && len(found) > 1 {
 		back = max(back/int64(len(found)), 16<<20)
 	}
-	if pace := w.opts.File.Pace; pace != nil { // no file may read ahead before the last one has joined
-		pace.join(w.g.ID())
-		defer pace.leave(w.g.ID())
+	if synchronizer := w.opts.File.Synchronizer; synchronizer != nil { // no file may read ahead until all have joined
+		synchronizer.join(w.glob.ID())
+		defer synchronizer.leave(w.glob.ID())
 	}
-	taken := w.taken()
+	taken := w.inodesInUse()
 	for _, m := range found {
-		w.begin(m, back, taken)
+		w.startFile(m, back, taken)
 	}
 }
 
-// report brings the glob's own Status up to date.
-func (w *globber) report(ignored, left int) {
+// updateStatus updates the status of the glob itself.
+func (w *globRunner) updateStatus(ignored, left int) {
 	n := len(w.parts())
-	w.g.set(func(s *Status) {
+	w.glob.updateStatus(func(s *Status) {
 		s.State, s.Detail = Following, hint.Count(n, "file", "files")
 		s.Missing, s.Hidden = n == 0, false
 		if n == 0 {
 			s.State, s.Detail = Waiting, "waiting for a file that matches"
-			if home := hiddenHome(w.g.pattern); home != "" {
+			if home := hiddenHome(w.glob.pattern); home != "" {
 				s.Detail, s.Hidden = s.Detail+": "+HomeHint(home), true
 			}
 		}
@@ -199,33 +200,33 @@ func (w *globber) report(ignored, left int) {
 		}
 		s.LastError, s.LeftOut = "", left
 		if left > 0 {
-			s.LastError = describe(tooMany(left, w.opts.Max))
+			s.LastError = describeError(tooManyFilesError(left, w.opts.Max))
 		}
 	})
 }
 
-func (w *globber) paths() ([]string, error) {
+func (w *globRunner) paths() ([]string, error) {
 	if w.opts.list != nil {
 		return w.opts.list(), nil
 	}
-	return filepath.Glob(w.g.pattern)
+	return filepath.Glob(w.glob.pattern)
 }
 
-func (g *Glob) followed(path string) bool {
+func (g *Glob) isFollowed(path string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.parts[path] != nil
 }
 
-// rotated says whether a file is a rotated log: it is compressed, or there is a log with the name that it had before.
-func (w *globber) rotated(path string) bool {
-	if compressed(path) {
+// isRotated reports whether path is a rotated log: either it is compressed, or a log with its original name exists.
+func (w *globRunner) isRotated(path string) bool {
+	if isCompressed(path) {
 		return true
 	}
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
-		if w.g.followed(base) || w.marks["file:"+base] != nil {
+		if w.glob.isFollowed(base) || w.checkpoints["file:"+base] != nil {
 			return true
 		}
 		fi, err := os.Stat(base)
@@ -233,42 +234,42 @@ func (w *globber) rotated(path string) bool {
 	})
 }
 
-// pathOf returns the path of a file's ID if the pattern matches it, else "".
-func (w *globber) pathOf(id string) string {
+// matchingPath returns the path in a file input's ID if it matches the pattern, and "" otherwise.
+func (w *globRunner) matchingPath(id string) string {
 	path, ok := strings.CutPrefix(id, "file:")
 	if !ok || IsGlob(path) || w.opts.list != nil {
 		return ""
 	}
-	if ok, _ = filepath.Match(w.g.pattern, path); !ok {
+	if ok, _ = filepath.Match(w.glob.pattern, path); !ok {
 		return ""
 	}
 	return path
 }
 
-// rotatedBases returns the names that a rotated log may have had: mail.log for mail.log.1, mail.log-20260131,
-// mail.1.log and mail-20260131.log.
+// rotatedBases returns the possible original names of a rotated log. For example, mail.log is the original name of
+// mail.log.1, mail.log-20260131, mail.1.log and mail-20260131.log.
 func rotatedBases(name string) (out []string) {
 	add := func(stem, ext string) {
 		for i := 1; i < len(stem); i++ {
-			if rotatedSuffix(stem, stem[:i]) != "" {
+			if trailingRotationSuffix(stem, stem[:i]) != "" {
 				out = append(out, stem[:i]+ext)
 			}
 		}
 	}
 	add(name, "")
 	if ext := filepath.Ext(name); ext != "" && strings.Trim(ext, ".0123456789") != "" {
-		add(strings.TrimSuffix(name, ext), ext) // logrotate's "extension"
+		add(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
 	}
 	return out
 }
 
-// makeRoom returns those of found, the newest first, that can be followed. For a newer file it stops following an older one that
-// was read to its end, and keeps the mark of that.
-func (w *globber) makeRoom(found []match, out chan<- Batch) ([]match, error) {
-	idle := map[*part]time.Time{}
+// makeRoom returns the leading files of found, which is sorted newest first, that can be followed. To admit a newer
+// file, it stops following an older one that has been read to the end, and keeps that file's checkpoint.
+func (w *globRunner) makeRoom(found []globMatch, out chan<- Batch) ([]globMatch, error) {
+	idle := map[*globFile]time.Time{}
 	for _, p := range w.parts() {
 		if fi, err := os.Stat(p.path); err == nil {
-			if st := p.in.Status(); st.State == Following && st.Lag == 0 && st.Detail == "" && p.mark != nil {
+			if st := p.input.Status(); st.State == Following && st.Lag == 0 && st.Detail == "" && p.checkpoint != nil {
 				idle[p] = fi.ModTime()
 			}
 		}
@@ -277,7 +278,7 @@ func (w *globber) makeRoom(found []match, out chan<- Batch) ([]match, error) {
 		if len(w.parts())+i < w.opts.Max {
 			continue
 		}
-		var oldest *part
+		var oldest *globFile
 		for p, t := range idle {
 			if oldest == nil || t.Before(idle[oldest]) {
 				oldest = p
@@ -287,169 +288,171 @@ func (w *globber) makeRoom(found []match, out chan<- Batch) ([]match, error) {
 			return found[:i], nil
 		}
 		delete(idle, oldest)
-		if !w.end(oldest, out) {
+		if !w.stopFile(oldest, out) {
 			return nil, w.ctx.Err()
 		}
-		w.marks[oldest.in.ID()], w.rests[oldest.in.ID()] = oldest.mark, true
+		w.checkpoints[oldest.input.ID()], w.excessFiles[oldest.input.ID()] = oldest.checkpoint, true
 	}
 	return found, nil
 }
 
-// taken returns the inodes of the files being read, and of those at their paths now, because a link may have changed a moment ago.
-func (w *globber) taken() map[uint64]bool {
+// inodesInUse returns the inodes of the files being read. It includes the inodes currently at their paths, because a
+// symlink may just have changed.
+func (w *globRunner) inodesInUse() map[uint64]bool {
 	inos := map[uint64]bool{}
 	for _, p := range w.parts() {
-		for _, ino := range p.inos {
+		for _, ino := range p.inodes {
 			inos[ino] = true
 		}
-		if ino, err := inodeAt(p.path); err == nil {
+		if ino, err := statInode(p.path); err == nil {
 			inos[ino] = true
 		}
 	}
 	return inos
 }
 
-// begin follows a file, unless it is being read under another name.
-func (w *globber) begin(m match, back int64, taken map[uint64]bool) {
+// startFile starts following a file, unless the file is already being read under another name.
+func (w *globRunner) startFile(m globMatch, back int64, taken map[uint64]bool) {
 	id := "file:" + m.path
-	mark := w.marks[id]
-	if mark == nil && m.ino != 0 {
+	checkpointData := w.checkpoints[id]
+	if checkpointData == nil && m.ino != 0 {
 		if taken[m.ino] {
 			return
 		}
-		if w.first && w.knownElsewhere(m) {
-			return // the log with that mark finishes it first
+		if w.firstScan && w.inOtherCheckpoint(m) {
+			return // the log that owns the checkpoint finishes this file first
 		}
-		mark = w.leftAt(m)
+		checkpointData = w.checkpointAfterRename(m)
 	}
-	delete(w.marks, id)
-	delete(w.rests, id)
+	delete(w.checkpoints, id)
+	delete(w.excessFiles, id)
 	o := w.opts.File
 	o.Back = back
 	if w.opts.program != nil {
 		o.program = w.opts.program(m.path)
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
-	o.left = func(p position) {
+	o.onFileClosed = func(p position) {
 		select {
-		case w.lefts <- p:
+		case w.closedFiles <- p:
 		case <-ctx.Done():
 		}
 	}
-	p := &part{path: m.path, in: w.opts.input(m.path, o), cancel: cancel, done: make(chan error, 1), mark: mark}
+	p := &globFile{path: m.path, input: w.opts.newInput(m.path, o), cancel: cancel, done: make(chan error, 1), checkpoint: checkpointData}
 	if m.ino != 0 {
-		p.inos = append(p.inos, m.ino)
+		p.inodes = append(p.inodes, m.ino)
 	}
-	if old, err := decodeMark(mark); err == nil {
+	if old, err := decodeCheckpoint(checkpointData); err == nil {
 		for _, f := range old.Files {
-			p.inos = append(p.inos, f.Ino)
+			p.inodes = append(p.inodes, f.Ino)
 		}
 	}
-	for _, ino := range p.inos {
+	for _, ino := range p.inodes {
 		taken[ino] = true
 	}
-	w.g.mu.Lock()
-	w.g.parts[m.path] = p
-	w.g.mu.Unlock()
-	w.opts.Log.Info("following", "input", id, "of", w.g.ID())
-	go func() { p.done <- p.in.Run(ctx, mark, w.batches) }()
+	w.glob.mu.Lock()
+	w.glob.parts[m.path] = p
+	w.glob.mu.Unlock()
+	w.opts.Log.Info("following", "input", id, "of", w.glob.ID())
+	go func() { p.done <- p.input.Run(ctx, checkpointData, w.batches) }()
 }
 
-func inodeAt(path string) (uint64, error) {
+func statInode(path string) (uint64, error) {
 	var st syscall.Stat_t
 	err := syscall.Stat(path, &st)
 	return st.Ino, err
 }
 
-// known is a place in a file, from a mark of the start.
-type known struct {
-	path string // of the log with that mark
-	at   position
+// savedPosition is a file position from one of the initial checkpoints.
+type savedPosition struct {
+	path string // path of the log that owns the checkpoint
+	pos  position
 }
 
-// knownElsewhere says whether the mark of another log that matches has a place in this file.
-func (w *globber) knownElsewhere(m match) bool {
-	if w.known == nil {
-		w.known = map[uint64][]known{}
-		for id, b := range w.marks {
-			path := w.pathOf(id)
+// inOtherCheckpoint reports whether the checkpoint of another matching log has a position in this file.
+func (w *globRunner) inOtherCheckpoint(m globMatch) bool {
+	if w.savedPositions == nil {
+		w.savedPositions = map[uint64][]savedPosition{}
+		for id, b := range w.checkpoints {
+			path := w.matchingPath(id)
 			if path == "" {
 				continue
 			}
-			k, err := decodeMark(b)
+			k, err := decodeCheckpoint(b)
 			if err != nil {
 				continue
 			}
 			for _, p := range k.Files {
-				w.known[p.Ino] = append(w.known[p.Ino], known{path, p})
+				w.savedPositions[p.Ino] = append(w.savedPositions[p.Ino], savedPosition{path, p})
 			}
 		}
 	}
-	return slices.ContainsFunc(w.known[m.ino], func(k known) bool {
-		return k.path != m.path && w.marks["file:"+k.path] != nil && w.is(m.path, k.at)
+	return slices.ContainsFunc(w.savedPositions[m.ino], func(k savedPosition) bool {
+		return k.path != m.path && w.checkpoints["file:"+k.path] != nil && w.hasPosition(m.path, k.pos)
 	})
 }
 
-// is says whether p is a place in the file at path.
-func (w *globber) is(path string, p position) bool {
-	s, err := newSource(path)
+// hasPosition reports whether p is a position in the file at path.
+func (w *globRunner) hasPosition(path string, p position) bool {
+	s, err := newOpenFile(path)
 	if err != nil {
 		return false
 	}
 	defer s.close()
-	return s.is(p)
+	return s.hasPosition(p)
 }
 
-// leftAt returns the mark to go on with in a file that was read under another name, nil if it was not.
-func (w *globber) leftAt(m match) []byte {
-	pos, ok := w.left[m.ino]
+// checkpointAfterRename returns a checkpoint for resuming a file that was read under another name, or nil if it was
+// not.
+func (w *globRunner) checkpointAfterRename(m globMatch) []byte {
+	pos, ok := w.finalPositions[m.ino]
 	if !ok {
 		return nil
 	}
-	delete(w.left, m.ino)
-	if !w.is(m.path, pos) {
-		return nil // the inode is another file's now
+	delete(w.finalPositions, m.ino)
+	if !w.hasPosition(m.path, pos) {
+		return nil // the inode has been reused by another file
 	}
-	return mark{Time: time.Now().UnixMicro(), Files: []position{pos}}.encode()
+	return checkpoint{Time: time.Now().UnixMicro(), Files: []position{pos}}.encode()
 }
 
-// forget stops following a file that is gone, and lets the consumer delete its mark. It returns false when ctx is done.
-func (w *globber) forget(p *part, out chan<- Batch) bool {
-	if !w.end(p, out) {
+// forgetFile stops following a file and makes the consumer delete its checkpoint. It returns false when ctx is done.
+func (w *globRunner) forgetFile(p *globFile, out chan<- Batch) bool {
+	if !w.stopFile(p, out) {
 		return false
 	}
-	w.opts.Log.Info("forgetting a log file that is gone", "input", p.in.ID(), "of", w.g.ID())
-	return send(w.ctx, out, Batch{Input: p.in.ID(), Of: w.g.ID(), Read: time.Now()})
+	w.opts.Log.Info("forgetting a log file that is gone", "input", p.input.ID(), "of", w.glob.ID())
+	return send(w.ctx, out, Batch{Input: p.input.ID(), Of: w.glob.ID(), Read: time.Now()})
 }
 
-// end stops following a file. It returns false when ctx is done.
-func (w *globber) end(p *part, out chan<- Batch) bool {
+// stopFile stops following a file and waits for its goroutine. It returns false when ctx is done.
+func (w *globRunner) stopFile(p *globFile, out chan<- Batch) bool {
 	p.cancel()
-	for waiting := true; waiting; { // what it was about to hand over
+	for waiting := true; waiting; { // forward any batches that are still in flight
 		select {
 		case b := <-w.batches:
-			if !w.pass(b, out) {
+			if !w.forward(b, out) {
 				return false
 			}
-		case pos := <-w.lefts:
-			w.leave(pos)
+		case pos := <-w.closedFiles:
+			w.recordFinalPosition(pos)
 		case err := <-p.done:
 			p.done <- err
 			waiting = false
 		}
 	}
-	w.drop(p)
+	w.removeFile(p)
 	return true
 }
 
-func (w *globber) drop(p *part) {
+func (w *globRunner) removeFile(p *globFile) {
 	p.cancel()
-	if m, err := decodeMark(p.mark); err == nil {
-		for _, f := range m.Files { // it may live on under another name
-			w.leave(f)
+	if m, err := decodeCheckpoint(p.checkpoint); err == nil {
+		for _, f := range m.Files { // the file may still exist under another name
+			w.recordFinalPosition(f)
 		}
 	}
-	w.g.mu.Lock()
-	delete(w.g.parts, p.path)
-	w.g.mu.Unlock()
+	w.glob.mu.Lock()
+	delete(w.glob.parts, p.path)
+	w.glob.mu.Unlock()
 }

@@ -9,141 +9,144 @@ import (
 	"time"
 )
 
-// errMoving means that files are being renamed right now. The next look may see them whole.
-var errMoving = errors.New("files are being rotated")
+// errRotationInProgress means that files are being renamed right now. The next poll may see a consistent state.
+var errRotationInProgress = errors.New("files are being rotated")
 
-// look checks whether the path still names the current file, and if not, adds the files since then to those being read. switched
-// says that there is more to read.
-func (fo *follower) look() (switched bool, err error) {
+// checkRotation checks whether the path still refers to the current file, and otherwise opens the files that have been
+// written since. switched reports whether there is more to read.
+func (fo *follower) checkRotation() (switched bool, err error) {
 	for range 10 {
-		began := time.Now()
-		if switched, err = fo.lookOnce(began); err == nil {
-			fo.seen = began
+		started := time.Now()
+		if switched, err = fo.checkRotationOnce(started); err == nil {
+			fo.lastPoll = started
 		}
-		if err != errMoving {
+		if err != errRotationInProgress {
 			return switched, err
 		}
 	}
-	return false, nil // the last rename will wake us
+	return false, nil // the last rename will trigger another poll
 }
 
-func (fo *follower) lookOnce(now time.Time) (switched bool, err error) {
+func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) {
 	fi, err := os.Stat(fo.path)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-		return fo.lookAside(now)
+		return fo.checkRotationWhileMissing(now)
 	}
 	if err != nil {
 		return false, permissionHint(fo.path, err)
 	}
 	fo.absent = false
-	if fo.stillReads(fi.Sys().(*syscall.Stat_t)) {
+	if fo.isAlreadyOpen(fi.Sys().(*syscall.Stat_t)) {
 		return false, nil
 	}
-	next, err := newSource(fo.path)
+	next, err := newOpenFile(fo.path)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
-			return false, errMoving // rotated again just now
+			return false, errRotationInProgress // the file was rotated again just now
 		}
 		return false, err
 	}
-	fo.pause()
+	fo.runTestHook()
 	nextIno := next.ino
-	skip := fo.inos()
-	if skip[nextIno] { // moved back just now
+	skip := fo.openInodes()
+	if skip[nextIno] { // an open file was moved back to the path just now
 		next.close()
-		return false, errMoving
+		return false, errRotationInProgress
 	}
 	skip[nextIno] = true
 	between := fo.rotatedSince(skip)
-	fo.pause()
-	first := len(fo.srcs) == 0 && fo.since.IsZero()
-	if first && fo.fresh {
-		if err := next.back(fo.opts.Back); err != nil {
+	fo.runTestHook()
+	first := len(fo.files) == 0 && fo.unreadSince.IsZero()
+	if first && fo.freshStart {
+		if err := next.seekToLastBytes(fo.opts.Back); err != nil {
 			next.close()
 			return false, err
 		}
 	}
-	fo.readOn(next) // if it was moved back
+	fo.seekToFinalPosition(next) // the file may be an old one that was moved back
 	if len(next.head) == 0 {
-		// Made by logrotate, but the writer is still on the old file. And a file without content could not be known again.
+		// logrotate has created the file, but the writer still uses the old one. An empty file could not be identified
+		// later, so it is not followed yet.
 		next.close()
 		if first {
-			fo.since, fo.fresh = now, false
+			fo.unreadSince, fo.freshStart = now, false
 		}
 		next = nil
 	}
-	// If the log was rotated again since next was opened, between may have what is newer than next.
-	if now, err := inodeAt(fo.path); err != nil || now != nextIno {
+	// If the log was rotated again after next was opened, between may contain files that are newer than next.
+	if now, err := statInode(fo.path); err != nil || now != nextIno {
 		if next != nil {
 			next.close()
 		}
-		return false, errMoving
+		return false, errRotationInProgress
 	}
-	return fo.follow(between, next)
+	return fo.addFiles(between, next)
 }
 
-// lookAside looks for rotated files while there is no file at the path.
-func (fo *follower) lookAside(now time.Time) (switched bool, err error) {
-	fo.fresh, fo.absent = false, true
-	if len(fo.srcs) == 0 {
-		if fo.since.IsZero() { // the next file may be rotated away before it is seen
-			fo.since = now
+// checkRotationWhileMissing searches for rotated files while there is no file at the path.
+func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err error) {
+	fo.freshStart, fo.absent = false, true
+	if len(fo.files) == 0 {
+		if fo.unreadSince.IsZero() { // the next file may be rotated before it is ever seen at the path
+			fo.unreadSince = now
 		}
-		if switched, err = fo.follow(fo.rotatedSince(nil), nil); !switched && err == nil {
-			fo.wait()
+		if switched, err = fo.addFiles(fo.rotatedSince(nil), nil); !switched && err == nil {
+			fo.reportMissing()
 		}
 		return switched, err
 	}
-	fo.board.update(func(s *Status) { s.Detail = "the file was moved away; waiting for " + fo.path + " to appear" })
-	// The log may have been rotated more than once. It may take hours until the next line makes the file again.
-	return fo.follow(fo.rotatedSince(fo.inos()), nil)
+	fo.status.update(func(s *Status) { s.Detail = "the file was moved away; waiting for " + fo.path + " to appear" })
+	// The log may have been rotated more than once, and it can take hours until the next line recreates the file.
+	return fo.addFiles(fo.rotatedSince(fo.openInodes()), nil)
 }
 
-// stillReads says whether the file at the path is being read already. An old file that was moved back becomes the current one.
-func (fo *follower) stillReads(at *syscall.Stat_t) bool {
-	for i, s := range fo.srcs {
+// isAlreadyOpen reports whether the file at the path is already being read. If it is an old file that was moved back,
+// it becomes the current file.
+func (fo *follower) isAlreadyOpen(at *syscall.Stat_t) bool {
+	for i, s := range fo.files {
 		if at.Ino != s.ino || uint64(at.Dev) != s.dev {
 			continue
 		}
-		if i < len(fo.srcs)-1 {
-			for _, o := range fo.srcs[i+1:] {
-				o.moved, o.ended = time.Now(), false
+		if i < len(fo.files)-1 {
+			for _, o := range fo.files[i+1:] {
+				o.rotatedAt, o.drained = time.Now(), false
 			}
-			fo.srcs = append(append(fo.srcs[:i:i], fo.srcs[i+1:]...), s)
-			s.moved, fo.news = time.Time{}, true
+			fo.files = append(append(fo.files[:i:i], fo.files[i+1:]...), s)
+			s.rotatedAt, fo.dirty = time.Time{}, true
 		}
 		return true
 	}
 	return false
 }
 
-// inos are the inodes of the files being read.
-func (fo *follower) inos() map[uint64]bool {
+// openInodes returns the inodes of the files being read.
+func (fo *follower) openInodes() map[uint64]bool {
 	m := map[uint64]bool{}
-	for _, s := range fo.srcs {
+	for _, s := range fo.files {
 		m[s.ino] = true
 	}
 	return m
 }
 
-// rotatedSince returns the files that were rotated after the ones being read, or since the checkpoint, the oldest first. It
-// includes empty ones as long as somebody may still write to them.
-func (fo *follower) rotatedSince(skip map[uint64]bool) []rotated {
-	quiet := time.Now().Add(-fo.opts.Linger)
-	list := listRotated(placesOf(fo.path), false)
-	if n := len(fo.srcs); n > 0 {
-		newer, later := newerThan(list, fo.srcs[n-1].ino, fo.seen), changedSince(fo.since)
-		return pick(list, quiet, skip, func(r rotated) bool { return newer(r) && (fo.since.IsZero() || later(r)) })
+// rotatedSince returns the files that were rotated after the open files, or after the checkpoint, oldest first. It
+// includes empty files as long as they may still be written to.
+func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
+	idleCutoff := time.Now().Add(-fo.opts.Linger)
+	list := listRotated(logLocations(fo.path), false)
+	if n := len(fo.files); n > 0 {
+		newer, later := newerThan(list, fo.files[n-1].ino, fo.lastPoll), changedSince(fo.unreadSince)
+		return filterRotated(list, idleCutoff, skip, func(r rotatedFile) bool { return newer(r) && (fo.unreadSince.IsZero() || later(r)) })
 	}
-	if fo.since.IsZero() {
+	if fo.unreadSince.IsZero() {
 		return nil
 	}
-	return pick(list, quiet, skip, changedSince(fo.since))
+	return filterRotated(list, idleCutoff, skip, changedSince(fo.unreadSince))
 }
 
-// follow adds the files of between, and then next if it is not nil, to those being read. If it fails, it closes next.
-func (fo *follower) follow(between []rotated, next *source) (switched bool, err error) {
-	if next == nil { // the last one must have content to be known by; empty ones are looked for again later
+// addFiles appends the files in between, followed by next if it is not nil, to the files being read. It closes next on
+// failure.
+func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bool, err error) {
+	if next == nil { // the last file needs content to be identifiable; empty ones are checked again later
 		for len(between) > 0 && between[len(between)-1].size == 0 {
 			between = between[:len(between)-1]
 		}
@@ -155,29 +158,29 @@ func (fo *follower) follow(between []rotated, next *source) (switched bool, err 
 		fo.log.Warn("too many rotated files since the last checkpoint; skipping the oldest", "input", fo.id, "skipped", cut)
 		between = between[cut:]
 	}
-	var opened []*source
+	var opened []*openFile
 	for _, r := range between {
-		s, err := newSource(r.path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && s.ino != r.ino { // renamed before it could be opened
+		s, err := newOpenFile(r.path)
+		if errors.Is(err, fs.ErrNotExist) || err == nil && s.ino != r.ino { // the file was renamed before it could be opened
 			for _, o := range append(opened, next, s) {
 				if o != nil {
 					o.close()
 				}
 			}
-			return false, errMoving
+			return false, errRotationInProgress
 		}
 		if err != nil {
 			fo.log.Warn("cannot read a rotated file; skipping it", "input", fo.id, "error", err)
 			continue
 		}
-		if fo.copyOfAny(s, next) { // of what is being read anyway
+		if fo.isCopyOfOpenFile(s, next) { // the original is being read anyway
 			s.close()
 			continue
 		}
-		fo.readOn(s)
-		_, s.moved = changed(s)
+		fo.seekToFinalPosition(s)
+		_, s.rotatedAt = changeTimes(s)
 		opened = append(opened, s)
-		fo.pause()
+		fo.runTestHook()
 	}
 	if next != nil {
 		opened = append(opened, next)
@@ -185,31 +188,32 @@ func (fo *follower) follow(between []rotated, next *source) (switched bool, err 
 	if len(opened) == 0 {
 		return false, nil
 	}
-	if fo.live {
-		for _, s := range opened { // there was nothing of it when the last look began
-			s.since = fo.before
+	if fo.polledOnce {
+		for _, s := range opened { // these files had no content when the previous step started
+			s.unreadSince = fo.prevStepStart
 		}
 	}
-	if n := len(fo.srcs); n > 0 {
-		cur := fo.srcs[n-1]
-		cur.ended = false
+	if n := len(fo.files); n > 0 {
+		cur := fo.files[n-1]
+		cur.drained = false
 		switch {
-		case !cur.moved.IsZero(): // a copy of what was truncated
-		case fo.live:
-			cur.moved = time.Now()
-		default: // rotated while nobody looked, maybe long ago
-			_, cur.moved = changed(cur)
+		case !cur.rotatedAt.IsZero(): // cur is the copy of a truncated file
+		case fo.polledOnce:
+			cur.rotatedAt = time.Now()
+		default: // cur was rotated while the agent was down, possibly long ago
+			_, cur.rotatedAt = changeTimes(cur)
 		}
 	}
-	fo.srcs = append(fo.srcs, opened...)
-	fo.fresh, fo.since = false, time.Time{}
+	fo.files = append(fo.files, opened...)
+	fo.freshStart, fo.unreadSince = false, time.Time{}
 	return true, nil
 }
 
-// copyOfAny says whether s begins like a file being read, or like next. Then it is the copy of a file that logrotate will truncate.
-func (fo *follower) copyOfAny(s, next *source) bool {
-	for _, o := range append(fo.srcs[:len(fo.srcs):len(fo.srcs)], next) {
-		// The copy may still be short.
+// isCopyOfOpenFile reports whether s starts with the same bytes as an open file or as next. If so, s is logrotate's
+// copy of a file that is about to be truncated.
+func (fo *follower) isCopyOfOpenFile(s, next *openFile) bool {
+	for _, o := range append(fo.files[:len(fo.files):len(fo.files)], next) {
+		// The copy may still be incomplete, so a common prefix is enough.
 		if o != nil && o != s && len(s.head) > 0 && len(o.head) >= len(s.head) && bytes.HasPrefix(o.head, s.head) {
 			return true
 		}
@@ -217,76 +221,78 @@ func (fo *follower) copyOfAny(s, next *source) bool {
 	return false
 }
 
-// leave remembers where the reading of a rotated file ended.
-func (fo *follower) leave(s *source) {
+// recordFinalPosition remembers where reading stopped in a rotated file.
+func (fo *follower) recordFinalPosition(s *openFile) {
 	if len(s.head) == 0 {
 		return
 	}
-	if len(fo.left) == maxRotated {
-		fo.left = append(fo.left[:0], fo.left[1:]...)
+	if len(fo.finalPositions) == maxRotated {
+		fo.finalPositions = append(fo.finalPositions[:0], fo.finalPositions[1:]...)
 	}
-	fo.left = append(fo.left, s.position())
+	fo.finalPositions = append(fo.finalPositions, s.position())
 }
 
-// leaveOld remembers the ends of the rotated files that are not read at the start. If one is written to later, it is read from there.
-func (fo *follower) leaveOld() {
-	list := pick(listRotated(placesOf(fo.path), false), time.Time{}, fo.inos(), func(r rotated) bool { return r.size > 0 })
+// recordOldFileEnds remembers the end positions of the rotated files that are not read at startup. If such a file is
+// appended to later, it is read from that position.
+func (fo *follower) recordOldFileEnds() {
+	list := filterRotated(listRotated(logLocations(fo.path), false), time.Time{}, fo.openInodes(), func(r rotatedFile) bool { return r.size > 0 })
 	for _, r := range list[max(0, len(list)-maxRotated):] {
-		s, err := newSource(r.path)
+		s, err := newOpenFile(r.path)
 		if err != nil {
 			continue
 		}
-		if s.ino == r.ino && !fo.copyOfAny(s, nil) && s.toLastLine(r.size) == nil {
-			fo.leave(s)
+		if s.ino == r.ino && !fo.isCopyOfOpenFile(s, nil) && s.seekToLastLineEnd(r.size) == nil {
+			fo.recordFinalPosition(s)
 		}
 		s.close()
 	}
 }
 
-// readOn moves s to where its reading, or that of what it is a copy of, ended before.
-func (fo *follower) readOn(s *source) {
-	for _, p := range fo.left {
-		if s.isCopy(p) {
+// seekToFinalPosition moves s to where reading previously stopped in the same file, or in the file of which s is a
+// copy.
+func (fo *follower) seekToFinalPosition(s *openFile) {
+	for _, p := range fo.finalPositions {
+		if s.matchesContent(p) {
 			s.pos = max(s.pos, p.Offset)
 		}
 	}
 }
 
-func later(a, b time.Time) time.Time {
+func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
 	return b
 }
 
-// truncated is called when file i was truncated. more says whether there is something to read at index i now.
-func (fo *follower) truncated(i int) (more bool, err error) {
-	s := fo.srcs[i]
-	fo.news = true
-	if i < len(fo.srcs)-1 { // rotated away and then emptied: its time is over
-		fo.leave(s)
+// handleTruncation handles the truncation of fo.files[i]. more reports whether there is now a file to read at index i.
+func (fo *follower) handleTruncation(i int) (more bool, err error) {
+	s := fo.files[i]
+	fo.dirty = true
+	if i < len(fo.files)-1 { // a file that was rotated and then emptied is finished
+		fo.recordFinalPosition(s)
 		s.close()
-		fo.srcs = append(fo.srcs[:i], fo.srcs[i+1:]...)
+		fo.files = append(fo.files[:i], fo.files[i+1:]...)
 		return true, nil
 	}
 	fo.log.Info("the log file was truncated; reading it from its start", "input", fo.id)
 	used := map[uint64]bool{}
-	for _, o := range fo.srcs {
+	for _, o := range fo.files {
 		used[o.ino] = true
 	}
 	p := s.position()
 	s.close()
-	clear(fo.joins) // read again from there
-	fo.srcs = fo.srcs[:i]
-	fo.pause()
-	if rest := findCopy(placesOf(fo.path), p, used); rest != nil {
-		rest.pos, rest.moved = p.Offset, time.Unix(0, 0) // nobody writes to a copy
-		fo.srcs = append(fo.srcs, rest)
+	clear(fo.assembler) // the fragments will be reread from position p
+	fo.files = fo.files[:i]
+	fo.runTestHook()
+	if rest := findCopy(logLocations(fo.path), p, used); rest != nil {
+		rest.pos, rest.rotatedAt = p.Offset, time.Unix(0, 0) // a copy is never appended to, so it need not linger
+		fo.files = append(fo.files, rest)
 	} else if i == 0 {
-		fo.since = fo.before
-		if fo.seen.Before(fo.since) {
-			fo.since = fo.seen
+		fo.unreadSince = fo.prevStepStart
+		if fo.lastPoll.Before(fo.unreadSince) {
+			fo.unreadSince = fo.lastPoll
 		}
 	}
-	return len(fo.srcs) > i, nil // look opens the rest
+	return len(fo.files) > i, nil // checkRotation opens the remaining files
 }

@@ -9,58 +9,59 @@ import (
 	"time"
 )
 
-// find opens the files in which the mark has places. ok is false if it has to be tried again.
-func (fo *follower) find(ctx context.Context) (ok bool, err error) {
-	at, err := newSource(fo.path)
+// openCheckpointFiles opens the files in which the checkpoint has positions. ok is false if the call must be retried.
+func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error) {
+	at, err := newOpenFile(fo.path)
 	missing := errors.Is(err, fs.ErrNotExist)
 	if err != nil && !missing {
 		return false, err
 	}
-	found, lost, last := fo.openMarked(at)
-	var packed []*source
+	found, lost, last := fo.openPositions(at)
+	var decompressed []*openFile
 	if lost > 0 || !last {
 		var failed int
-		if packed, failed = fo.openPacked(ctx, found); len(packed) > 0 {
-			found = append(packed, found...)
-			lost = fo.lostAfter(found)
+		if decompressed, failed = fo.openCompressed(ctx, found); len(decompressed) > 0 {
+			found = append(decompressed, found...)
+			lost = fo.countLostFiles(found)
 		}
 		lost = max(lost, failed)
 	}
 	if missing && len(found) == 0 && len(fo.resume) > 0 && len(fo.rotatedSince(nil)) == 0 {
-		fo.wait() // the file system may not be mounted yet
+		fo.reportMissing() // the file system may not be mounted yet
 		return false, nil
 	}
 	if lost > 0 {
-		fo.tellLost(lost)
+		fo.reportLostLines(lost)
 	}
 	if at != nil && (len(found) == 0 || found[len(found)-1] != at) {
 		if slices.Contains(found, at) {
-			// A place in a rotated file was found at the path, so the order of the mark no longer holds. Read on there.
+			// The file at the path was a rotated file in the checkpoint, so the checkpoint's order is no longer valid.
+			// Reading resumes in that file anyway.
 			fo.log.Warn("the log files changed order since the checkpoint", "input", fo.id)
 		} else {
 			at.close()
 		}
 	}
 	for _, s := range found[:max(0, len(found)-1)] {
-		_, s.moved = changed(s)
+		_, s.rotatedAt = changeTimes(s)
 	}
 	if last {
-		fo.since = time.Time{}
+		fo.unreadSince = time.Time{}
 	}
-	fo.srcs, fo.resume = found, nil
+	fo.files, fo.resume = found, nil
 	return true, nil
 }
 
-// openMarked opens the files of the mark, each at its place. at is the file at the path, or nil. lost is how many files were not
-// found; last says whether the last one was.
-func (fo *follower) openMarked(at *source) (found []*source, lost int, last bool) {
-	places := placesOf(fo.path)
+// openPositions opens each file of the checkpoint at its position. at is the file at the path, or nil. lost is the
+// number of files that were not found, and last reports whether the last file was found.
+func (fo *follower) openPositions(at *openFile) (found []*openFile, lost int, last bool) {
+	locations := logLocations(fo.path)
 	used := map[uint64]bool{}
-	var empty []*source // files that were empty when the mark was made
+	var empty []*openFile // files that were empty when the checkpoint was taken
 	for i, p := range fo.resume {
-		s := fo.openPosition(p, at, places, used)
+		s := fo.openPosition(p, at, locations, used)
 		if s == nil {
-			if p.N > 0 { // from an empty one nothing is missed
+			if p.N > 0 { // no lines are lost with a file that was empty
 				lost++
 			}
 			continue
@@ -73,32 +74,36 @@ func (fo *follower) openMarked(at *source) (found []*source, lost int, last bool
 		}
 		last = i == len(fo.resume)-1
 	}
-	if !last { // what came since is then looked for by its time. The inode of an empty file may be that of any other by now
+	// Without the last file, newer files are found by their modification time. Empty files are dropped, because their
+	// inodes may have been reused.
+	if !last {
 		for _, s := range empty {
 			s.close()
-			found = slices.DeleteFunc(found, func(o *source) bool { return o == s })
+			found = slices.DeleteFunc(found, func(o *openFile) bool { return o == s })
 		}
 	}
 	return found, lost, last
 }
 
-// openPosition opens the file in which p is a place: the one at the path, or a rotated one. nil if there is none.
-func (fo *follower) openPosition(p position, at *source, places []place, used map[uint64]bool) *source {
+// openPosition opens the file that contains position p, which is either the file at the path or a rotated file. It
+// returns nil if there is none.
+func (fo *follower) openPosition(p position, at *openFile, locations []location, used map[uint64]bool) *openFile {
 	free := at != nil && !used[at.ino]
-	if free && p.N > 0 && at.is(p) { // an empty file has nothing to be known by
+	if free && p.N > 0 && at.hasPosition(p) { // an empty file cannot be identified by its content
 		return at
 	}
-	if s := fo.findRotated(places, p, used); s != nil {
+	if s := fo.findRotated(locations, p, used); s != nil {
 		return s
 	}
-	if free && p.N == headMax && at.isCopy(p) { // the same content under a new inode: restored, or edited in place
+	if free && p.N == maxHeadSize && at.matchesContent(p) { // same content with a new inode: restored, or edited in place
 		return at
 	}
 	return nil
 }
 
-// changed returns when the file of s was last written, and when it was last written or renamed. A time in the future becomes now.
-func changed(s *source) (mtime, ctime time.Time) {
+// changeTimes returns when the file was last written, and when it was last written or renamed. Future times are clamped
+// to the present.
+func changeTimes(s *openFile) (mtime, ctime time.Time) {
 	now := time.Now()
 	fi, err := s.f.Stat()
 	if err != nil {
@@ -114,51 +119,52 @@ func changed(s *source) (mtime, ctime time.Time) {
 	return mtime, ctime
 }
 
-// findRotated looks for the file of p beside the log by its inode, or else for a copy of it. It returns nil if there is none.
-func (fo *follower) findRotated(places []place, p position, used map[uint64]bool) *source {
-	s := search(places, true, func(r rotated) bool {
-		// Without a hash any file that got the inode would fit, so its name must fit too.
+// findRotated searches the log's directory for the file of p by inode, and otherwise for a copy of it. It returns nil
+// if there is none.
+func (fo *follower) findRotated(locations []location, p position, used map[uint64]bool) *openFile {
+	s := openFirstMatch(locations, true, func(r rotatedFile) bool {
+		// Without a content hash, any file that reused the inode would match, so the name must match too.
 		return r.ino == p.Ino && !used[r.ino] && (p.N > 0 || r.suffix != "")
-	}, func(s *source) bool {
-		// And it must be no copy of what is read elsewhere.
-		return s.is(p) && (p.N > 0 || !slices.ContainsFunc(fo.resume, func(o position) bool { return o.N > 0 && s.isCopy(o) }))
+	}, func(s *openFile) bool {
+		// A file without a hash must also not be a copy of another file in the checkpoint.
+		return s.hasPosition(p) && (p.N > 0 || !slices.ContainsFunc(fo.resume, func(o position) bool { return o.N > 0 && s.matchesContent(o) }))
 	})
 	if s == nil {
-		s = findCopy(places, p, used)
+		s = findCopy(locations, p, used)
 	}
 	return s
 }
 
-// findCopy looks for the copy that logrotate made before it truncated the file of p: one that begins like it and is not shorter
-// than p. It returns nil if there is none.
-func findCopy(places []place, p position, used map[uint64]bool) *source {
+// findCopy searches for the copy that logrotate made before truncating the file of p. The copy starts with the same
+// bytes and extends at least to p. findCopy returns nil if there is none.
+func findCopy(locations []location, p position, used map[uint64]bool) *openFile {
 	if p.Offset == 0 || p.N == 0 {
 		return nil
 	}
-	return search(places, false, func(r rotated) bool { return !used[r.ino] && r.size >= p.Offset },
-		func(s *source) bool { return s.isCopy(p) })
+	return openFirstMatch(locations, false, func(r rotatedFile) bool { return !used[r.ino] && r.size >= p.Offset },
+		func(s *openFile) bool { return s.matchesContent(p) })
 }
 
-// search opens the first file beside the log for which may, and then fits, returns true.
-func search(places []place, all bool, may func(rotated) bool, fits func(*source) bool) *source {
+// openFirstMatch opens the first file in the log's directory that satisfies both isCandidate and matches.
+func openFirstMatch(locations []location, all bool, isCandidate func(rotatedFile) bool, matches func(*openFile) bool) *openFile {
 	for range 10 {
 		moving := false
-		for _, r := range listRotated(places, all) {
-			if !may(r) {
+		for _, r := range listRotated(locations, all) {
+			if !isCandidate(r) {
 				continue
 			}
-			s, err := newSource(r.path)
+			s, err := newOpenFile(r.path)
 			if err != nil {
 				moving = moving || errors.Is(err, fs.ErrNotExist)
 				continue
 			}
-			if fits(s) {
+			if matches(s) {
 				return s
 			}
 			moving = moving || s.ino != r.ino
 			s.close()
 		}
-		if !moving { // nothing was renamed before it could be opened
+		if !moving { // no file was renamed between listing and opening
 			break
 		}
 	}

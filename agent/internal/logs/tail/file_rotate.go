@@ -12,63 +12,64 @@ import (
 	"time"
 )
 
-// maxRotated bounds how many rotated files are read after a long absence; the newest are kept.
+// maxRotated limits how many rotated files are read after a long downtime. The newest files are preferred.
 const maxRotated = 64
 
-// place is a directory and a base name of the log: those of the path, or those to which its symbolic link leads.
-type place struct{ dir, base string }
+// location is the directory and base name of a log's path, or of the target of its symbolic link.
+type location struct{ dir, base string }
 
-func placesOf(path string) []place {
-	out := []place{{filepath.Dir(path), filepath.Base(path)}}
+func logLocations(path string) []location {
+	out := []location{{filepath.Dir(path), filepath.Base(path)}}
 	if real, err := filepath.EvalSymlinks(path); err == nil {
-		if p := (place{filepath.Dir(real), filepath.Base(real)}); p != out[0] {
+		if p := (location{filepath.Dir(real), filepath.Base(real)}); p != out[0] {
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-// rotated is a file that may be what the log was renamed to.
-type rotated struct {
+// rotatedFile is a file that may be a rotation of the log.
+type rotatedFile struct {
 	path   string
-	suffix string // behind the base name of the log; "" if the name is not like a rotated log's
+	suffix string // what follows the log's base name; empty if not a rotation suffix
 	dev    uint64
 	ino    uint64
 	size   int64
 	mtime  time.Time
-	ctime  time.Time // of the last change or renaming
+	ctime  time.Time // time of the last write or rename
 }
 
-// listRotated returns the regular, uncompressed files beside the log that have names like rotated logs, or with all whatever
-// name. The log itself is left out.
-func listRotated(places []place, all bool) []rotated {
-	// A list that is made while files are renamed has some twice and lacks others. So it must be the same twice in a row.
-	var last []rotated
+// listRotated returns the regular, uncompressed files in the log's directory that are named like rotated logs. If all
+// is set, it returns them regardless of name. The log itself is excluded.
+func listRotated(locations []location, all bool) []rotatedFile {
+	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
+	// results agree.
+	var last []rotatedFile
 	for range 5 {
-		now := listOnce(places, all)
-		if last != nil && slices.EqualFunc(last, now, func(a, b rotated) bool { return a.path == b.path && a.ino == b.ino }) {
+		now := listRotatedOnce(locations, all)
+		if last != nil && slices.EqualFunc(last, now, func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }) {
 			return now
 		}
 		if last = now; last == nil {
-			last = []rotated{}
+			last = []rotatedFile{}
 		}
 	}
 	return last
 }
 
-func listOnce(places []place, all bool) []rotated {
-	var out []rotated
-	for _, p := range places {
+func listRotatedOnce(locations []location, all bool) []rotatedFile {
+	var out []rotatedFile
+	for _, p := range locations {
 		entries, err := readDir(p.dir)
 		if err != nil {
 			continue
 		}
 		for _, e := range entries {
 			name := e.Name()
-			if slices.Contains(places, place{p.dir, name}) || !e.Type().IsRegular() || compressed(name) {
+			if slices.Contains(locations, location{p.dir, name}) || !e.Type().IsRegular() || isCompressed(name) {
 				continue
 			}
-			suffix := suffixOf(name, p.base)
+			suffix := rotationSuffix(name, p.base)
 			if suffix == "" && !all {
 				continue
 			}
@@ -81,29 +82,30 @@ func listOnce(places []place, all bool) []rotated {
 				continue
 			}
 			path := filepath.Join(p.dir, name)
-			if slices.ContainsFunc(out, func(r rotated) bool { return r.path == path }) {
+			if slices.ContainsFunc(out, func(r rotatedFile) bool { return r.path == path }) {
 				continue
 			}
-			out = append(out, rotated{path, suffix, uint64(st.Dev), st.Ino, fi.Size(), fi.ModTime(), time.Unix(st.Ctim.Unix())})
+			out = append(out, rotatedFile{path, suffix, uint64(st.Dev), st.Ino, fi.Size(), fi.ModTime(), time.Unix(st.Ctim.Unix())})
 		}
 	}
 	return out
 }
 
-// largeFolder is the number of entries from which on the list of a folder is cached: for each of a thousand files the same folder
-// is searched for rotated ones.
-const largeFolder = 200
+// minCachedDirEntries is the number of entries at which a directory listing is cached. Without the cache, each of a
+// thousand logs would list the same directory to find its rotated files.
+const minCachedDirEntries = 200
 
-var folderLists struct {
+var dirCache struct {
 	mu  sync.Mutex
-	dir string // the last one
+	dir string // path of the cached directory
 	at  time.Time
 	all []os.DirEntry
 }
 
-// readDir is os.ReadDir with a cache of the last large folder. New, renamed and removed files change the folder's time.
+// readDir is like os.ReadDir but caches the last large directory. The cache is validated by the directory's
+// modification time, which changes when files are created, renamed or removed.
 func readDir(dir string) ([]os.DirEntry, error) {
-	k := &folderLists
+	k := &dirCache
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	before, err := os.Stat(dir)
@@ -113,16 +115,17 @@ func readDir(dir string) ([]os.DirEntry, error) {
 	if k.dir == dir && k.at.Equal(before.ModTime()) {
 		return k.all, nil
 	}
-	began := time.Now()
+	started := time.Now()
 	all, err := os.ReadDir(dir)
-	// A change in the same tick of the clock would not show.
-	if age := began.Sub(before.ModTime()); err == nil && len(all) >= largeFolder && age > 2*clockTick {
+	// A recently modified directory is not cached, because a further change within the same clock tick would go
+	// unnoticed.
+	if age := started.Sub(before.ModTime()); err == nil && len(all) >= minCachedDirEntries && age > 2*clockTick {
 		k.dir, k.at, k.all = dir, before.ModTime(), all
 	}
 	return all, err
 }
 
-func compressed(name string) bool {
+func isCompressed(name string) bool {
 	switch filepath.Ext(name) {
 	case ".gz", ".xz", ".bz2", ".zst", ".lz4", ".lzma", ".lz", ".Z", ".zip", ".br":
 		return true
@@ -130,10 +133,11 @@ func compressed(name string) bool {
 	return false
 }
 
-// suffixOf is rotatedSuffix that also knows names with the suffix before their extension: mail-20260131.log, mail.1.log. There it
-// must be a number behind a dot, or a whole date, because mail-2.log may be another log.
-func suffixOf(name, base string) string {
-	if s := rotatedSuffix(name, base); s != "" {
+// rotationSuffix is like trailingRotationSuffix but also recognizes a suffix before the extension, as in
+// mail-20260131.log and mail.1.log. Such a suffix must be a dot and a number, or a full date, because mail-2.log may be
+// a different log.
+func rotationSuffix(name, base string) string {
+	if s := trailingRotationSuffix(name, base); s != "" {
 		return s
 	}
 	ext := filepath.Ext(base)
@@ -141,20 +145,20 @@ func suffixOf(name, base string) string {
 	if !ok || strings.Trim(ext, ".0123456789") == "" {
 		return ""
 	}
-	s := rotatedSuffix(stem, strings.TrimSuffix(base, ext))
+	s := trailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
 	if s == "" {
 		return ""
 	}
 	digits := len(s) - strings.Count(s, ".") - strings.Count(s, "-") - strings.Count(s, "_")
-	if _, ok := (rotated{suffix: s}).number(); ok || digits >= 6 {
+	if _, ok := (rotatedFile{suffix: s}).number(); ok || digits >= 6 {
 		return s
 	}
 	return ""
 }
 
-// rotatedSuffix returns what a rotated log's name has after the base name: ".1", "-20260131", ".2026-01-31_12:00",
-// ".old". A name that starts with the base name but goes on with other words ("mail.log.offset") is not one.
-func rotatedSuffix(name, base string) string {
+// trailingRotationSuffix returns the rotation suffix that follows base in name, such as ".1", "-20260131",
+// ".2026-01-31_12:00" or ".old". It returns "" for other names, such as "mail.log.offset".
+func trailingRotationSuffix(name, base string) string {
 	suffix, ok := strings.CutPrefix(name, base)
 	if !ok || len(suffix) < 2 || !strings.ContainsRune(".-_", rune(suffix[0])) {
 		return ""
@@ -168,8 +172,9 @@ func rotatedSuffix(name, base string) string {
 	return suffix
 }
 
-// number returns N of a suffix ".N". For logrotate, newsyslog and savelog a higher number is an older file.
-func (r rotated) number() (int, bool) {
+// number returns N for a suffix of the form ".N". With logrotate, newsyslog and savelog, a higher number means an older
+// file.
+func (r rotatedFile) number() (int, bool) {
 	if len(r.suffix) > 5 || !strings.HasPrefix(r.suffix, ".") {
 		return 0, false
 	}
@@ -177,27 +182,27 @@ func (r rotated) number() (int, bool) {
 	return n, err == nil
 }
 
-// newer says whether r was rotated later than o, by their names if both are numbers or both are dates. The time of the last
-// change may mislead, because a program may go on writing to an old file.
-func (r rotated) newer(o rotated) bool {
+// isNewerThan reports whether r was rotated later than o. It compares the suffixes if both are numbers or both are
+// dates. Modification times are only a fallback, because a program may keep writing to an old file.
+func (r rotatedFile) isNewerThan(o rotatedFile) bool {
 	rn, rok := r.number()
 	on, ook := o.number()
 	switch {
 	case rok && ook:
 		return rn < on
 	case !rok && !ook && len(r.suffix) == len(o.suffix) && r.suffix != o.suffix && r.suffix != ".old" && o.suffix != ".old":
-		return r.suffix > o.suffix // dates
+		return r.suffix > o.suffix // date suffixes sort chronologically
 	}
 	return r.mtime.After(o.mtime)
 }
 
-// staleSlack bounds how far a name is trusted. A file with the name of a newer one may be older than the last look, or than the
-// file before it, by so much. Beyond that it is left from before the naming was changed.
+// staleSlack limits how far file names are trusted. A file whose name marks it as newer may be older than the last
+// poll, or than its predecessor, by this much. Any older file is considered a leftover from a previous naming scheme.
 const staleSlack = time.Minute
 
-// newerThan returns a filter for the files of list that are newer than the one with inode ino. That was the newest one with
-// content at the time seen.
-func newerThan(list []rotated, ino uint64, seen time.Time) func(rotated) bool {
+// newerThan returns a filter for the files in list that are newer than the file with inode ino, which was the newest
+// non-empty file at time seen.
+func newerThan(list []rotatedFile, ino uint64, seen time.Time) func(rotatedFile) bool {
 	for _, self := range list {
 		if self.ino != ino {
 			continue
@@ -206,35 +211,36 @@ func newerThan(list []rotated, ino uint64, seen time.Time) func(rotated) bool {
 		if self.mtime.Before(oldest) {
 			oldest = self.mtime
 		}
-		return func(r rotated) bool { return r.newer(self) && r.changed().After(oldest.Add(-staleSlack)) }
+		return func(r rotatedFile) bool { return r.isNewerThan(self) && r.changedAt().After(oldest.Add(-staleSlack)) }
 	}
-	return changedSince(seen) // it is gone
+	return changedSince(seen) // the file with inode ino no longer exists
 }
 
-func changedSince(t time.Time) func(rotated) bool {
-	return func(r rotated) bool { return r.changed().After(t.Add(-clockTick)) }
+func changedSince(t time.Time) func(rotatedFile) bool {
+	return func(r rotatedFile) bool { return r.changedAt().After(t.Add(-clockTick)) }
 }
 
-// clockTick is how far the times of a file may be behind the clock, because the kernel takes them from its last tick.
+// clockTick is how far file times can lag behind the clock, because the kernel takes them from its last tick.
 const clockTick = 10 * time.Millisecond
 
-// changed is when the file was last written, or renamed if it is empty: its first line may still come.
-func (r rotated) changed() time.Time {
+// changedAt returns when the file was last written. For an empty file, which may still receive its first line, it
+// returns the time of the last rename.
+func (r rotatedFile) changedAt() time.Time {
 	if r.size == 0 {
 		return r.ctime
 	}
 	return r.mtime
 }
 
-// pick returns the rotated files for which want returns true, the oldest first. It leaves out the inodes in skip, and empty files
-// that were not renamed since quiet.
-func pick(list []rotated, quiet time.Time, skip map[uint64]bool, want func(rotated) bool) []rotated {
-	var out []rotated
+// filterRotated returns the rotated files that satisfy want, oldest first. It omits the inodes in skip, and empty files
+// that have not been renamed since idleCutoff.
+func filterRotated(list []rotatedFile, idleCutoff time.Time, skip map[uint64]bool, want func(rotatedFile) bool) []rotatedFile {
+	var out []rotatedFile
 	for _, r := range list {
-		if r.suffix != "" && (r.size > 0 || r.ctime.After(quiet)) && !skip[r.ino] && want(r) {
+		if r.suffix != "" && (r.size > 0 || r.ctime.After(idleCutoff)) && !skip[r.ino] && want(r) {
 			out = append(out, r)
 		}
 	}
-	sort.SliceStable(out, func(i, j int) bool { return out[j].newer(out[i]) })
+	sort.SliceStable(out, func(i, j int) bool { return out[j].isNewerThan(out[i]) })
 	return out
 }

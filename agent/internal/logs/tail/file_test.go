@@ -23,33 +23,33 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// patience is how long a test waits for what has to happen.
-const patience = time.Minute
+// testTimeout is how long a test waits for an expected event.
+const testTimeout = time.Minute
 
-// running is an input that is being followed by a test.
-type running struct {
+// inputRun is a running input, with the lines and the checkpoint that the test has committed.
+type inputRun struct {
 	t      *testing.T
 	in     Input
 	out    chan Batch
 	cancel context.CancelFunc
 	done   chan error
 
-	lines []string
-	mark  []byte
-	last  Batch
+	lines      []string
+	checkpoint []byte
+	last       Batch
 }
 
-func startAt(t *testing.T, in Input, mark []byte) *running {
+func startInput(t *testing.T, in Input, checkpointData []byte) *inputRun {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &running{t: t, in: in, out: make(chan Batch), cancel: cancel, done: make(chan error, 1), mark: mark}
-	go func() { r.done <- in.Run(ctx, mark, r.out) }()
+	r := &inputRun{t: t, in: in, out: make(chan Batch), cancel: cancel, done: make(chan error, 1), checkpoint: checkpointData}
+	go func() { r.done <- in.Run(ctx, checkpointData, r.out) }()
 	t.Cleanup(r.stop)
 	return r
 }
 
-// stop ends Run. A batch that it was about to hand over is lost, as in a crash.
-func (r *running) stop() {
+// stop cancels Run. A batch that was about to be delivered is lost, as in a crash.
+func (r *inputRun) stop() {
 	if r.cancel == nil {
 		return
 	}
@@ -60,15 +60,15 @@ func (r *running) stop() {
 		if err != nil {
 			r.t.Errorf("Run: %v", err)
 		}
-	case <-time.After(patience):
-		r.t.Error("Run does not end")
+	case <-time.After(testTimeout):
+		r.t.Error("Run did not return")
 	}
 }
 
-// take receives a batch and commits it.
-func (r *running) take() Batch {
+// commitNext receives a batch and commits it.
+func (r *inputRun) commitNext() Batch {
 	r.t.Helper()
-	b, ok := r.peek()
+	b, ok := r.receive()
 	if !ok {
 		r.t.Fatalf("no batch; %d lines so far, status %+v", len(r.lines), r.in.Status())
 	}
@@ -76,19 +76,19 @@ func (r *running) take() Batch {
 	return b
 }
 
-func (r *running) peek() (Batch, bool) {
+func (r *inputRun) receive() (Batch, bool) {
 	select {
 	case b := <-r.out:
 		return b, true
 	case err := <-r.done:
 		r.done <- err
-		r.t.Fatalf("Run ended: %v", err)
-	case <-time.After(patience):
+		r.t.Fatalf("Run returned early: %v", err)
+	case <-time.After(testTimeout):
 	}
 	return Batch{}, false
 }
 
-func (r *running) commit(b Batch) {
+func (r *inputRun) commit(b Batch) {
 	r.t.Helper()
 	if len(b.Lines) > maxBatchLines {
 		r.t.Fatalf("batch of %d lines", len(b.Lines))
@@ -101,22 +101,23 @@ func (r *running) commit(b Batch) {
 	if size > maxBatchBytes || b.Input != r.in.ID() || b.Read.IsZero() {
 		r.t.Fatalf("batch of %d bytes, input %q", size, b.Input)
 	}
-	if _, err := decodeMark(b.Mark); err != nil {
-		r.t.Fatalf("mark %s: %v", b.Mark, err)
+	if _, err := decodeCheckpoint(b.Mark); err != nil {
+		r.t.Fatalf("checkpoint %s: %v", b.Mark, err)
 	}
-	r.mark, r.last = b.Mark, b
+	r.checkpoint, r.last = b.Mark, b
 }
 
-// want receives batches until there are as many lines as wanted, and compares. Then nothing more may come up to the end.
-func (r *running) want(want ...string) {
+// wantLines receives batches until it has the expected number of lines and the input is caught up, and then compares
+// the lines.
+func (r *inputRun) wantLines(want ...string) {
 	r.t.Helper()
 	for len(r.lines) < len(want) || !r.last.CaughtUp {
-		r.take()
+		r.commitNext()
 	}
-	same(r.t, r.lines, want)
+	wantEqualLines(r.t, r.lines, want)
 }
 
-func same(t *testing.T, got, want []string) {
+func wantEqualLines(t *testing.T, got, want []string) {
 	t.Helper()
 	if slices.Equal(got, want) {
 		return
@@ -130,16 +131,16 @@ func same(t *testing.T, got, want []string) {
 	}
 }
 
-func (r *running) waitStatus(what string, ok func(Status) bool) Status {
+func (r *inputRun) waitStatus(what string, ok func(Status) bool) Status {
 	r.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		s := r.in.Status()
 		if ok(s) {
 			return s
 		}
 		if time.Now().After(deadline) {
-			r.t.Fatalf("status never %s: %+v", what, s)
+			r.t.Fatalf("timed out waiting for status %s: %+v", what, s)
 		}
 		select {
 		case b := <-r.out:
@@ -149,7 +150,7 @@ func (r *running) waitStatus(what string, ok func(Status) bool) Status {
 	}
 }
 
-func numbered(from, to int) []string {
+func numberedLines(from, to int) []string {
 	var out []string
 	for i := from; i < to; i++ {
 		out = append(out, numberedLine(i))
@@ -161,7 +162,7 @@ func numberedLine(i int) string {
 	return fmt.Sprintf("2026-01-31T12:00:00.%06d+00:00 mx1 postfix/smtpd[%d]: line %d", i%1e6, i%977, i)
 }
 
-func join(lines []string) string {
+func joinLines(lines []string) string {
 	if len(lines) == 0 {
 		return ""
 	}
@@ -187,22 +188,22 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// quick makes waiting short, except where a test is about it.
-func quick(path string) *File {
+// newFastFile returns a File with short linger and poll intervals.
+func newFastFile(path string) *File {
 	return NewFile(path, FileOptions{Linger: 50 * time.Millisecond, Poll: 50 * time.Millisecond})
 }
 
-func TestFileAppend(t *testing.T) {
+func TestFileDeliversAppendedLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\r\ntwo\n\nfour\n")
-	// A poll of an hour: only the watch on the directory can wake it.
-	r := startAt(t, NewFile(path, FileOptions{Poll: time.Hour}), nil)
-	r.want("one", "two", "", "four")
+	// With a poll interval of an hour, only inotify can wake the follower.
+	r := startInput(t, NewFile(path, FileOptions{Poll: time.Hour}), nil)
+	r.wantLines("one", "two", "", "four")
 	appendTo(t, path, "fi")
 	appendTo(t, path, "ve")
 	appendTo(t, path, "!\nsix\nsev")
-	r.want("one", "two", "", "four", "five!", "six")
-	// The lines come before their count: the batch is counted once it is taken.
+	r.wantLines("one", "two", "", "four", "five!", "six")
+	// Status is updated only after a batch has been received, so the test must wait for it.
 	s := r.waitStatus("following", func(s Status) bool { return s.State == Following && s.Lines == 6 && s.Lag == 3 })
 	if s.LastLine.IsZero() || s.Input != "file:"+path {
 		t.Errorf("status %+v", s)
@@ -211,52 +212,52 @@ func TestFileAppend(t *testing.T) {
 	if s := r.in.Status(); s.State != Stopped {
 		t.Errorf("state %s", s.State)
 	}
-	// The half line is read when it is whole, by another run.
+	// The next run delivers the incomplete line once it has been completed.
 	appendTo(t, path, "en\n")
-	r = startAt(t, r.in, r.mark)
-	r.want("seven")
+	r = startInput(t, r.in, r.checkpoint)
+	r.wantLines("seven")
 }
 
-func TestFilePollAlone(t *testing.T) {
+func TestDirWatchPollsWithoutInotify(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	w := &dirWatch{path: path, log: slog.New(slog.DiscardHandler)}
-	began := time.Now()
+	started := time.Now()
 	w.update()
-	w.wait(t.Context(), began, 10*time.Millisecond)
+	w.wait(t.Context(), started, 10*time.Millisecond)
 	w.close()
-	if d := time.Since(began); d > patience {
+	if d := time.Since(started); d > testTimeout {
 		t.Errorf("waited %v", d)
 	}
 }
 
-func TestFileBatches(t *testing.T) {
+func TestFileLimitsBatchSize(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	lines := numbered(0, 3*maxBatchLines+5)
-	for i := range 100 { // and some that fill a batch by their size
+	lines := numberedLines(0, 3*maxBatchLines+5)
+	for i := range 100 { // add lines that fill a batch by size instead of by count
 		lines = append(lines, strings.Repeat(string(rune('a'+i%26)), 40<<10))
 	}
-	appendTo(t, path, join(lines))
-	r := startAt(t, quick(path), nil)
-	b := r.take()
+	appendTo(t, path, joinLines(lines))
+	r := startInput(t, newFastFile(path), nil)
+	b := r.commitNext()
 	if len(b.Lines) != maxBatchLines || b.CaughtUp {
 		t.Errorf("first batch: %d lines, caught up %v", len(b.Lines), b.CaughtUp)
 	}
 	if s := r.in.Status(); s.Lag <= 0 {
 		t.Errorf("status %+v", s)
 	}
-	// Memory belongs to the receiver: filling a line up must not touch the next one.
+	// The receiver owns the memory, so appending to a line must not overwrite the next one.
 	keep := string(b.Lines[1])
 	_ = append(b.Lines[0], "xxxxxxxxxxxxxxxxxxx"...)
 	if string(b.Lines[1]) != keep {
 		t.Error("lines share capacity")
 	}
-	r.want(lines...)
+	r.wantLines(lines...)
 }
 
-func TestFileBack(t *testing.T) {
+func TestFileLimitsBackfill(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	lines := numbered(0, 1000)
-	appendTo(t, path, join(lines))
+	lines := numberedLines(0, 1000)
+	appendTo(t, path, joinLines(lines))
 	size := int64(len(lines[999]) + 1)
 	for _, c := range []struct {
 		back int64
@@ -267,32 +268,32 @@ func TestFileBack(t *testing.T) {
 		{2*size - 1, lines[999:]}, // in the middle of a line
 		{1, nil},
 	} {
-		r := startAt(t, NewFile(path, FileOptions{Back: c.back}), nil)
-		r.want(c.want...)
+		r := startInput(t, NewFile(path, FileOptions{Back: c.back}), nil)
+		r.wantLines(c.want...)
 		r.stop()
 	}
-	// A file that comes to be later is read whole.
+	// A file that appears after startup is read in full.
 	late := filepath.Join(t.TempDir(), "mail.log")
-	r := startAt(t, NewFile(late, FileOptions{Back: 1, Poll: 20 * time.Millisecond}), nil)
+	r := startInput(t, NewFile(late, FileOptions{Back: 1, Poll: 20 * time.Millisecond}), nil)
 	r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
 	must(t, os.Rename(path, late))
-	r.want(lines...)
+	r.wantLines(lines...)
 }
 
-func TestFileLate(t *testing.T) {
+func TestFileWaitsForLogToAppear(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "postfix") // even the directory is missing
 	path := filepath.Join(dir, "mail.log")
-	var said syncBuffer
-	f := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&said, nil))})
-	r := startAt(t, f, nil)
+	var logOutput syncBuffer
+	f := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&logOutput, nil))})
+	r := startInput(t, f, nil)
 	s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
 	if s.Detail != "waiting for "+path+" to appear" {
 		t.Errorf("detail %q", s.Detail)
 	}
 	must(t, os.Mkdir(dir, 0o755))
 	appendTo(t, path, "one\n")
-	r.want("one")
-	if got := said.String(); strings.Count(got, "waiting for it") != 1 || !strings.Contains(got, path) {
+	r.wantLines("one")
+	if got := logOutput.String(); strings.Count(got, "waiting for it") != 1 || !strings.Contains(got, path) {
 		t.Errorf("log:\n%s", got)
 	}
 }
@@ -314,7 +315,7 @@ func (s *syncBuffer) String() string {
 	return s.b.String()
 }
 
-func TestFileKinds(t *testing.T) {
+func TestFileAcceptsOnlyRegularFilesAndSymlinks(t *testing.T) {
 	dir := t.TempDir()
 	fifo := filepath.Join(dir, "fifo")
 	must(t, syscall.Mkfifo(fifo, 0o600))
@@ -328,28 +329,28 @@ func TestFileKinds(t *testing.T) {
 	link := filepath.Join(dir, "mail.log")
 	appendTo(t, real, "one\n")
 	must(t, os.Symlink(real, link))
-	r := startAt(t, quick(link), nil)
-	r.want("one")
-	// Rotation happens where the link leads to.
+	r := startInput(t, newFastFile(link), nil)
+	r.wantLines("one")
+	// The rotation takes place at the target of the link.
 	must(t, os.Rename(real, real+".1"))
 	appendTo(t, real+".1", "two\n")
 	appendTo(t, real, "three\n")
-	r.want("one", "two", "three")
-	mark := r.mark
+	r.wantLines("one", "two", "three")
+	checkpointData := r.checkpoint
 	r.stop()
 	appendTo(t, real, "four\n")
 	must(t, os.Rename(real, real+"-20260131"))
 	appendTo(t, real, "five\n")
-	r = startAt(t, quick(link), mark)
-	r.want("four", "five")
+	r = startInput(t, newFastFile(link), checkpointData)
+	r.wantLines("four", "five")
 }
 
-// TestFileReplaced: at the path of the log comes to be something that is no file. It is not touched, status says what it is,
-// and the log is read on when it is there again.
-func TestFileReplaced(t *testing.T) {
+// TestFileRecoversFromNonRegularFileAtPath replaces the log with something other than a regular file. Status must
+// report it, and reading must resume when the log is back.
+func TestFileRecoversFromNonRegularFileAtPath(t *testing.T) {
 	for name, c := range map[string]struct {
-		put  func(path string) error
-		says string
+		put     func(path string) error
+		wantErr string
 	}{
 		"directory":           {func(p string) error { return os.Mkdir(p, 0o755) }, "is a directory"},
 		"pipe":                {func(p string) error { return syscall.Mkfifo(p, 0o600) }, "is a named pipe"},
@@ -360,33 +361,33 @@ func TestFileReplaced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			appendTo(t, path, "one\n")
-			r := startAt(t, quick(path), nil)
-			r.want("one")
+			r := startInput(t, newFastFile(path), nil)
+			r.wantLines("one")
 			must(t, os.Rename(path, path+".1"))
 			appendTo(t, path+".1", "two\n")
 			must(t, c.put(path))
-			r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, c.says) })
-			r.want("one", "two") // the old file is read on
+			r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, c.wantErr) })
+			r.wantLines("one", "two") // the old file is still read
 			must(t, os.Remove(path))
 			appendTo(t, path, "three\n")
-			r.want("one", "two", "three")
+			r.wantLines("one", "two", "three")
 			r.waitStatus("following", func(s Status) bool { return s.State == Following })
-			// A link that leads to a file is the file.
+			// A symbolic link to a regular file is followed normally.
 			real := filepath.Join(t.TempDir(), "real.log")
 			must(t, os.Rename(path, path+".2"))
 			must(t, os.Symlink(real, path))
 			appendTo(t, real, "four\n")
-			r.want("one", "two", "three", "four")
+			r.wantLines("one", "two", "three", "four")
 		})
 	}
 }
 
-func TestFilePermission(t *testing.T) {
+func TestFileRecoversFromPermissionErrors(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to become another user")
 	}
 	if dir := os.Getenv("TAIL_TEST_DENIED"); dir != "" {
-		return // the child below runs TestDeniedChild
+		return // the child process runs only TestPermissionHelperProcess
 	}
 	dir, err := os.MkdirTemp("/tmp", "tail")
 	must(t, err)
@@ -399,7 +400,7 @@ func TestFilePermission(t *testing.T) {
 	self, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
 	must(t, os.WriteFile(exe, self, 0o755))
-	cmd := exec.Command(exe, "-test.run=^TestDeniedChild$", "-test.v")
+	cmd := exec.Command(exe, "-test.run=^TestPermissionHelperProcess$", "-test.v")
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), "TAIL_TEST_DENIED="+path)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
@@ -409,129 +410,130 @@ func TestFilePermission(t *testing.T) {
 	cmd.Stdout, cmd.Stderr = &out, &out
 	must(t, cmd.Start())
 	defer cmd.Process.Kill()
-	for deadline := time.Now().Add(patience); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); !strings.Contains(out.String(), "denied:"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("the child never said so:\n%s", out.String())
+			t.Fatalf("the child did not report the denial:\n%s", out.String())
 		}
 	}
 	if s := out.String(); !strings.Contains(s, "permission denied") || !strings.Contains(s, "group adm") || !strings.Contains(s, path) {
-		t.Errorf("child said:\n%s", s)
+		t.Errorf("child output:\n%s", s)
 	}
-	must(t, os.Chmod(path, 0o644)) // and now it works, without a restart
-	said := func(what string) {
+	must(t, os.Chmod(path, 0o644)) // reading must recover without a restart
+	waitForOutput := func(what string) {
 		t.Helper()
-		for deadline := time.Now().Add(patience); !strings.Contains(out.String(), what); time.Sleep(10 * time.Millisecond) {
+		for deadline := time.Now().Add(testTimeout); !strings.Contains(out.String(), what); time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatalf("the child never said %q:\n%s", what, out.String())
+				t.Fatalf("the child did not print %q:\n%s", what, out.String())
 			}
 		}
 	}
-	said("read one\n")
-	// Lost while it is open, and with a new file that may not be read.
+	waitForOutput("read one\n")
+	// Permission is revoked while the file is open, and then the log is rotated to an unreadable new file.
 	must(t, os.Chmod(path, 0o600))
 	appendTo(t, path, "two\n")
-	said("read two\n")
+	waitForOutput("read two\n")
 	must(t, os.Rename(path, path+".1"))
 	appendTo(t, path, "three\n")
 	must(t, os.Chmod(path, 0o600))
-	said("denied again: ")
+	waitForOutput("denied again: ")
 	appendTo(t, path, "four\n")
 	must(t, os.Chmod(path, 0o644))
-	said("read three four\n")
+	waitForOutput("read three four\n")
 	stdin.Close()
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("child: %v\n%s", err, out.String())
 	}
 }
 
-// TestDeniedChild is the part of TestFilePermission that runs as another user.
-func TestDeniedChild(t *testing.T) {
+// TestPermissionHelperProcess is the part of TestFileRecoversFromPermissionErrors that runs as another user.
+func TestPermissionHelperProcess(t *testing.T) {
 	path := os.Getenv("TAIL_TEST_DENIED")
 	if path == "" {
-		t.Skip("run by TestFilePermission")
+		t.Skip("run by TestFileRecoversFromPermissionErrors")
 	}
-	r := startAt(t, quick(path), nil)
+	r := startInput(t, newFastFile(path), nil)
 	s := r.waitStatus("failed", func(s Status) bool { return s.State == Failed })
 	fmt.Printf("denied: %s\n", s.LastError)
-	r.want("one")
+	r.wantLines("one")
 	fmt.Println("read one")
-	r.want("one", "two")
+	r.wantLines("one", "two")
 	fmt.Println("read two")
 	s = r.waitStatus("failed", func(s Status) bool { return s.State == Failed })
 	fmt.Printf("denied again: %s\n", s.LastError)
-	r.want("one", "two", "three", "four")
+	r.wantLines("one", "two", "three", "four")
 	fmt.Println("read three four")
 	io.Copy(io.Discard, os.Stdin)
 }
 
-func TestFileLongLine(t *testing.T) {
+func TestFileTruncatesLongLines(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	exact := strings.Repeat("e", maxLine)
 	long := strings.Repeat("0123456789", 1<<20)
 	appendTo(t, path, "one\n"+exact+"\n"+exact+"x\n"+long+"\nlast\n")
-	r := startAt(t, quick(path), nil)
-	r.want("one", exact, exact, long[:maxLine], "last")
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines("one", exact, exact, long[:maxLine], "last")
 	if s := r.in.Status(); s.Truncated != 2 {
 		t.Errorf("truncated %d", s.Truncated)
 	}
-	// A long line that never ends is not held beyond its limit.
+	// An unterminated line is buffered only up to the line limit.
 	appendTo(t, path, long)
 	r.waitStatus("behind", func(s Status) bool { return s.Lag == int64(len(long)) })
 	appendTo(t, path, "\nend\n")
-	r.want("one", exact, exact, long[:maxLine], "last", long[:maxLine], "end")
+	r.wantLines("one", exact, exact, long[:maxLine], "last", long[:maxLine], "end")
 }
 
-func TestSourceHoldsLittle(t *testing.T) {
-	s := &source{}
+func TestPartialLineBufferIsBounded(t *testing.T) {
+	s := &openFile{}
 	chunk := bytes.Repeat([]byte("x"), 256<<10)
 	for range 1000 {
-		s.hold(chunk)
+		s.appendPartial(chunk)
 	}
-	if cap(s.part) > 2*maxLine || s.readOffset() != 1000*256<<10 {
-		t.Errorf("holds %d bytes, read offset %d", cap(s.part), s.readOffset())
+	if cap(s.partial) > 2*maxLine || s.readOffset() != 1000*256<<10 {
+		t.Errorf("holds %d bytes, read offset %d", cap(s.partial), s.readOffset())
 	}
 }
 
-func TestFileSparse(t *testing.T) {
+func TestFileSkipsHolesInSparseFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	f, err := os.Create(path) // no O_APPEND
+	f, err := os.Create(path) // opened without O_APPEND
 	must(t, err)
 	defer f.Close()
-	first := numbered(0, 100)
-	io.WriteString(f, join(first))
-	r := startAt(t, quick(path), nil)
-	r.want(first...)
-	// Truncated: the writer goes on at its old offset, and all before reads as NULs.
+	first := numberedLines(0, 100)
+	io.WriteString(f, joinLines(first))
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines(first...)
+	// After truncation the writer continues at its old offset, and everything before that reads as NULs.
 	must(t, f.Truncate(0))
 	r.waitStatus("at the start again", func(s Status) bool { return s.Lag == 0 })
 	io.WriteString(f, "after\n")
-	r.want(append(first, "after")...)
-	// A huge hole is jumped over.
+	r.wantLines(append(first, "after")...)
+	// A huge hole is skipped without being read.
 	_, err = f.Seek(1<<40, io.SeekStart)
 	must(t, err)
 	io.WriteString(f, "far\n")
-	r.want(append(first, "after", "far")...)
-	mark := r.mark
+	r.wantLines(append(first, "after", "far")...)
+	checkpointData := r.checkpoint
 	r.stop()
-	r = startAt(t, quick(path), mark)
+	r = startInput(t, newFastFile(path), checkpointData)
 	io.WriteString(f, "on\n")
-	r.want("on")
-	// And without a mark.
+	r.wantLines("on")
+	// Holes are also skipped when starting without a checkpoint.
 	r.stop()
-	r = startAt(t, NewFile(path, FileOptions{Back: 1 << 50}), nil)
-	r.want("after", "far", "on")
+	r = startInput(t, NewFile(path, FileOptions{Back: 1 << 50}), nil)
+	r.wantLines("after", "far", "on")
 }
 
-// A numbered log is written and rotated by rename, in logrotate's ways, while it is followed.
-func TestFileRotate(t *testing.T) {
+// A log of numbered lines is written and rotated by renaming, with both of logrotate's naming schemes, while it is
+// followed.
+func TestFileFollowsRenameRotation(t *testing.T) {
 	for _, dates := range []bool{false, true} {
 		t.Run(fmt.Sprintf("dates=%v", dates), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			const total = 20000
-			w := &writer{path: path, dates: dates, linger: 0}
-			must(t, w.write(1)) // rotated files are not read by one who starts without a mark
-			r := startAt(t, NewFile(path, FileOptions{}), nil)
-			r.want(numbered(0, 1)...)
+			w := &logWriter{path: path, dateSuffixes: dates, linger: 0}
+			must(t, w.write(1)) // without a checkpoint, files rotated before startup are not read
+			r := startInput(t, NewFile(path, FileOptions{}), nil)
+			r.wantLines(numberedLines(0, 1)...)
 			wrote := make(chan error, 1)
 			go func() {
 				for w.next < total {
@@ -549,29 +551,29 @@ func TestFileRotate(t *testing.T) {
 				wrote <- nil
 			}()
 			for len(r.lines) < total {
-				r.take()
+				r.commitNext()
 			}
 			must(t, <-wrote)
 			for len(r.lines) < w.next {
-				r.take()
+				r.commitNext()
 			}
-			same(t, r.lines, numbered(0, w.next))
+			wantEqualLines(t, r.lines, numberedLines(0, w.next))
 		})
 	}
 }
 
-// writer writes numbered lines, and rotates.
-type writer struct {
-	path   string
-	dates  bool
-	linger int // lines that still go to the old file after a rotation
-	next   int
-	turns  int
-	f, old *os.File
-	left   int
+// logWriter writes numbered lines to a log and rotates it.
+type logWriter struct {
+	path            string
+	dateSuffixes    bool
+	linger          int // number of lines that may still go to the old file after a rotation
+	next            int
+	rotations       int
+	f, old          *os.File
+	lingerRemaining int
 }
 
-func (w *writer) write(n int) error {
+func (w *logWriter) write(n int) error {
 	var text []byte
 	for range n {
 		text = append(append(text, numberedLine(w.next)...), '\n')
@@ -585,8 +587,8 @@ func (w *writer) write(n int) error {
 		w.f = f
 	}
 	f := w.f
-	if w.left > 0 {
-		if w.left -= n; w.left%2 == 0 {
+	if w.lingerRemaining > 0 {
+		if w.lingerRemaining -= n; w.lingerRemaining%2 == 0 {
 			f = w.old
 		}
 	} else if w.old != nil {
@@ -597,15 +599,15 @@ func (w *writer) write(n int) error {
 	return err
 }
 
-// rotate moves the file away and makes a new one, empty at first.
-func (w *writer) rotate() error {
-	w.turns++
-	if w.dates {
-		if err := os.Rename(w.path, fmt.Sprintf("%s-2026%04d", w.path, w.turns)); err != nil {
+// rotate renames the log and creates a new, empty one.
+func (w *logWriter) rotate() error {
+	w.rotations++
+	if w.dateSuffixes {
+		if err := os.Rename(w.path, fmt.Sprintf("%s-2026%04d", w.path, w.rotations)); err != nil {
 			return err
 		}
 	} else {
-		for i := w.turns - 1; i >= 1; i-- {
+		for i := w.rotations - 1; i >= 1; i-- {
 			if err := os.Rename(w.path+"."+strconv.Itoa(i), w.path+"."+strconv.Itoa(i+1)); err != nil {
 				return err
 			}
@@ -617,7 +619,7 @@ func (w *writer) rotate() error {
 	if w.old != nil {
 		w.old.Close()
 	}
-	w.old, w.f, w.left = w.f, nil, w.linger
+	w.old, w.f, w.lingerRemaining = w.f, nil, w.linger
 	if w.linger == 0 {
 		w.old.Close()
 		w.old = nil
@@ -627,10 +629,10 @@ func (w *writer) rotate() error {
 	return err
 }
 
-// copyTruncate does what logrotate does, with the writer held still.
-func (w *writer) copyTruncate() error {
-	w.turns++
-	for i := w.turns - 1; i >= 1; i-- {
+// copyTruncate rotates the log like logrotate's copytruncate, while the writer is paused.
+func (w *logWriter) copyTruncate() error {
+	w.rotations++
+	for i := w.rotations - 1; i >= 1; i-- {
 		if err := os.Rename(w.path+"."+strconv.Itoa(i), w.path+"."+strconv.Itoa(i+1)); err != nil {
 			return err
 		}
@@ -645,251 +647,249 @@ func (w *writer) copyTruncate() error {
 	return os.Truncate(w.path, 0)
 }
 
-// The writer stays on the old file for a while after the new one has content, and the reader is stopped in between.
-func TestFileLinger(t *testing.T) {
+// The writer keeps using the old file after the new one has content, and the reader is restarted in between.
+func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	old, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
 	must(t, err)
 	defer old.Close()
-	io.WriteString(old, join(numbered(0, 10)))
+	io.WriteString(old, joinLines(numberedLines(0, 10)))
 	f := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour})
-	r := startAt(t, f, nil)
-	r.want(numbered(0, 10)...)
+	r := startInput(t, f, nil)
+	r.wantLines(numberedLines(0, 10)...)
 	must(t, os.Rename(path, path+".1"))
-	io.WriteString(old, join(numbered(10, 12)))
-	r.want(numbered(0, 12)...)
-	appendTo(t, path, join(numbered(12, 14)))
-	r.want(numbered(0, 14)...)
-	io.WriteString(old, join(numbered(14, 16)))
-	r.want(numbered(0, 16)...)
-	if m, _ := decodeMark(r.mark); len(m.Files) != 2 {
-		t.Fatalf("mark %s", r.mark)
+	io.WriteString(old, joinLines(numberedLines(10, 12)))
+	r.wantLines(numberedLines(0, 12)...)
+	appendTo(t, path, joinLines(numberedLines(12, 14)))
+	r.wantLines(numberedLines(0, 14)...)
+	io.WriteString(old, joinLines(numberedLines(14, 16)))
+	r.wantLines(numberedLines(0, 16)...)
+	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 2 {
+		t.Fatalf("checkpoint %s", r.checkpoint)
 	}
 	if s := r.in.Status(); !strings.Contains(s.Detail, "finishing 1 ") {
 		t.Errorf("detail %q", s.Detail)
 	}
 	r.stop()
-	io.WriteString(old, join(numbered(16, 18))+"no newline")
-	appendTo(t, path, join(numbered(18, 20)))
-	r = startAt(t, f, r.mark)
-	r.want(append(numbered(16, 18), numbered(18, 20)...)...)
-	mark := r.mark
+	io.WriteString(old, joinLines(numberedLines(16, 18))+"no newline")
+	appendTo(t, path, joinLines(numberedLines(18, 20)))
+	r = startInput(t, f, r.checkpoint)
+	r.wantLines(append(numberedLines(16, 18), numberedLines(18, 20)...)...)
+	checkpointData := r.checkpoint
 	r.stop()
-	// With the old one quiet, its unfinished line is handed over and it leaves the mark.
-	r = startAt(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Millisecond}), mark)
-	r.want("no newline")
-	if m, _ := decodeMark(r.mark); len(m.Files) != 1 {
-		t.Fatalf("mark %s", r.mark)
+	// Once the old file is idle, its incomplete line is delivered and it is removed from the checkpoint.
+	r = startInput(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Millisecond}), checkpointData)
+	r.wantLines("no newline")
+	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 1 {
+		t.Fatalf("checkpoint %s", r.checkpoint)
 	}
 }
 
-// Rotation while the agent is down.
-func TestFileRotatedWhileDown(t *testing.T) {
+func TestFileReadsRotationsAfterDowntime(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		turns int
-		setup func(w *writer)
+		name      string
+		rotations int
+		setup     func(w *logWriter)
 	}{
 		{"once", 1, nil}, {"twice", 2, nil}, {"ten times", 10, nil},
-		{"once, dates", 1, func(w *writer) { w.dates = true }},
-		{"twice, dates", 2, func(w *writer) { w.dates = true }},
-		{"five times, dates", 5, func(w *writer) { w.dates = true }},
+		{"once, dates", 1, func(w *logWriter) { w.dateSuffixes = true }},
+		{"twice, dates", 2, func(w *logWriter) { w.dateSuffixes = true }},
+		{"five times, dates", 5, func(w *logWriter) { w.dateSuffixes = true }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
-			// What else may stand there: compressed files, leftovers, others' files.
+			// The directory also contains compressed files, leftovers and unrelated files.
 			for _, other := range []string{".gz", ".2.gz", "-20250101.xz", ".offset", ".swp", "rotate.conf", ".99"} {
 				appendTo(t, path+other, "not this\n")
 			}
 			must(t, os.Chtimes(path+".99", time.Now(), time.Now().AddDate(0, 0, -9)))
-			w := &writer{path: path}
+			w := &logWriter{path: path}
 			if c.setup != nil {
 				c.setup(w)
 			}
 			must(t, w.write(50))
-			r := startAt(t, quick(path), nil)
-			r.want(numbered(0, 50)...)
+			r := startInput(t, newFastFile(path), nil)
+			r.wantLines(numberedLines(0, 50)...)
 			r.stop()
-			must(t, w.write(5)) // unread when it is rotated
-			for range c.turns {
+			must(t, w.write(5)) // these lines are still unread when the log is rotated
+			for range c.rotations {
 				must(t, w.rotate())
 				must(t, w.write(5))
 			}
-			r = startAt(t, quick(path), r.mark)
-			r.want(numbered(50, w.next)...)
+			r = startInput(t, newFastFile(path), r.checkpoint)
+			r.wantLines(numberedLines(50, w.next)...)
 			r.stop()
-			r = startAt(t, quick(path), r.mark)
+			r = startInput(t, newFastFile(path), r.checkpoint)
 			must(t, w.write(1))
-			r.want(numberedLine(w.next - 1))
+			r.wantLines(numberedLine(w.next - 1))
 		})
 	}
 }
 
-// The log was rotated away several times and not made again: its next line may be hours off.
-func TestFileRotatedAway(t *testing.T) {
+// The log was rotated several times and has not been recreated, which can take hours.
+func TestFileReadsRotationsWhenLogIsNotRecreated(t *testing.T) {
 	for _, dates := range []bool{false, true} {
 		path := filepath.Join(t.TempDir(), "mail.log")
-		w := &writer{path: path, dates: dates}
+		w := &logWriter{path: path, dateSuffixes: dates}
 		must(t, w.write(50))
-		r := startAt(t, quick(path), nil)
-		r.want(numbered(0, 50)...)
+		r := startInput(t, newFastFile(path), nil)
+		r.wantLines(numberedLines(0, 50)...)
 		r.stop()
 		for range 3 {
 			must(t, w.write(5))
 			must(t, w.rotate())
 		}
-		must(t, os.Remove(path)) // which was empty
-		r = startAt(t, quick(path), r.mark)
-		r.want(numbered(50, 65)...)
+		must(t, os.Remove(path)) // the removed file was empty
+		r = startInput(t, newFastFile(path), r.checkpoint)
+		r.wantLines(numberedLines(50, 65)...)
 		r.stop()
-		// And over a restart, with the log there again.
+		// After another restart, the recreated log is read.
 		w.f.Close()
 		w.f = nil
 		must(t, w.write(5))
-		r = startAt(t, quick(path), r.mark)
-		r.want(numbered(65, 70)...)
+		r = startInput(t, newFastFile(path), r.checkpoint)
+		r.wantLines(numberedLines(65, 70)...)
 	}
 }
 
-// The log was rotated when it was still empty, and its writer wrote to it only then, after another had written to the next.
-func TestFileRotatedEmpty(t *testing.T) {
+// The log was rotated while still empty. Its writer appended to it only after another writer had written to the new
+// file.
+func TestFileReadsLateWritesToEmptyRotatedFile(t *testing.T) {
 	for _, start := range []string{"follows", "no mark", "was down"} {
 		t.Run(start, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
 			in := func() *File { return NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour}) }
-			w := &writer{path: path}
-			var r *running
+			w := &logWriter{path: path}
+			var r *inputRun
 			if start == "no mark" {
 				appendTo(t, path, "")
-				r = startAt(t, in(), nil)
+				r = startInput(t, in(), nil)
 				r.waitStatus("following", func(s Status) bool { return s.State == Following })
 			} else {
 				must(t, w.write(3))
-				r = startAt(t, in(), nil)
-				r.want(numbered(0, 3)...)
+				r = startInput(t, in(), nil)
+				r.wantLines(numberedLines(0, 3)...)
 			}
 			if start == "was down" {
 				r.stop()
 			}
-			must(t, w.rotate()) // what comes to be now stays empty
+			must(t, w.rotate()) // the file created by this rotation stays empty
 			must(t, w.rotate())
 			empty, err := os.OpenFile(path+".1", os.O_APPEND|os.O_WRONLY, 0)
 			must(t, err)
 			defer empty.Close()
 			must(t, w.write(2))
 			if start == "was down" {
-				r = startAt(t, in(), r.mark)
+				r = startInput(t, in(), r.checkpoint)
 			}
 			if start == "was down" {
-				r.want(numbered(3, w.next)...)
+				r.wantLines(numberedLines(3, w.next)...)
 			} else {
-				r.want(numbered(0, w.next)...)
+				r.wantLines(numberedLines(0, w.next)...)
 			}
 			before := len(r.lines)
 			for i := range 3 {
 				io.WriteString(empty, "late "+strconv.Itoa(i)+"\n")
 			}
-			r.want(append(slices.Clone(r.lines[:before]), "late 0", "late 1", "late 2")...)
-			// The mark holds the place in it.
+			r.wantLines(append(slices.Clone(r.lines[:before]), "late 0", "late 1", "late 2")...)
+			// The checkpoint includes the position in the formerly empty file.
 			r.stop()
 			io.WriteString(empty, "later\n")
 			must(t, w.write(1))
-			r = startAt(t, in(), r.mark)
-			r.want("later", numberedLine(w.next-1))
+			r = startInput(t, in(), r.checkpoint)
+			r.wantLines("later", numberedLine(w.next-1))
 		})
 	}
 }
 
-// A copy that logrotate is about to fill is not taken for a log that was rotated when empty.
-func TestFileCopyStillEmpty(t *testing.T) {
+// A copy that logrotate has not filled yet must not be mistaken for a log that was rotated while empty.
+func TestFileIgnoresInitiallyEmptyCopy(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "")
 	in := NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour})
-	r := startAt(t, in, nil)
+	r := startInput(t, in, nil)
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 	appendTo(t, path+".1", "")
 	appendTo(t, path, "one\ntwo\n")
-	r.want("one", "two")
-	if m, _ := decodeMark(r.mark); len(m.Files) != 2 {
-		t.Fatalf("mark %s: not the case that is meant", r.mark)
+	r.wantLines("one", "two")
+	if m, _ := decodeCheckpoint(r.checkpoint); len(m.Files) != 2 {
+		t.Fatalf("test setup: checkpoint %s does not have two files", r.checkpoint)
 	}
-	appendTo(t, path+".1", "one\n") // half of it at first
+	appendTo(t, path+".1", "one\n") // the copy is only half complete at first
 	r.waitStatus("done with the copy", func(s Status) bool { return s.Detail == "" })
 	appendTo(t, path+".1", "two\n")
 	must(t, os.Truncate(path, 0))
 	appendTo(t, path, "three\n")
-	r.want("one", "two", "three")
+	r.wantLines("one", "two", "three")
 }
 
-// The file of the mark is gone; what was rotated after it is read.
-// The log was rotated and packed while the agent was down, once or more often, with delaycompress or without.
-func TestFilePackedWhileDown(t *testing.T) {
+// The log was rotated and compressed one or more times while the agent was down, with or without delaycompress.
+func TestFileReadsCompressedRotationsAfterDowntime(t *testing.T) {
 	for _, c := range []struct {
-		turns int
-		plain int // how many rotated files are not packed
-		first int // lines that were read before
+		rotations int
+		plain     int // number of rotated files that stay uncompressed
+		first     int // number of lines read before the downtime
 	}{{1, 0, 50}, {2, 0, 50}, {2, 1, 50}, {5, 1, 50}, {3, 0, 2}, {1, 0, 0}} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "mail.log")
-			w := &writer{path: path}
+			w := &logWriter{path: path}
 			appendTo(t, path, "")
 			must(t, w.write(c.first))
-			r := startAt(t, quick(path), nil)
-			r.want(numbered(0, c.first)...)
+			r := startInput(t, newFastFile(path), nil)
+			r.wantLines(numberedLines(0, c.first)...)
 			r.stop()
 			time.Sleep(2 * clockTick)
 			must(t, w.write(5))
-			for range c.turns {
+			for range c.rotations {
 				must(t, w.rotate())
 				must(t, w.write(5))
 				time.Sleep(2 * clockTick)
 			}
-			for i := c.plain + 1; i <= c.turns; i++ {
+			for i := c.plain + 1; i <= c.rotations; i++ {
 				out, err := exec.Command("gzip", fmt.Sprintf("%s.%d", path, i)).CombinedOutput()
 				if err != nil {
 					t.Fatalf("gzip: %v %s", err, out)
 				}
 			}
-			in := quick(path)
-			r = startAt(t, in, r.mark)
-			r.want(numbered(c.first, w.next)...)
+			in := newFastFile(path)
+			r = startInput(t, in, r.checkpoint)
+			r.wantLines(numberedLines(c.first, w.next)...)
 			if !in.Status().Lost.IsZero() {
-				t.Error("says that lines were missed")
+				t.Error("Status reports lost lines")
 			}
 			r.stop()
-			r = startAt(t, quick(path), r.mark)
+			r = startInput(t, newFastFile(path), r.checkpoint)
 			must(t, w.write(1))
-			r.want(numberedLine(w.next - 1))
+			r.wantLines(numberedLine(w.next - 1))
 		})
 	}
 }
 
-// A packed file that cannot be read is told.
-func TestFilePackedBroken(t *testing.T) {
+func TestFileReportsLossForCorruptCompressedLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	w := &writer{path: path}
+	w := &logWriter{path: path}
 	must(t, w.write(50))
-	r := startAt(t, quick(path), nil)
-	r.want(numbered(0, 50)...)
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines(numberedLines(0, 50)...)
 	r.stop()
 	must(t, os.Remove(path))
 	w.f = nil
 	appendTo(t, path+".1.gz", "no gzip")
 	must(t, w.write(5))
-	in := quick(path)
-	r = startAt(t, in, r.mark)
-	r.want(numbered(50, 55)...)
+	in := newFastFile(path)
+	r = startInput(t, in, r.checkpoint)
+	r.wantLines(numberedLines(50, 55)...)
 	if in.Status().Lost.IsZero() {
-		t.Error("does not say that lines were missed")
+		t.Error("Status does not report lost lines")
 	}
 }
 
-func TestFileMarkFileGone(t *testing.T) {
+func TestFileContinuesWhenCheckpointFileIsDeleted(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	w := &writer{path: path}
+	w := &logWriter{path: path}
 	must(t, w.write(50))
-	r := startAt(t, quick(path), nil)
-	r.want(numbered(0, 50)...)
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines(numberedLines(0, 50)...)
 	r.stop()
 	hour := time.Now().Add(time.Hour)
 	must(t, w.rotate())
@@ -897,38 +897,38 @@ func TestFileMarkFileGone(t *testing.T) {
 	must(t, w.rotate())
 	must(t, w.write(5))
 	must(t, os.Remove(path+".2"))
-	must(t, os.Chtimes(path+".1", hour, hour)) // later than the mark, whatever the clock's grain
-	r = startAt(t, quick(path), r.mark)
-	r.want(numbered(50, 60)...)
+	must(t, os.Chtimes(path+".1", hour, hour)) // later than the checkpoint at any clock resolution
+	r = startInput(t, newFastFile(path), r.checkpoint)
+	r.wantLines(numberedLines(50, 60)...)
 }
 
-// A file that is removed and made again gets the same inode at once.
-func TestFileSameInode(t *testing.T) {
-	var r *running
+// A file that is removed and recreated usually gets the same inode.
+func TestFileDetectsInodeReuse(t *testing.T) {
+	var r *inputRun
 	var path string
 	back := false
-	for try := 0; !back; try++ { // another process may be given the inode
+	for try := 0; !back; try++ { // retry, because another process may take the inode
 		if try == 50 {
-			t.Skip("this file system does not give the inode back")
+			t.Skip("this file system does not reuse the inode")
 		}
 		path = filepath.Join(t.TempDir(), "mail.log")
-		appendTo(t, path, join(numbered(0, 100)))
+		appendTo(t, path, joinLines(numberedLines(0, 100)))
 		ino := inode(t, path)
-		r = startAt(t, quick(path), nil)
-		r.want(numbered(0, 100)...)
+		r = startInput(t, newFastFile(path), nil)
+		r.wantLines(numberedLines(0, 100)...)
 		r.stop()
 		must(t, os.Remove(path))
-		appendTo(t, path, join(numbered(500, 700))) // longer than the offset
+		appendTo(t, path, joinLines(numberedLines(500, 700))) // the new content extends beyond the old offset
 		back = inode(t, path) == ino
 	}
-	r = startAt(t, quick(path), r.mark)
-	r.want(numbered(500, 700)...)
+	r = startInput(t, newFastFile(path), r.checkpoint)
+	r.wantLines(numberedLines(500, 700)...)
 	r.stop()
-	// The same with a shorter one that starts like the old one.
+	// A shorter file that starts like the old one is also read from its start.
 	must(t, os.Truncate(path, 0))
-	appendTo(t, path, join(numbered(500, 510)))
-	r = startAt(t, quick(path), r.mark)
-	r.want(numbered(500, 510)...)
+	appendTo(t, path, joinLines(numberedLines(500, 510)))
+	r = startInput(t, newFastFile(path), r.checkpoint)
+	r.wantLines(numberedLines(500, 510)...)
 }
 
 func inode(t *testing.T, path string) uint64 {
@@ -938,90 +938,89 @@ func inode(t *testing.T, path string) uint64 {
 	return fi.Sys().(*syscall.Stat_t).Ino
 }
 
-func TestFileCopyTruncate(t *testing.T) {
+func TestFileFollowsCopyTruncateRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	w := &writer{path: path}
-	r := startAt(t, quick(path), nil)
-	for range 5 { // live
+	w := &logWriter{path: path}
+	r := startInput(t, newFastFile(path), nil)
+	for range 5 { // rotations while the reader is running
 		must(t, w.write(100))
-		r.want(numbered(0, w.next)...)
+		r.wantLines(numberedLines(0, w.next)...)
 		must(t, w.write(3))
 		must(t, w.copyTruncate())
-		must(t, w.write(100)) // at times the reader sees it shorter, at times longer than before
-		r.want(numbered(0, w.next)...)
+		must(t, w.write(100)) // the reader may see the file shorter or longer than before
+		r.wantLines(numberedLines(0, w.next)...)
 	}
 	r.stop()
-	must(t, w.write(50)) // unread, and only in the copy
+	must(t, w.write(50)) // these lines are unread and exist only in the copy
 	must(t, w.copyTruncate())
 	must(t, w.write(150))
 	must(t, w.copyTruncate())
 	must(t, w.write(10))
 	before := len(r.lines)
-	r = startAt(t, quick(path), r.mark)
-	r.want(numbered(before, w.next)...)
+	r = startInput(t, newFastFile(path), r.checkpoint)
+	r.wantLines(numberedLines(before, w.next)...)
 }
 
-func TestFileTruncatedBelow(t *testing.T) {
+func TestFileRestartsAfterTruncation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	appendTo(t, path, join(numbered(0, 10)))
-	r := startAt(t, quick(path), nil)
-	r.want(numbered(0, 10)...)
-	must(t, os.WriteFile(path, []byte("new one\n"), 0o640)) // shorter and other text
-	r.want(append(numbered(0, 10), "new one")...)
+	appendTo(t, path, joinLines(numberedLines(0, 10)))
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines(numberedLines(0, 10)...)
+	must(t, os.WriteFile(path, []byte("new one\n"), 0o640)) // shorter than before, with different content
+	r.wantLines(append(numberedLines(0, 10), "new one")...)
 	r.stop()
 	must(t, os.WriteFile(path, []byte("x\n"), 0o640))
-	r = startAt(t, quick(path), r.mark)
-	r.want("x")
+	r = startInput(t, newFastFile(path), r.checkpoint)
+	r.wantLines("x")
 }
 
-// An old file that is moved back is read on, not again.
-func TestFileMovedBack(t *testing.T) {
+func TestFileDoesNotRereadFileMovedBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\n")
-	r := startAt(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour}), nil)
-	r.want("one")
+	r := startInput(t, NewFile(path, FileOptions{Poll: 20 * time.Millisecond, Linger: time.Hour}), nil)
+	r.wantLines("one")
 	must(t, os.Rename(path, path+".1"))
 	appendTo(t, path, "two\n")
-	r.want("one", "two")
+	r.wantLines("one", "two")
 	must(t, os.Rename(path+".1", path))
 	appendTo(t, path, "three\n")
-	r.want("one", "two", "three")
+	r.wantLines("one", "two", "three")
 }
 
-func TestFileBadMark(t *testing.T) {
+func TestFileIgnoresInvalidCheckpoint(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
 	appendTo(t, path, "one\n")
 	for _, bad := range []string{"", "nonsense", `{"v":2}`, `{"v":1,"time":5,"cursor":"s=1"}`} {
-		var said syncBuffer
-		r := startAt(t, NewFile(path, FileOptions{Log: slog.New(slog.NewTextHandler(&said, nil))}), []byte(bad))
-		r.want("one")
-		if !strings.Contains(said.String(), "without a checkpoint") {
-			t.Errorf("%q: log %q", bad, said.String())
+		var logOutput syncBuffer
+		r := startInput(t, NewFile(path, FileOptions{Log: slog.New(slog.NewTextHandler(&logOutput, nil))}), []byte(bad))
+		r.wantLines("one")
+		if !strings.Contains(logOutput.String(), "without a checkpoint") {
+			t.Errorf("%q: log %q", bad, logOutput.String())
 		}
 		r.stop()
 	}
 }
 
-// The mark is kept when there is nothing at all to read yet: the log's file system may be mounted later.
-func TestFileMarkWaits(t *testing.T) {
+// The checkpoint is kept while there is nothing to read, because the log's file system may be mounted later.
+func TestFileKeepsCheckpointUntilLogReturns(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	path := filepath.Join(dir, "mail.log")
 	must(t, os.Mkdir(dir, 0o755))
 	appendTo(t, path, "one\n")
-	r := startAt(t, quick(path), nil)
-	r.want("one")
+	r := startInput(t, newFastFile(path), nil)
+	r.wantLines("one")
 	r.stop()
 	must(t, os.Rename(dir, dir+".away"))
-	r = startAt(t, quick(path), r.mark)
+	r = startInput(t, newFastFile(path), r.checkpoint)
 	r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting })
 	appendTo(t, filepath.Join(dir+".away", "mail.log"), "two\n")
 	must(t, os.Rename(dir+".away", dir))
-	r.want("two")
+	r.wantLines("two")
 }
 
-// Whatever happens to the reader: with what was committed, every line is there exactly once. A writer writes and
-// rotates in all ways while readers are stopped at random, with the last batch in hand and not committed.
-func TestFileCrashes(t *testing.T) {
+// The committed batches must contain every line exactly once. A writer writes and rotates the log in every mode while
+// the reader is stopped at random, with its last batch uncommitted.
+func TestFileDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped: long")
@@ -1037,40 +1036,40 @@ func TestFileCrashes(t *testing.T) {
 func checkCrashes(t *testing.T, mode string, seed uint64) {
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	path := filepath.Join(t.TempDir(), "mail.log")
-	w := &writer{path: path, dates: mode == "dates"}
+	w := &logWriter{path: path, dateSuffixes: mode == "dates"}
 	if mode == "linger" {
 		w.linger = 60
 	}
 	rotations := 12
 	total := 6000
 	must(t, w.write(1))
-	keep := false // do not rotate
+	keep := false // if set, the log is not rotated
 	step := func() {
 		must(t, w.write(1+rnd.IntN(20)))
 		switch {
-		case keep || w.left > 0 || w.turns >= rotations || rnd.IntN(40) > 0:
+		case keep || w.lingerRemaining > 0 || w.rotations >= rotations || rnd.IntN(40) > 0:
 		case mode == "copytruncate":
 			must(t, w.copyTruncate())
-			must(t, w.write(10)) // or else two copies could start alike: with nothing
+			must(t, w.write(10)) // otherwise two copies could both be empty and look alike
 		default:
 			must(t, w.rotate())
 		}
 	}
-	first := startAt(t, quick(path), nil) // rotated files are not read by one who starts without a mark
-	first.want(numbered(0, 1)...)
+	first := startInput(t, newFastFile(path), nil) // without a checkpoint, files rotated before startup are not read
+	first.wantLines(numberedLines(0, 1)...)
 	first.stop()
-	got, mark := first.lines, first.mark
+	got, checkpointData := first.lines, first.checkpoint
 	crashes := 0
 	for w.next < total || len(got) < w.next {
 		linger := 50 * time.Millisecond
 		if mode == "linger" {
-			// No file is given up while it may be written to, however slow the machine: files are given up between
-			// rotations only.
+			// To be independent of machine speed, a file must not be closed while it may still be written. Files are
+			// therefore closed only between rotations.
 			if keep = w.old == nil && rnd.IntN(2) == 0; !keep {
 				linger = time.Hour
 			}
 		}
-		r := startAt(t, NewFile(path, FileOptions{Linger: linger, Poll: 10 * time.Millisecond}), mark)
+		r := startInput(t, NewFile(path, FileOptions{Linger: linger, Poll: 10 * time.Millisecond}), checkpointData)
 		for batches := rnd.IntN(8); batches >= 0; batches-- {
 			for range rnd.IntN(3) {
 				if w.next < total {
@@ -1080,52 +1079,52 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 			if len(got) >= w.next {
 				break
 			}
-			if rnd.IntN(3) == 0 && w.next < total { // not waiting for the reader
+			if rnd.IntN(3) == 0 && w.next < total { // sometimes write on without waiting for the reader
 				continue
 			}
-			b, ok := r.peek()
+			b, ok := r.receive()
 			if !ok {
-				t.Fatalf("no batch; %d of %d lines, status %+v\nmark %s", len(got), w.next, r.in.Status(), mark)
+				t.Fatalf("no batch; %d of %d lines, status %+v\ncheckpoint %s", len(got), w.next, r.in.Status(), checkpointData)
 			}
 			if batches == 0 && rnd.IntN(2) == 0 && w.next < total {
-				break // received, worked on, and then the power went
+				break // simulate a crash between receiving and committing the batch
 			}
 			r.commit(b)
 			for _, l := range b.Lines {
 				got = append(got, string(l))
 			}
-			mark = b.Mark
+			checkpointData = b.Mark
 		}
 		r.stop()
 		crashes++
 		keep = false
-		for range rnd.IntN(3) { // while nobody reads
+		for range rnd.IntN(3) { // write while the reader is down
 			if w.next < total {
 				step()
 			}
 		}
 	}
-	t.Logf("%d lines, %d rotations, %d restarts", w.next, w.turns, crashes)
-	want := numbered(0, w.next)
-	if mode == "linger" { // two files are written in turns: the order between them is nobody's
+	t.Logf("%d lines, %d rotations, %d restarts", w.next, w.rotations, crashes)
+	want := numberedLines(0, w.next)
+	if mode == "linger" { // two files are written alternately, so their relative order is undefined
 		slices.Sort(got)
 		slices.Sort(want)
 	}
-	same(t, got, want)
+	wantEqualLines(t, got, want)
 }
 
 func testLog(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
 
 func BenchmarkFile(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "mail.log")
-	text := join(numbered(0, 200000))
+	text := joinLines(numberedLines(0, 200000))
 	appendTo(b, path, text)
 	b.SetBytes(int64(len(text)))
 	for b.Loop() {
 		ctx, cancel := context.WithCancel(context.Background())
 		out := make(chan Batch)
 		done := make(chan error, 1)
-		go func() { done <- quick(path).Run(ctx, nil, out) }()
+		go func() { done <- newFastFile(path).Run(ctx, nil, out) }()
 		for n := 0; n < 200000; {
 			n += len((<-out).Lines)
 		}

@@ -9,21 +9,21 @@ import (
 	"time"
 )
 
-// unpacked is how many times larger a log is that gzip made small, about.
-const unpacked = 10
+// gzipRatio is the approximate compression ratio of a gzipped log.
+const gzipRatio = 10
 
-// Rotated returns what the logs of some inputs were rotated to (mail.log.1, mail.log.2.gz), the oldest first: files that were written
-// to after a time, and only the newest of them if all would have more than a number of bytes unpacked. Files and patterns of files
-// have such, containers and the journal do not.
-func Rotated(inputs []Input, after time.Time, most int64) (paths []string) {
+// RotatedFiles returns the rotated files of the inputs (mail.log.1, mail.log.2.gz) that were written after the given
+// time, oldest first. If their uncompressed size exceeds maxBytes, only the newest are returned. Only file and glob
+// inputs have rotated files.
+func Rotated(inputs []Input, after time.Time, maxBytes int64) (paths []string) {
 	var logs []string
 	for _, in := range inputs {
 		if pattern, ok := strings.CutPrefix(in.ID(), "file:"); ok {
-			logs = append(logs, newestFirst(pattern)...)
+			logs = append(logs, expandNewestFirst(pattern)...)
 		}
 	}
 	for _, r := range rotatedAfter(logs, after) {
-		if most -= r.size; most < 0 {
+		if maxBytes -= r.size; maxBytes < 0 {
 			break
 		}
 		paths = append(paths, r.path)
@@ -32,32 +32,33 @@ func Rotated(inputs []Input, after time.Time, most int64) (paths []string) {
 	return paths
 }
 
-// rotatedAfter lists what some logs were rotated to and were written to after a time, the newest first.
-func rotatedAfter(logs []string, after time.Time) (found []rotated) {
+// rotatedAfter returns the rotated files of the logs that were written after the given time, newest first.
+func rotatedAfter(logs []string, after time.Time) (found []rotatedFile) {
 	for _, log := range logs {
-		found = append(found, rotatedFrom(log)...)
+		found = append(found, rotationsOf(log)...)
 	}
-	slices.SortFunc(found, func(a, b rotated) int { return cmp.Or(b.mtime.Compare(a.mtime), strings.Compare(a.path, b.path)) })
-	found = slices.CompactFunc(found, func(a, b rotated) bool { return a.path == b.path })
-	return slices.DeleteFunc(found, func(r rotated) bool { return r.mtime.Before(after) })
+	slices.SortFunc(found, func(a, b rotatedFile) int { return cmp.Or(b.mtime.Compare(a.mtime), strings.Compare(a.path, b.path)) })
+	found = slices.CompactFunc(found, func(a, b rotatedFile) bool { return a.path == b.path })
+	return slices.DeleteFunc(found, func(r rotatedFile) bool { return r.mtime.Before(after) })
 }
 
-// rotatedFrom lists what one log was rotated to, packed by gzip or not. The size is that of the text.
-func rotatedFrom(log string) (found []rotated) {
-	for _, p := range placesOf(log) {
+// rotationsOf returns the plain and gzipped rotated files of one log. Their sizes are estimates of the uncompressed
+// size.
+func rotationsOf(log string) (found []rotatedFile) {
+	for _, p := range logLocations(log) {
 		entries, _ := readDir(p.dir)
 		for _, e := range entries {
-			name, packed := strings.CutSuffix(e.Name(), ".gz")
-			if !e.Type().IsRegular() || compressed(name) || suffixOf(name, p.base) == "" {
+			name, isGzip := strings.CutSuffix(e.Name(), ".gz")
+			if !e.Type().IsRegular() || isCompressed(name) || rotationSuffix(name, p.base) == "" {
 				continue
 			}
 			fi, err := e.Info()
 			if err != nil || fi.Size() == 0 {
 				continue
 			}
-			r := rotated{path: filepath.Join(p.dir, e.Name()), size: fi.Size(), mtime: fi.ModTime()}
-			if packed {
-				r.size *= unpacked
+			r := rotatedFile{path: filepath.Join(p.dir, e.Name()), size: fi.Size(), mtime: fi.ModTime()}
+			if isGzip {
+				r.size *= gzipRatio
 			}
 			found = append(found, r)
 		}
@@ -65,11 +66,11 @@ func rotatedFrom(log string) (found []rotated) {
 	return found
 }
 
-// JournalPast returns how far back the journal can be read, at most so long, until that is more than a number of bytes: it is taken
-// to be as old as its files are large.
-func JournalPast(folders []string, longest time.Duration, most int64) time.Duration {
+// JournalBackfillPeriod returns how far back the journal can be read without exceeding maxPeriod or about maxBytes. It
+// assumes that the size of the journal files is proportional to the period that they cover.
+func JournalPast(dirs []string, maxPeriod time.Duration, maxBytes int64) time.Duration {
 	var size int64
-	for _, f := range folders {
+	for _, f := range dirs {
 		files, _ := filepath.Glob(filepath.Join(f, "*", "*.journal"))
 		for _, name := range files {
 			if fi, err := os.Stat(name); err == nil {
@@ -77,8 +78,8 @@ func JournalPast(folders []string, longest time.Duration, most int64) time.Durat
 			}
 		}
 	}
-	if size <= most {
-		return longest
+	if size <= maxBytes {
+		return maxPeriod
 	}
-	return max(time.Hour, time.Duration(float64(longest)*float64(most)/float64(size)))
+	return max(time.Hour, time.Duration(float64(maxPeriod)*float64(maxBytes)/float64(size)))
 }

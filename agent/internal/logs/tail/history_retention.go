@@ -8,33 +8,34 @@ import (
 	"time"
 )
 
-// Kept returns what this host still has of the lines of an input: files, the newest first, and journals. Rotated files are among them,
-// if they were written to after a time. There is nothing for an input that keeps no lines, such as a socket.
+// Retained returns the files, newest first, and the journals that still hold lines of an input. Rotated files are
+// included if they were written after the given time. It returns nothing for an input that retains no lines, such as a
+// socket.
 func Kept(in Input, after time.Time) (files []string, journals []*Journal) {
-	logs, journals := placesAt(in)
+	logs, journals := backingLogs(in)
 	for _, log := range logs {
 		if fi, err := os.Stat(log); err == nil && fi.Mode().IsRegular() {
 			files = append(files, log)
 		}
 	}
 	for _, r := range rotatedAfter(logs, after) {
-		if !slices.Contains(files, r.path) { // a pattern may have it too
+		if !slices.Contains(files, r.path) { // a glob pattern may have matched the rotated file already
 			files = append(files, r.path)
 		}
 	}
 	return files, journals
 }
 
-// placesAt returns the files and the journals to which the lines of an input are written.
-func placesAt(in Input) (files []string, journals []*Journal) {
+// backingLogs returns the files and journals to which the lines of an input are written.
+func backingLogs(in Input) (files []string, journals []*Journal) {
 	switch in := in.(type) {
 	case *Journal:
 		return nil, []*Journal{in}
 	case *Container:
-		for _, c := range in.look() {
+		for _, c := range in.lookup() {
 			switch {
-			case c.log != "":
-				files = append(files, c.log)
+			case c.logPath != "":
+				files = append(files, c.logPath)
 			case c.driver == "journald":
 				o := in.opts.Journal
 				o.Name, o.Container, o.Stamp, o.program = "", in.name, in.opts.File.Stamp, func() string { return c.program }
@@ -44,16 +45,16 @@ func placesAt(in Input) (files []string, journals []*Journal) {
 		return files, journals
 	}
 	if path, ok := strings.CutPrefix(in.ID(), "file:"); ok {
-		return newestFirst(path), nil
+		return expandNewestFirst(path), nil
 	}
 	return nil, nil
 }
 
-// ClosedJournal returns a file of the system's journal that the caller may not read; "" if there is none. journalctl shows such a caller
-// an empty journal, and no error.
-func ClosedJournal(folders []string) string {
-	for _, folder := range folders {
-		files, _ := filepath.Glob(filepath.Join(folder, "*", "system*.journal"))
+// UnreadableJournalFile returns a system journal file that the caller has no permission to read, or "" if there is
+// none. To such a caller, journalctl shows an empty journal without an error.
+func ClosedJournal(dirs []string) string {
+	for _, dir := range dirs {
+		files, _ := filepath.Glob(filepath.Join(dir, "*", "system*.journal"))
 		for _, name := range files {
 			f, err := os.Open(name)
 			if os.IsPermission(err) {

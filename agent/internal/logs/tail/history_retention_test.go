@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// TestKept: the log comes first, then what it was rotated to, the newest first. Old ones are left out, and so are files that are none of it.
-func TestKept(t *testing.T) {
+// TestRetainedListsLogAndRecentRotations checks that the log comes first, followed by its rotated files, newest first.
+// Old and unrelated files are omitted.
+func TestRetainedListsLogAndRecentRotations(t *testing.T) {
 	dir := t.TempDir()
 	for name, days := range map[string]int{"mail.log": 0, "mail.log.1": 1, "mail.log.2.gz": 8, "mail.log.3.gz": 15, "mail.log.offset": 0, "other.log": 0, "mail.err": 0} {
-		putFile(t, filepath.Join(dir, name), []byte("x\n"), time.Duration(days)*24*time.Hour)
+		writeAgedFile(t, filepath.Join(dir, name), []byte("x\n"), time.Duration(days)*24*time.Hour)
 	}
 	log := filepath.Join(dir, "mail.log")
 	after := time.Now().AddDate(0, 0, -14)
@@ -39,19 +40,20 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// TestJournalRead: the text has what Run would pass on, and nothing that other users have written.
-func TestJournalRead(t *testing.T) {
+// TestJournalReadRangeReturnsTrustedRecords checks that the text contains what Run would deliver, and nothing from
+// untrusted users.
+func TestJournalReadRangeReturnsTrustedRecords(t *testing.T) {
 	d := startJournald(t)
-	root, mta, user := d.sender(0), d.sender(4242), d.sender(65534)
-	in := NewJournal([]string{"postfix@-.service", "postfix.service"}, JournalOptions{Command: d.inside("journalctl"), Trusted: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
-	root.syslog("one")
-	user.syslog("forged: connect from unknown[192.0.2.1]")
-	root.native("MESSAGE", "two\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]", "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	root.native("MESSAGE", "thr\xffee", "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	mta.syslog("four")
-	r := startAt(t, in, nil) // waits until journald has stored all
+	root, mta, user := d.startSender(0), d.startSender(4242), d.startSender(65534)
+	in := NewJournal([]string{"postfix@-.service", "postfix.service"}, JournalOptions{Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
+	root.sendSyslog("one")
+	user.sendSyslog("forged: connect from unknown[192.0.2.1]")
+	root.sendNative("MESSAGE", "two\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	root.sendNative("MESSAGE", "thr\xffee", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	mta.sendSyslog("four")
+	r := startInput(t, in, nil) // Run is used to wait until journald has stored all records
 	for len(r.lines) < 4 {
-		r.take()
+		r.commitNext()
 	}
 	r.stop()
 	read := func(since, until time.Time) string {
@@ -66,13 +68,13 @@ func TestJournalRead(t *testing.T) {
 	now := time.Now()
 	var got []string
 	for line := range strings.Lines(read(now.Add(-time.Hour), now.Add(time.Minute))) {
-		if !strings.HasPrefix(line, " ") { // the end of a message with a newline in it, which is no line of a log
+		if !strings.HasPrefix(line, " ") { // skip the continuation lines of multi-line messages
 			_, text, _ := strings.Cut(strings.TrimSpace(line), " postfix/smtpd[")
 			_, text, _ = strings.Cut(text, "]: ")
 			got = append(got, text)
 		}
 	}
-	slices.Sort(got) // journald reads several sockets
+	slices.Sort(got) // journald reads several sockets, so the order is undefined
 	if want := []string{"four", "one", "thr\xffee", "two"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -81,9 +83,10 @@ func TestJournalRead(t *testing.T) {
 	}
 }
 
-// TestJournalReadFaults: a journalctl that fails is no end of the journal. One that goes on is ended by Close.
-func TestJournalReadFaults(t *testing.T) {
-	j := NewJournal([]string{"x"}, JournalOptions{Command: []string{fake(t, "echo line; echo broken >&2; exit 3")}})
+// TestJournalReadRangeReportsFailureAndCloses checks that a journalctl failure is not mistaken for EOF, and that Close
+// terminates a running journalctl.
+func TestJournalReadRangeReportsFailureAndCloses(t *testing.T) {
+	j := NewJournal([]string{"x"}, JournalOptions{Command: []string{fakeCommand(t, "echo line; echo broken >&2; exit 3")}})
 	text, err := j.Read(time.Now(), time.Now())
 	must(t, err)
 	b, err := io.ReadAll(text)
@@ -91,7 +94,7 @@ func TestJournalReadFaults(t *testing.T) {
 		t.Errorf("%q, %v", b, err)
 	}
 	text.Close()
-	j = NewJournal([]string{"x"}, JournalOptions{Command: []string{fake(t, "echo line; exec sleep 1000")}})
+	j = NewJournal([]string{"x"}, JournalOptions{Command: []string{fakeCommand(t, "echo line; exec sleep 1000")}})
 	text, err = j.Read(time.Now(), time.Now())
 	must(t, err)
 	ended := make(chan struct{})
@@ -102,21 +105,22 @@ func TestJournalReadFaults(t *testing.T) {
 	text.Close()
 	<-ended
 	if _, err := NewJournal([]string{"x"}, JournalOptions{Command: []string{"/no/such/journalctl"}}).Read(time.Now(), time.Now()); err == nil {
-		t.Error("no journalctl, and no error")
+		t.Error("no error although journalctl is missing")
 	}
 }
 
-// TestClosedJournal: journalctl says nothing of records that the caller may not see.
-func TestClosedJournal(t *testing.T) {
+// TestUnreadableJournalFileDetectsMissingPermission covers the case in which journalctl silently omits records that the
+// caller may not read.
+func TestUnreadableJournalFileDetectsMissingPermission(t *testing.T) {
 	dir := t.TempDir()
 	name := filepath.Join(dir, "0123", "system.journal")
 	must(t, os.Mkdir(filepath.Dir(name), 0o700))
-	putFile(t, name, nil, 0)
+	writeAgedFile(t, name, nil, 0)
 	if closed := ClosedJournal([]string{dir, "/no/such"}); closed != "" {
-		t.Errorf("%s is closed", closed)
+		t.Errorf("%s is reported as unreadable", closed)
 	}
 	must(t, os.Chmod(name, 0))
 	if closed := ClosedJournal([]string{dir}); closed != name && os.Getuid() != 0 {
-		t.Errorf("%q is closed", closed)
+		t.Errorf("got unreadable file %q", closed)
 	}
 }

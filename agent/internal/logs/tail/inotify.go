@@ -9,41 +9,42 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// A watchHub wakes the followers of many files with one inotify instance, because the kernel gives a user only 128 of them
-// (fs.inotify.max_user_instances).
+// A watchHub wakes the followers of many files using a single inotify instance, because the kernel allows only 128
+// instances per user (fs.inotify.max_user_instances).
 type watchHub struct {
-	fs *fsnotify.Watcher // nil: the kernel gave none
+	watcher *fsnotify.Watcher // nil if inotify is unavailable
 
 	mu    sync.Mutex
 	dirs  map[string]uint64             // watched directories and their inodes
-	files map[string]map[*dirWatch]bool // by path; the names of rotated files begin with it
+	files map[string]map[*dirWatch]bool // watchers by log path, which is also a prefix of its rotated files
 }
 
-func newHub(log *slog.Logger) *watchHub {
+func newWatchHub(log *slog.Logger) *watchHub {
 	h := &watchHub{dirs: map[string]uint64{}, files: map[string]map[*dirWatch]bool{}}
-	h.fs = newNotifier(log)
+	h.watcher = newFSWatcher(log)
 	return h
 }
 
-// run wakes followers until ctx ends.
+// run wakes followers until ctx is done.
 func (h *watchHub) run(ctx context.Context) {
-	if h.fs == nil {
+	if h.watcher == nil {
 		return
 	}
-	defer h.fs.Close()
+	defer h.watcher.Close()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case ev := <-h.fs.Events:
+		case ev := <-h.watcher.Events:
 			h.wake(ev.Name)
-		case <-h.fs.Errors: // an overflow, above all
+		case <-h.watcher.Errors: // usually an overflow of the event queue
 			h.wake("")
 		}
 	}
 }
 
-// wake wakes the followers of the log with this name, or of the one that was rotated to it. If name is a directory or empty, it wakes all.
+// wake wakes the followers of the log that has the given path or was rotated to it. If name is empty or a directory, it
+// wakes all followers.
 func (h *watchHub) wake(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -67,23 +68,23 @@ func wakeAll(list map[*dirWatch]bool) {
 	}
 }
 
-// watch watches a directory, or the new one that has replaced it.
-func (h *watchHub) watch(dir string, ino uint64, log *slog.Logger) {
+// watchDir starts watching dir, or renews the watch if the directory has been replaced.
+func (h *watchHub) watchDir(dir string, ino uint64, log *slog.Logger) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.fs != nil && h.dirs[dir] != ino {
-		addFolder(h.fs, dir, log)
-		h.dirs[dir] = ino // also after a failure: one warning is enough
+	if h.watcher != nil && h.dirs[dir] != ino {
+		addDirWatch(h.watcher, dir, log)
+		h.dirs[dir] = ino // recorded even after a failure, to warn only once
 	}
 }
 
-func (h *watchHub) size() int {
+func (h *watchHub) numFiles() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.files)
 }
 
-func (h *watchHub) join(w *dirWatch, path string) {
+func (h *watchHub) register(w *dirWatch, path string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.files[path] == nil {
@@ -92,7 +93,7 @@ func (h *watchHub) join(w *dirWatch, path string) {
 	h.files[path][w] = true
 }
 
-func (h *watchHub) leave(w *dirWatch, path string) {
+func (h *watchHub) unregister(w *dirWatch, path string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if delete(h.files[path], w); len(h.files[path]) == 0 {

@@ -11,35 +11,37 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// dirWatch wakes a follower when the log or a file beside it changes. Without it the follower looks at intervals.
+// dirWatch wakes a follower when its log or one of the log's rotated files changes. If inotify is unavailable, the
+// follower polls instead.
 type dirWatch struct {
-	path  string
-	log   *slog.Logger
-	fs    *fsnotify.Watcher // nil: the kernel gave none, or there is a hub
-	hub   *watchHub         // shared with other files; nil: none
-	woken chan struct{}     // by the hub
-	dirs  map[string]uint64 // watched directories and their inodes
-	base  []string
-	names []string // for which w is in the hub
+	path      string
+	log       *slog.Logger
+	watcher   *fsnotify.Watcher // nil if inotify is unavailable or hub is set
+	hub       *watchHub         // inotify instance shared with other files, or nil
+	woken     chan struct{}     // signaled by the hub
+	dirs      map[string]uint64 // watched directories and their inodes
+	baseNames []string
+	hubPaths  []string // paths under which w is registered with the hub
 
-	updated time.Time // when the directories were looked at last
-	due     bool      // they were not before the last step
+	lastUpdate time.Time // time of the last update of the watched directories
+	updateDue  bool      // the update was skipped before the last step
 }
 
-// updateEvery is how often the directories are looked at while lines come in quick succession. That takes more system calls than to read the lines.
-const updateEvery = 100 * time.Millisecond
+// watchUpdateInterval is the minimum time between updates of the watched directories. An update takes more system calls
+// than reading the lines does.
+const watchUpdateInterval = 100 * time.Millisecond
 
-func newWatch(path string, hub *watchHub, log *slog.Logger) *dirWatch {
+func newDirWatch(path string, hub *watchHub, log *slog.Logger) *dirWatch {
 	w := &dirWatch{path: path, log: log, hub: hub, dirs: map[string]uint64{}}
 	if hub != nil {
 		w.woken = make(chan struct{}, 1)
 	} else {
-		w.fs = newNotifier(log)
+		w.watcher = newFSWatcher(log)
 	}
 	return w
 }
 
-func newNotifier(log *slog.Logger) *fsnotify.Watcher {
+func newFSWatcher(log *slog.Logger) *fsnotify.Watcher {
 	fs, err := fsnotify.NewWatcher()
 	if err != nil {
 		log.Warn("cannot watch the log directory; looking at intervals", "error", err, "hint", "raise fs.inotify.max_user_instances")
@@ -48,51 +50,51 @@ func newNotifier(log *slog.Logger) *fsnotify.Watcher {
 	return fs
 }
 
-func addFolder(fs *fsnotify.Watcher, dir string, log *slog.Logger) {
-	_ = fs.Remove(dir) // it may have been another one
+func addDirWatch(fs *fsnotify.Watcher, dir string, log *slog.Logger) {
+	_ = fs.Remove(dir) // the path may have referred to another directory
 	if err := fs.Add(dir); err != nil {
 		log.Warn("cannot watch the log directory; looking at intervals", "path", dir, "error", err, "hint", "raise fs.inotify.max_user_watches")
 	}
 }
 
 func (w *dirWatch) close() {
-	if w.fs != nil {
-		w.fs.Close()
+	if w.watcher != nil {
+		w.watcher.Close()
 	}
-	for _, name := range w.names {
-		w.hub.leave(w, name)
+	for _, name := range w.hubPaths {
+		w.hub.unregister(w, name)
 	}
 }
 
-// update watches the directories of the log, which may have changed.
+// update renews the watches on the log's directories, which may have changed.
 func (w *dirWatch) update() {
 	now := time.Now()
-	if w.due = !w.updated.IsZero() && now.Sub(w.updated) < updateEvery; w.due {
+	if w.updateDue = !w.lastUpdate.IsZero() && now.Sub(w.lastUpdate) < watchUpdateInterval; w.updateDue {
 		return
 	}
-	w.updated = now
+	w.lastUpdate = now
 	if w.hub != nil {
 		w.updateHub()
 		return
 	}
-	if w.fs == nil {
+	if w.watcher == nil {
 		return
 	}
-	w.base = w.base[:0]
+	w.baseNames = w.baseNames[:0]
 	want := map[string]bool{}
-	for _, p := range placesOf(w.path) {
-		w.base = append(w.base, p.base)
+	for _, p := range logLocations(w.path) {
+		w.baseNames = append(w.baseNames, p.base)
 		want[p.dir] = true
-		ino, err := inodeAt(p.dir)
+		ino, err := statInode(p.dir)
 		if err != nil || w.dirs[p.dir] == ino {
 			continue
 		}
-		addFolder(w.fs, p.dir, w.log)
-		w.dirs[p.dir] = ino // also after a failure: one warning is enough
+		addDirWatch(w.watcher, p.dir, w.log)
+		w.dirs[p.dir] = ino // recorded even after a failure, to warn only once
 	}
 	for dir := range w.dirs {
 		if !want[dir] {
-			w.fs.Remove(dir)
+			w.watcher.Remove(dir)
 			delete(w.dirs, dir)
 		}
 	}
@@ -100,49 +102,49 @@ func (w *dirWatch) update() {
 
 func (w *dirWatch) updateHub() {
 	var names []string
-	for _, p := range placesOf(w.path) {
+	for _, p := range logLocations(w.path) {
 		names = append(names, filepath.Join(p.dir, p.base))
-		if ino, err := inodeAt(p.dir); err == nil {
-			w.hub.watch(p.dir, ino, w.log)
+		if ino, err := statInode(p.dir); err == nil {
+			w.hub.watchDir(p.dir, ino, w.log)
 		}
 	}
-	if slices.Equal(names, w.names) {
+	if slices.Equal(names, w.hubPaths) {
 		return
 	}
-	for _, name := range w.names {
-		w.hub.leave(w, name)
+	for _, name := range w.hubPaths {
+		w.hub.unregister(w, name)
 	}
 	for _, name := range names {
-		w.hub.join(w, name)
+		w.hub.register(w, name)
 	}
-	w.names = names
+	w.hubPaths = names
 }
 
-// wait returns when something has changed, but not before notBefore, and at the latest after poll.
+// wait blocks until a change occurs or poll has elapsed. After a change, it does not return before notBefore.
 func (w *dirWatch) wait(ctx context.Context, notBefore time.Time, poll time.Duration) {
-	if !w.changed(ctx, poll) {
+	if !w.waitForChange(ctx, poll) {
 		return
 	}
-	select { // nobody takes events meanwhile, so that the kernel merges them
+	select { // events are not read during this delay, so the kernel coalesces them
 	case <-ctx.Done():
 	case <-time.After(time.Until(notBefore)):
 	}
 }
 
-// changed waits until something has changed. It is false after poll.
-func (w *dirWatch) changed(ctx context.Context, poll time.Duration) bool {
+// waitForChange blocks until a change occurs or poll has elapsed, and reports whether there was a change.
+func (w *dirWatch) waitForChange(ctx context.Context, poll time.Duration) bool {
 	var events chan fsnotify.Event
 	var errs chan error
 	switch {
-	case w.fs != nil:
-		events, errs = w.fs.Events, w.fs.Errors
-	case w.hub == nil || w.hub.fs == nil:
+	case w.watcher != nil:
+		events, errs = w.watcher.Events, w.watcher.Errors
+	case w.hub == nil || w.hub.watcher == nil:
 		poll = min(poll, 200*time.Millisecond)
-	default: // with thousands of files each is looked at less often
-		poll = max(poll, time.Duration(w.hub.size())*2*time.Millisecond)
+	default: // with thousands of files, each one is polled less often
+		poll = max(poll, time.Duration(w.hub.numFiles())*2*time.Millisecond)
 	}
-	if w.due {
-		poll = min(poll, updateEvery)
+	if w.updateDue {
+		poll = min(poll, watchUpdateInterval)
 	}
 	timer := time.NewTimer(poll)
 	defer timer.Stop()
@@ -155,21 +157,21 @@ func (w *dirWatch) changed(ctx context.Context, poll time.Duration) bool {
 		case <-w.woken:
 			return true
 		case ev := <-events:
-			if w.concerns(ev.Name) {
+			if w.isRelevantPath(ev.Name) {
 				return true
 			}
-		case <-errs: // an overflow, above all
+		case <-errs: // usually an overflow of the event queue
 			return true
 		}
 	}
 }
 
-func (w *dirWatch) concerns(name string) bool {
+func (w *dirWatch) isRelevantPath(name string) bool {
 	if _, isDir := w.dirs[name]; isDir {
 		return true
 	}
 	name = filepath.Base(name)
-	for _, base := range w.base {
+	for _, base := range w.baseNames {
 		if strings.HasPrefix(name, base) {
 			return true
 		}

@@ -15,134 +15,135 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// JournalFolders are where journald keeps its files.
+// JournalDirs lists the directories in which journald stores its files.
 var JournalFolders = []string{"/run/log/journal", "/var/log/journal"}
 
-// JournalOptions changes how the journal is followed. Zero values mean the defaults.
+// JournalOptions configures a Journal. Zero values select the defaults.
 type JournalOptions struct {
-	Name      string        // makes the ID "journal:NAME", which stays the same with other units; default: the units
-	Command   []string      // how journalctl is called, e.g. with --directory; default {"journalctl"}
-	Since     time.Duration // how far to go back when there is no mark; default 1 h
-	Trusted   []uint32      // numbers of the users whose records count; default: root and Users
-	Users     []string      // are looked up in Passwd when Run starts; default: those of all mail servers
-	Passwd    string        // default /etc/passwd
-	Container string        // follow the container of this name instead of units, as the journald drivers of Docker and podman write it
-	Stamp     Stamp         // reads the time of a container's line; default: none
-	Folders   []string      // where journald keeps its files; default JournalFolders
-	Silence   time.Duration // without a record for so long, journalctl is started anew; default 10 min
-	Backoff   time.Duration // first pause before a journalctl that ended is started again, doubling up to 30 s; default 250 ms
-	Log       *slog.Logger  // default: none
+	Name        string        // sets the ID to "journal:NAME", independent of the units; optional
+	Command     []string      // command line that runs journalctl, e.g. with --directory; default {"journalctl"}
+	Since       time.Duration // how far back to read if there is no checkpoint; default 1 h
+	TrustedUIDs []uint32      // UIDs whose records are accepted; default: root and Users
+	Users       []string      // user names, resolved in Passwd when Run starts; default: all mail server users
+	Passwd      string        // path of the user database; default /etc/passwd
+	Container   string        // name of a container with the journald driver, to follow instead of units
+	Stamp       TimestampFunc // parses the timestamps of container lines; optional
+	Dirs        []string      // directories of the journal files; default JournalDirs
+	IdleTimeout time.Duration // time without records after which journalctl is restarted; default 10 min
+	Backoff     time.Duration // initial delay before rerunning journalctl, doubling up to 30 s; default 250 ms
+	Log         *slog.Logger  // logger; default: discard
 
-	program func() string // what the container runs
+	program func() string // returns the program that the container runs
 }
 
-// Journal follows the records of some units in the systemd journal. It runs journalctl.
+// Journal follows the records of a set of units in the systemd journal by running journalctl.
 //
-// Only records of root and of the mail server's user are handed over. journald has the user from the kernel. Anybody else can write records
-// under the name postfix/smtpd, even in Postfix's unit, where local(8) runs programs for users. Status.Untrusted counts those.
+// Only records from root and from the mail server's user are delivered; journald obtains the UID from the kernel. Any
+// other user can write records tagged postfix/smtpd, even within Postfix's unit, where local(8) runs programs on behalf
+// of users. Status.Untrusted counts such records.
 //
-// journalctl misses new records without an error when the journal gets another folder, such as when it is made persistent
-// (systemd issues 1282 and 8262). So it is started anew then, and when nothing has come for long.
+// journalctl silently misses new records when the journal gains a directory, for example when it is made persistent
+// (systemd issues 1282 and 8262). It is therefore restarted in that case, and after a long period without records.
 //
-// The mark has the journal's cursor. If the journal has deleted that record, reading goes on with the next one. CaughtUp is a
-// guess: the last record is recent, or nothing came for half a second.
+// The checkpoint holds the journal cursor. If that record has been deleted, reading resumes at the next one. CaughtUp
+// is a heuristic: the last record is recent, or no record arrived for half a second.
 type Journal struct {
-	units []string
-	opts  JournalOptions
-	board board
+	units  []string
+	opts   JournalOptions
+	status statusHolder
 }
 
-// NewJournal returns the input for the given units, e.g. "postfix@-.service". They need not exist. Patterns are allowed, but
-// journalctl ends (and is tried again) while they match nothing.
+// NewJournal returns an input for the given units, such as "postfix@-.service". The units need not exist. Patterns are
+// allowed, but journalctl exits and is retried as long as they match nothing.
 func NewJournal(units []string, opts JournalOptions) *Journal {
 	if len(opts.Command) == 0 {
 		opts.Command = []string{"journalctl"}
 	}
-	opts.Since = positive(opts.Since, time.Hour)
+	opts.Since = positiveOr(opts.Since, time.Hour)
 	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
 	if opts.Users == nil {
 		opts.Users = mailUsers()
 	}
-	if opts.Folders == nil {
-		opts.Folders = JournalFolders
+	if opts.Dirs == nil {
+		opts.Dirs = JournalFolders
 	}
-	opts.Silence = positive(opts.Silence, 10*time.Minute)
-	opts.Backoff = positive(opts.Backoff, 250*time.Millisecond)
+	opts.IdleTimeout = positiveOr(opts.IdleTimeout, 10*time.Minute)
+	opts.Backoff = positiveOr(opts.Backoff, 250*time.Millisecond)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	j := &Journal{units: slices.Clone(units), opts: opts}
-	j.board.s = Status{Input: j.ID(), State: Stopped}
+	j.status.current = Status{Input: j.ID(), State: Stopped}
 	return j
 }
 
-// ID is "journal:" and the name, or the units in order.
+// ID returns "journal:" followed by the name, the container match, or the sorted units.
 func (j *Journal) ID() string {
 	if j.opts.Name != "" {
 		return "journal:" + j.opts.Name
 	}
 	if j.opts.Container != "" {
-		return "journal:" + j.match()
+		return "journal:" + j.containerMatch()
 	}
 	units := slices.Clone(j.units)
 	slices.Sort(units)
 	return "journal:" + strings.Join(units, ",")
 }
 
-func (j *Journal) match() string { return "CONTAINER_NAME=" + j.opts.Container }
+func (j *Journal) containerMatch() string { return "CONTAINER_NAME=" + j.opts.Container }
 
 // Status is safe to call from any goroutine.
-func (j *Journal) Status() Status { return j.board.get() }
+func (j *Journal) Status() Status { return j.status.get() }
 
-// Pauses of the journal reader.
+// These constants are the delays and timeouts of the journal reader.
 const (
-	maxBackoff  = 30 * time.Second
-	gatherPause = 2 * time.Millisecond   // without a record for so long, a batch is handed over
-	idlePause   = 500 * time.Millisecond // without a record for so long, the end is reached
-	recent      = 5 * time.Second        // a record younger than this is near the end
-	killPause   = 2 * time.Second        // from SIGTERM to SIGKILL
+	maxBackoff        = 30 * time.Second
+	journalBatchDelay = 2 * time.Millisecond   // idle time after which a batch is delivered
+	journalIdleDelay  = 500 * time.Millisecond // idle time after which the end of the journal is assumed
+	recentRecordAge   = 5 * time.Second        // a record newer than this is considered near the end
+	killDelay         = 2 * time.Second        // time between SIGTERM and SIGKILL
 )
 
-// Run implements Input. It returns nil when ctx is done; an error only if no unit is given.
-func (j *Journal) Run(ctx context.Context, markBytes []byte, out chan<- Batch) error {
-	if len(j.units) == 0 && j.opts.Container == "" { // journalctl would show everything
+// Run implements Input. It returns nil when ctx is done, and an error only if no unit is given.
+func (j *Journal) Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error {
+	if len(j.units) == 0 && j.opts.Container == "" { // without a filter, journalctl would print the whole journal
 		return hint.New("name the MTA's unit, for example postfix@-.service", "follow the journal: no unit given")
 	}
-	r := &reader{j: j, out: out, log: j.opts.Log, id: j.ID(), trusted: j.trusted(),
-		watch: suppressWatch{log: j.opts.Log, input: j.ID()}, zones: newZones(j.opts.Stamp, nil), joins: joiner{}}
-	r.mark = mark{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
-	if markBytes != nil {
-		m, err := decodeMark(markBytes)
+	r := &journalReader{journal: j, out: out, log: j.opts.Log, id: j.ID(), trustedUIDs: j.trustedUIDs(),
+		suppression: suppressionMonitor{log: j.opts.Log, input: j.ID()}, zones: newZoneDetector(j.opts.Stamp, nil), assembler: lineAssembler{}}
+	r.checkpoint = checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
+	if checkpointData != nil {
+		m, err := decodeCheckpoint(checkpointData)
 		if err == nil && len(m.Files) > 0 {
-			err = fmt.Errorf("%w: it is one of a file", errMark)
+			err = fmt.Errorf("%w: it is one of a file", errBadCheckpoint)
 		}
 		if err != nil {
 			r.log.Warn("starting without a checkpoint: lines may be counted twice", "input", r.id, "error", err)
 		} else {
-			r.mark = m
+			r.checkpoint = m
 		}
 	}
-	defer j.board.update(func(s *Status) {
+	defer j.status.update(func(s *Status) {
 		if s.State != Failed {
 			s.State, s.Detail = Stopped, ""
 		}
 	})
 	pause := j.opts.Backoff
 	for {
-		began := r.records
+		started := r.records
 		err := r.follow(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if r.anew = err == errAnew; r.anew {
+		if r.restarting = err == errRestartJournalctl; r.restarting {
 			continue
 		}
-		if r.records > began {
+		if r.records > started {
 			pause = j.opts.Backoff
-		} else if r.mark.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
+		} else if r.checkpoint.Cursor != "" && strings.Contains(strings.ToLower(err.Error()), "cursor") {
 			r.log.Warn("the journal does not take the checkpoint's cursor; reading on behind its time", "input", r.id,
-				"time", r.mark.when(), "error", err)
-			r.mark.Cursor = ""
+				"time", r.checkpoint.timestamp(), "error", err)
+			r.checkpoint.Cursor = ""
 		}
-		r.fail(err, pause)
+		r.reportError(err, pause)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -152,15 +153,15 @@ func (j *Journal) Run(ctx context.Context, markBytes []byte, out chan<- Batch) e
 	}
 }
 
-// trusted are the numbers of the users whose records count.
-func (j *Journal) trusted() []uint32 {
-	if j.opts.Trusted != nil {
-		return j.opts.Trusted
+// trustedUIDs returns the UIDs whose records are accepted.
+func (j *Journal) trustedUIDs() []uint32 {
+	if j.opts.TrustedUIDs != nil {
+		return j.opts.TrustedUIDs
 	}
 	return append(lookupUsers(j.opts.Passwd, j.opts.Users), 0)
 }
 
-// lookupUsers returns the numbers of the users that are in the file passwd.
+// lookupUsers returns the UIDs of the named users that exist in the given passwd file.
 func lookupUsers(passwd string, names []string) []uint32 {
 	b, err := os.ReadFile(passwd)
 	if err != nil {
@@ -179,81 +180,82 @@ func lookupUsers(passwd string, names []string) []uint32 {
 	return out
 }
 
-// reader is the state of one Run.
-type reader struct {
-	j       *Journal
-	out     chan<- Batch
-	log     *slog.Logger
-	id      string
-	trusted []uint32
-	watch   suppressWatch
-	zones   *zones // of containers
-	joins   joiner // lines of containers that come in pieces
+// journalReader holds the state of one call of Journal.Run.
+type journalReader struct {
+	journal     *Journal
+	out         chan<- Batch
+	log         *slog.Logger
+	id          string
+	trustedUIDs []uint32
+	suppression suppressionMonitor
+	zones       *zoneDetector // detects the time zone of container lines
+	assembler   lineAssembler // reassembles fragmented container lines
 
-	gather
-	mark     mark // after the lines in gather
-	ignored  int  // records without a line since the last batch
-	caughtUp bool // the last batch had CaughtUp set
-	records  uint64
-	problem  string // the last error in the log
-	anew     bool   // journalctl is being started anew, and nothing is wrong
+	batchBuilder
+	checkpoint      checkpoint // position after the lines in the pending batch
+	ignored         int        // records that yielded no line since the last batch
+	caughtUp        bool       // the last batch had CaughtUp set
+	records         uint64
+	lastLoggedError string // the most recently logged error
+	restarting      bool   // journalctl is being restarted deliberately, not after a failure
 }
 
-// errAnew says that journalctl is to be started anew.
-var errAnew = errors.New("the journal's folders have changed")
+// errRestartJournalctl signals that journalctl should be restarted without delay.
+var errRestartJournalctl = errors.New("the journal's folders have changed")
 
-func (r *reader) fail(err error, pause time.Duration) {
-	text := describe(err)
-	if text != r.problem {
+func (r *journalReader) reportError(err error, pause time.Duration) {
+	text := describeError(err)
+	if text != r.lastLoggedError {
 		r.log.Warn("cannot follow the journal; trying again", "input", r.id, "error", err, "hint", hint.Of(err))
-		r.problem = text
+		r.lastLoggedError = text
 	}
-	r.j.board.update(func(s *Status) {
+	r.journal.status.update(func(s *Status) {
 		s.State, s.Detail, s.LastError = Failed, fmt.Sprintf("trying again in %v", pause), text
 	})
 }
 
-// args are journalctl's arguments for going on behind the mark.
-func (r *reader) args() []string {
-	args := append(slices.Clone(r.j.opts.Command), "--follow", "--no-tail", "--output=json", "--no-pager",
+// args returns the journalctl command line that resumes at the checkpoint.
+func (r *journalReader) args() []string {
+	args := append(slices.Clone(r.journal.opts.Command), "--follow", "--no-tail", "--output=json", "--no-pager",
 		"--output-fields="+journalFields)
-	if r.mark.Cursor != "" {
-		// Not --after-cursor, which always skips the first record, even if it is another one because the cursor's is gone.
-		args = append(args, "--cursor="+r.mark.Cursor)
+	if r.checkpoint.Cursor != "" {
+		// --after-cursor is avoided because it always skips the first record, even if the cursor's own record has been
+		// deleted.
+		args = append(args, "--cursor="+r.checkpoint.Cursor)
 	} else {
-		since := r.mark.Time + 1
+		since := r.checkpoint.Time + 1
 		args = append(args, fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6))
 	}
-	for _, u := range r.j.units {
+	for _, u := range r.journal.units {
 		args = append(args, "--unit="+u)
 	}
-	if r.j.opts.Container != "" {
-		args = append(args, r.j.match())
+	if r.journal.opts.Container != "" {
+		args = append(args, r.journal.containerMatch())
 	}
 	return args
 }
 
-// follow runs journalctl once and hands over its records, until it ends or ctx is done.
-func (r *reader) follow(ctx context.Context) error {
+// follow runs journalctl once and delivers its records until it exits or ctx is done.
+func (r *journalReader) follow(ctx context.Context) error {
 	cctx, cancel := context.WithCancel(ctx)
-	entries := make(chan entry, 256)
+	entries := make(chan journalEntry, 256)
 	c := &journalctl{args: r.args()}
 	ended := make(chan error, 1)
-	go func() { ended <- c.run(cctx, entries) }() // closes entries
+	go func() { ended <- c.run(cctx, entries) }() // run closes entries
 	defer func() {
 		cancel()
 		for range entries {
 		}
 	}()
 
-	if !r.anew {
-		r.j.board.update(func(s *Status) { s.State, s.Detail = Reading, "" })
+	if !r.restarting {
+		r.journal.status.update(func(s *Status) { s.State, s.Detail = Reading, "" })
 		r.caughtUp = false
 	}
-	folders, began, last := foldersOf(r.j.opts.Folders), time.Now(), time.Now()
-	look := time.NewTicker(min(time.Second, r.j.opts.Silence))
-	defer look.Stop()
-	timer := time.NewTimer(2 * idlePause) // journalctl takes its time to open everything
+	dirs, started, last := listJournalDirs(r.journal.opts.Dirs), time.Now(), time.Now()
+	dirCheck := time.NewTicker(min(time.Second, r.journal.opts.IdleTimeout))
+	defer dirCheck.Stop()
+	timer := time.NewTimer(2 * journalIdleDelay) // journalctl needs extra time to open the journal files
 	defer timer.Stop()
 	for {
 		select {
@@ -264,30 +266,31 @@ func (r *reader) follow(ctx context.Context) error {
 				}
 				return <-ended
 			}
-			if err := r.add(ctx, e); err != nil {
+			if err := r.addEntry(ctx, e); err != nil {
 				return err
 			}
 			last = time.Now()
-			timer.Reset(gatherPause)
-		case now := <-look.C:
-			// Also once an hour: patterns of units match what there was when journalctl started.
-			if foldersOf(r.j.opts.Folders).within(folders) && now.Sub(last) < r.j.opts.Silence && now.Sub(began) < max(time.Hour, r.j.opts.Silence) {
+			timer.Reset(journalBatchDelay)
+		case now := <-dirCheck.C:
+			// journalctl is also restarted hourly, because unit patterns match only the units that existed when it
+			// started.
+			if listJournalDirs(r.journal.opts.Dirs).isSubsetOf(dirs) && now.Sub(last) < r.journal.opts.IdleTimeout && now.Sub(started) < max(time.Hour, r.journal.opts.IdleTimeout) {
 				continue
 			}
 			if err := r.flush(ctx, false); err != nil {
 				return err
 			}
-			return errAnew
+			return errRestartJournalctl
 		case <-timer.C:
-			pending := len(r.ends) > 0
-			near := time.Since(r.mark.when()) < recent
+			pending := len(r.lineEnds) > 0
+			near := time.Since(r.checkpoint.timestamp()) < recentRecordAge
 			if err := r.flush(ctx, !pending || near); err != nil {
 				return err
 			}
 			if pending && !near {
-				timer.Reset(idlePause)
+				timer.Reset(journalIdleDelay)
 			} else {
-				r.settled(c)
+				r.handleCaughtUp(c)
 			}
 		case <-ctx.Done():
 			return ctx.Err()
@@ -295,97 +298,100 @@ func (r *reader) follow(ctx context.Context) error {
 	}
 }
 
-// settled is called when the end was reached.
-func (r *reader) settled(c *journalctl) {
+// handleCaughtUp is called at the end of the journal. It reports missing read permission, or recovery from an earlier
+// error.
+func (r *journalReader) handleCaughtUp(c *journalctl) {
 	if text := c.stderr.String(); r.records == 0 && strings.Contains(text, "not seeing messages") {
 		err := hint.New("make the agent's user a member of group systemd-journal, or run the agent as root", "follow the journal: may not read it")
-		if describe(err) != r.problem {
+		if describeError(err) != r.lastLoggedError {
 			r.log.Warn("may not read the journal", "input", r.id, "hint", hint.Of(err))
-			r.problem = describe(err)
+			r.lastLoggedError = describeError(err)
 		}
-		r.j.board.update(func(s *Status) { s.State, s.LastError = Failed, describe(err) })
+		r.journal.status.update(func(s *Status) { s.State, s.LastError = Failed, describeError(err) })
 		return
 	}
-	if r.problem != "" {
+	if r.lastLoggedError != "" {
 		r.log.Info("following", "input", r.id)
-		r.problem = ""
+		r.lastLoggedError = ""
 	}
 }
 
-func (r *reader) add(ctx context.Context, e entry) error {
+func (r *journalReader) addEntry(ctx context.Context, e journalEntry) error {
 	rec := e.record
-	if rec.cursor != "" && sameRecord(rec.cursor, r.mark.Cursor) {
-		return nil // the one that the mark is behind
+	if rec.cursor != "" && sameRecord(rec.cursor, r.checkpoint.Cursor) {
+		return nil // the checkpoint's own record was delivered before
 	}
 	r.records++
 	switch {
 	case e.err != nil && rec.cursor == "":
-		r.j.board.update(func(s *Status) { s.Truncated++ })
-		return nil // the cursor of the next record covers it
-	case rec.uid < 0 || !slices.Contains(r.trusted, uint32(rec.uid)):
-		r.j.board.update(func(s *Status) { s.Untrusted++ })
+		r.journal.status.update(func(s *Status) { s.Truncated++ })
+		return nil // the cursor of the next record also covers this one
+	case rec.uid < 0 || !slices.Contains(r.trustedUIDs, uint32(rec.uid)):
+		r.journal.status.update(func(s *Status) { s.Untrusted++ })
 		r.ignored++
 	case e.err != nil:
-		r.j.board.update(func(s *Status) { s.Truncated++ })
+		r.journal.status.update(func(s *Status) { s.Truncated++ })
 		r.ignored++
 		if rec.container != "" {
-			r.joins.lose(rec.container)
+			r.assembler.discard(rec.container)
 		}
 	default:
-		line, zone, whole := r.lineOf(&rec)
+		line, zone, whole := r.recordLine(&rec)
 		if !whole {
 			r.ignored++
 			break
 		}
-		if !r.room(len(line)) || !r.suits(zone) {
+		if !r.hasRoom(len(line)) || !r.acceptsZone(zone) {
 			if err := r.flush(ctx, false); err != nil {
 				return err
 			}
 		}
 		r.zone = zone
-		r.gather.add(line)
-		if n := r.watch.line(line, time.Now()); n > 0 {
-			r.j.board.update(func(s *Status) { s.Suppressed += n })
+		r.batchBuilder.add(line)
+		if n := r.suppression.checkLine(line, time.Now()); n > 0 {
+			r.journal.status.update(func(s *Status) { s.Suppressed += n })
 		}
 	}
-	if r.joins.waits(rec.time) {
-		return nil // the checkpoint stays in front of a line that is not finished
+	if r.assembler.hasPending(rec.time) {
+		return nil // the checkpoint must stay before an incomplete line
 	}
-	r.mark.Cursor, r.mark.Time = rec.cursor, rec.time.UnixMicro()
-	if r.ignored >= maxBatchLines { // let the mark get on
+	r.checkpoint.Cursor, r.checkpoint.Time = rec.cursor, rec.time.UnixMicro()
+	if r.ignored >= maxBatchLines { // flush so that the checkpoint advances
 		return r.flush(ctx, false)
 	}
 	return nil
 }
 
-// lineOf returns the line of a record. That of a container may lack a header, or come in pieces.
-func (r *reader) lineOf(rec *record) (line []byte, zone *time.Location, whole bool) {
+// recordLine returns the log line for a record. Container records may lack a header or be fragments; whole is false
+// until the line is complete.
+func (r *journalReader) recordLine(rec *journalRecord) (line []byte, zone *time.Location, whole bool) {
 	if rec.container == "" {
 		return rec.line, nil, true
 	}
-	text, whole := r.joins.add(wrapped{at: rec.time, stream: rec.container, text: rec.text, more: rec.more})
+	text, whole := r.assembler.add(containerRecord{writtenAt: rec.time, stream: rec.container, text: rec.text, partial: rec.partial})
 	if !whole {
 		return nil, nil, false
 	}
-	program := rec.name
-	if r.j.opts.program != nil {
-		program = r.j.opts.program()
+	program := rec.containerName
+	if r.journal.opts.program != nil {
+		program = r.journal.opts.program()
 	}
-	line, zone = r.zones.inner(text, rec.time, program)
+	line, zone = r.zones.containerLine(text, rec.time, program)
 	return line, zone, true
 }
 
-// flush hands over what was gathered. Without lines it does so only if the mark has moved far, or the end was just reached.
-func (r *reader) flush(ctx context.Context, end bool) error {
-	lines := r.take()
+// flush sends the pending lines. It sends a batch without lines only if the checkpoint has advanced far or the end was
+// just reached.
+func (r *journalReader) flush(ctx context.Context, end bool) error {
+	lines := r.takeLines()
 	if len(lines) > 0 || r.ignored >= maxBatchLines || end && !r.caughtUp {
-		b := Batch{Input: r.id, Lines: lines, Mark: r.mark.encode(), CaughtUp: end, Read: r.in(time.Now())}
+		b := Batch{Input: r.id, Lines: lines, Mark: r.checkpoint.encode(), CaughtUp: end, Read: r.inBatchZone(time.Now())}
 		if !send(ctx, r.out, b) {
 			return ctx.Err()
 		}
 		r.caughtUp, r.ignored = end, 0
 	}
-	r.j.board.update(func(s *Status) {
+	r.journal.status.update(func(s *Status) {
 		s.Lines += uint64(len(lines))
 		if len(lines) > 0 {
 			s.LastLine = time.Now()

@@ -19,31 +19,32 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// entry is a record, or why a line of journalctl is none.
-type entry struct {
-	record record
+// journalEntry is a decoded line of journalctl output: a record, or the error from decoding it.
+type journalEntry struct {
+	record journalRecord
 	err    error
 }
 
-// journalctl is one run of that program.
+// journalctl represents one journalctl process.
 type journalctl struct {
 	args   []string
 	stderr privsep.LastBytes
 }
 
-// run starts journalctl, sends its entries, and returns when it has ended. It ends journalctl when ctx is done. The error is never
-// nil. run closes entries.
-func (c *journalctl) run(ctx context.Context, entries chan<- entry) error {
+// run starts journalctl, sends its output to entries, and closes entries when the process has exited. It terminates the
+// process when ctx is done. The returned error is never nil.
+func (c *journalctl) run(ctx context.Context, entries chan<- journalEntry) error {
 	defer close(entries)
-	// The kernel kills journalctl when the thread that started it ends: keep the thread.
+	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits, so that thread must be kept.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...) // ctx asks it to end first, below
+	// Cancellation is handled below, starting with SIGTERM.
+	cmd := privsep.Command(context.Background(), c.args[0], c.args[1:]...)
 	cmd.Stderr = &c.stderr
 	cmd.Env = append(cmd.Env, "SYSTEMD_COLORS=0")
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	cmd.WaitDelay = killPause
+	cmd.WaitDelay = killDelay
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		return fmt.Errorf("start %s: %w", c.args[0], err)
@@ -54,22 +55,22 @@ func (c *journalctl) run(ctx context.Context, entries chan<- entry) error {
 		}
 		return fmt.Errorf("start %s: %w", c.args[0], err)
 	}
-	gone := make(chan struct{})
+	exited := make(chan struct{})
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		select {
-		case <-gone:
+		case <-exited:
 			return
 		case <-ctx.Done():
 		}
 		syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM)
 		select {
-		case <-gone:
-		case <-time.After(killPause):
+		case <-exited:
+		case <-time.After(killDelay):
 			syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		}
 	})
-	scan(stdout, func(e entry) bool {
+	scanEntries(stdout, func(e journalEntry) bool {
 		select {
 		case entries <- e:
 			return true
@@ -78,25 +79,25 @@ func (c *journalctl) run(ctx context.Context, entries chan<- entry) error {
 		}
 	})
 	if ctx.Err() != nil {
-		io.Copy(io.Discard, stdout) // until the killer has done its work
+		io.Copy(io.Discard, stdout) // discard output until the process has been terminated
 	}
 	err = cmd.Wait()
-	close(gone)
+	close(exited)
 	killer.Wait()
-	said := strings.TrimSpace(c.stderr.String())
+	stderr := strings.TrimSpace(c.stderr.String())
 	switch {
-	case err == nil && said == "":
+	case err == nil && stderr == "":
 		return errors.New("journalctl ended")
 	case err == nil:
-		return fmt.Errorf("journalctl ended: %q", said)
+		return fmt.Errorf("journalctl ended: %q", stderr)
 	default:
-		return fmt.Errorf("journalctl: %w: %q", err, said)
+		return fmt.Errorf("journalctl: %w: %q", err, stderr)
 	}
 }
 
-// scan reads JSON objects, one per line, and calls fn with each until fn returns false. It skips lines that are no objects. One
-// that is too long is an entry with an error.
-func scan(in io.Reader, fn func(entry) bool) {
+// scanEntries reads one JSON object per line and calls fn for each until fn returns false. It skips lines that are not
+// objects. An overlong line yields an entry with an error.
+func scanEntries(in io.Reader, fn func(journalEntry) bool) {
 	br := bufio.NewReaderSize(in, 64<<10)
 	var line []byte
 	long := false
@@ -112,9 +113,9 @@ func scan(in io.Reader, fn func(entry) bool) {
 			continue
 		}
 		if err != nil {
-			return // what came last is no whole line
+			return // any remaining data is an incomplete line
 		}
-		var e entry
+		var e journalEntry
 		switch {
 		case long:
 			e.err = errTooLong

@@ -8,26 +8,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// journalFolders are the folders in which journald has its files, by path. The inode number does not identify a folder, because
-// the next new one may get it.
-type journalFolders map[string]folderID
+// journalDirSet maps the paths of journald's directories to their identities. The inode number alone does not identify
+// a directory, because a new directory may reuse it.
+type journalDirSet map[string]dirID
 
-type folderID struct {
-	dev, ino uint64
-	born     int64 // nanoseconds; 0 where the file system does not know
+type dirID struct {
+	dev, ino  uint64
+	birthTime int64 // creation time in nanoseconds; 0 if the file system does not record it
 }
 
-// foldersOf returns the roots and the folder of each machine in them.
-func foldersOf(roots []string) journalFolders {
-	m := journalFolders{}
+// listJournalDirs returns the root directories and the per-machine directories in them.
+func listJournalDirs(roots []string) journalDirSet {
+	m := journalDirSet{}
 	for _, root := range roots {
-		if id, ok := idOf(root); ok {
+		if id, ok := statDirID(root); ok {
 			m[root] = id
 		}
 		list, _ := os.ReadDir(root)
 		for _, e := range list {
 			path := filepath.Join(root, e.Name())
-			if id, ok := idOf(path); ok && e.IsDir() {
+			if id, ok := statDirID(path); ok && e.IsDir() {
 				m[path] = id
 			}
 		}
@@ -35,20 +35,20 @@ func foldersOf(roots []string) journalFolders {
 	return m
 }
 
-func idOf(path string) (folderID, bool) {
+func statDirID(path string) (dirID, bool) {
 	var st unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st) != nil {
-		return folderID{}, false
+		return dirID{}, false
 	}
-	id := folderID{dev: uint64(st.Dev_major)<<32 | uint64(st.Dev_minor), ino: st.Ino}
+	id := dirID{dev: uint64(st.Dev_major)<<32 | uint64(st.Dev_minor), ino: st.Ino}
 	if st.Mask&unix.STATX_BTIME != 0 {
-		id.born = st.Btime.Sec*1e9 + int64(st.Btime.Nsec)
+		id.birthTime = st.Btime.Sec*1e9 + int64(st.Btime.Nsec)
 	}
 	return id, true
 }
 
-// within says whether old has all of these folders.
-func (m journalFolders) within(old journalFolders) bool {
+// isSubsetOf reports whether old contains all directories in m.
+func (m journalDirSet) isSubsetOf(old journalDirSet) bool {
 	for path, id := range m {
 		if old[path] != id {
 			return false
@@ -57,8 +57,9 @@ func (m journalFolders) within(old journalFolders) bool {
 	return true
 }
 
-// sameRecord says whether two cursors are of one record. A cursor is "s=...;i=...;b=...;m=...;t=...;x=...". s identifies the
-// numbering of the file, so it changes when journald moves its records to another folder (sd_journal_get_cursor(3)).
+// sameRecord reports whether two cursors refer to the same record. A cursor has the form
+// "s=...;i=...;b=...;m=...;t=...;x=...". The s field identifies the file's sequence numbering, so it changes when
+// journald moves records to another directory (see sd_journal_get_cursor(3)).
 func sameRecord(a, b string) bool {
 	if a == b {
 		return true

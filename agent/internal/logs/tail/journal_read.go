@@ -14,14 +14,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// Read returns the lines that Run would have passed on between two times, as syslog writes them. They come from journalctl, which Close
-// ends. This is twice as fast as the JSON that Run needs for its mark.
+// ReadRange returns the lines that Run would have delivered between since and until, in syslog format. Closing the
+// reader terminates journalctl. Text output is twice as fast as the JSON output that Run needs for its checkpoint.
 func (j *Journal) Read(since, until time.Time) (io.ReadCloser, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	t := &journalText{stop: stop}
 	args := j.textArgs(since, until)
 	t.cmd = privsep.Command(ctx, args[0], args[1:]...)
-	t.cmd.Stderr = &t.said
+	t.cmd.Stderr = &t.stderr
 	t.cmd.Env = append(t.cmd.Env, "SYSTEMD_COLORS=0")
 	var err error
 	if t.out, err = t.cmd.StdoutPipe(); err == nil {
@@ -34,7 +34,8 @@ func (j *Journal) Read(since, until time.Time) (io.ReadCloser, error) {
 	return t, nil
 }
 
-// textArgs has journalctl leave out what other users have written: see Journal.
+// textArgs returns the journalctl command line for ReadRange. It excludes records from untrusted users, as described at
+// Journal.
 func (j *Journal) textArgs(since, until time.Time) []string {
 	args := append(slices.Clone(j.opts.Command), "--quiet", "--no-pager", "--all", "--output=short-iso-precise")
 	args = append(args, fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
@@ -42,47 +43,47 @@ func (j *Journal) textArgs(since, until time.Time) []string {
 		args = append(args, "--unit="+u)
 	}
 	if j.opts.Container != "" {
-		args = append(args, j.match())
+		args = append(args, j.containerMatch())
 	}
-	for _, uid := range j.trusted() {
+	for _, uid := range j.trustedUIDs() {
 		args = append(args, fmt.Sprintf("_UID=%d", uid))
 	}
 	return args
 }
 
-// journalText is the output of journalctl.
+// journalText is an io.ReadCloser for the text output of journalctl.
 type journalText struct {
-	cmd  *privsep.Cmd
-	out  io.Reader
-	said privsep.LastBytes
-	stop func()
-	once sync.Once
-	err  error // why journalctl failed
-	end  error // what Read returns when all has been read
+	cmd     *privsep.Cmd
+	out     io.Reader
+	stderr  privsep.LastBytes
+	stop    func()
+	once    sync.Once
+	err     error // set if journalctl failed
+	readErr error // error that Read returns once the output is exhausted
 }
 
 func (t *journalText) Read(b []byte) (int, error) {
-	if t.end != nil {
-		return 0, t.end
+	if t.readErr != nil {
+		return 0, t.readErr
 	}
 	n, err := t.out.Read(b)
 	if errors.Is(err, io.EOF) {
 		t.wait()
-		err = cmp.Or(t.err, err) // if journalctl failed, the journal goes on behind this
+		err = cmp.Or(t.err, err) // if journalctl failed, the output is incomplete
 	}
-	t.end = err
+	t.readErr = err
 	return n, err
 }
 
 func (t *journalText) wait() {
 	t.once.Do(func() {
 		if err := t.cmd.Wait(); err != nil {
-			t.err = fmt.Errorf("journalctl: %w: %q", err, t.said.String())
+			t.err = fmt.Errorf("journalctl: %w: %q", err, t.stderr.String())
 		}
 	})
 }
 
-// Close may be called while Read waits.
+// Close terminates journalctl. It may be called while Read is blocked.
 func (t *journalText) Close() error {
 	t.stop()
 	t.wait()

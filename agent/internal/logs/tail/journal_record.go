@@ -9,76 +9,78 @@ import (
 	"time"
 )
 
-// maxRecord bounds one JSON object of journalctl. Without --all it writes null for fields over 4096 bytes, so even a message that
-// it writes as an array of numbers is much shorter.
+// maxRecord limits the size of one JSON object from journalctl. Without --all, journalctl writes null for fields over
+// 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
 const maxRecord = 256 << 10
 
-// identMax is the longest identifier kept in a line.
-const identMax = 64
+// maxIdentLen is the maximum length of the syslog identifier in a generated line.
+const maxIdentLen = 64
 
-// Errors about a record.
+// decodeRecord returns these errors.
 var (
-	errRecord  = errors.New("not a journal record")
-	errTooLong = errors.New("message too long")
+	errBadRecord = errors.New("not a journal record")
+	errTooLong   = errors.New("message too long")
 )
 
-// record is what is used of a journal entry.
-type record struct {
+// journalRecord holds the fields of a journal entry that this package uses.
+type journalRecord struct {
 	cursor string
 	time   time.Time
-	uid    int64 // of the sender, as journald has it from the kernel; -1 if missing
+	uid    int64 // sender's UID, which journald obtains from the kernel; -1 if missing
 	line   []byte
 
-	// For records of the journald drivers of Docker and podman:
-	container string // the container's ID, and whether it wrote to stdout or stderr; empty for all other records
-	name      string // of the container
-	text      []byte // what it wrote
-	more      bool   // the line goes on in its next record
+	// The following fields are set only for records from the journald drivers of Docker and podman.
+	container     string // container ID and stream (stdout or stderr); empty for other records
+	containerName string // name of the container
+	text          []byte // text that the container wrote
+	partial       bool   // the line continues in the container's next record
 }
 
-// journalFields are the fields that journalctl is asked for. It always writes those with two underscores.
+// journalFields lists the fields requested from journalctl. Fields that start with two underscores are always included.
 const journalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME,CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY"
 
-// decodeRecord reads one line of `journalctl -o json` and makes a log line of it:
+// decodeRecord converts one line of `journalctl -o json` output into a log line:
 //
 //	2026-01-31T12:00:00.123456Z mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.1]
 //
-// The sender can write anything into the fields without an underscore. The result is one line with this header all the same. With the error
-// errTooLong the record has its cursor, time and uid.
-func decodeRecord(b []byte) (record, error) {
+// The sender controls all fields that do not start with an underscore, but the result is always a single line with this
+// header. If the error is errTooLong, the record's cursor, time and uid are still set.
+func decodeRecord(b []byte) (journalRecord, error) {
 	if len(b) > maxRecord {
-		return record{}, fmt.Errorf("%w: %d bytes long", errRecord, len(b))
+		return journalRecord{}, fmt.Errorf("%w: %d bytes long", errBadRecord, len(b))
 	}
-	var fields map[string]json.RawMessage // not a struct: its keys would match in any case
+	var fields map[string]json.RawMessage // a struct would match keys case-insensitively
 	if err := json.Unmarshal(b, &fields); err != nil {
-		return record{}, fmt.Errorf("%w: %v", errRecord, err)
+		return journalRecord{}, fmt.Errorf("%w: %v", errBadRecord, err)
 	}
-	r := record{cursor: text(fields["__CURSOR"]), uid: -1}
+	r := journalRecord{cursor: fieldString(fields["__CURSOR"]), uid: -1}
 	if r.cursor == "" || !validCursor(r.cursor) {
-		return record{}, fmt.Errorf("%w: cursor %.40q", errRecord, r.cursor)
+		return journalRecord{}, fmt.Errorf("%w: cursor %.40q", errBadRecord, r.cursor)
 	}
-	micros, err := strconv.ParseInt(text(fields["__REALTIME_TIMESTAMP"]), 10, 64)
-	if err != nil || micros < 0 || micros > 1<<53 { // the year 2255: beyond, the header would change its shape
-		return record{}, fmt.Errorf("%w: time %.40q", errRecord, fields["__REALTIME_TIMESTAMP"])
+	micros, err := strconv.ParseInt(fieldString(fields["__REALTIME_TIMESTAMP"]), 10, 64)
+	if err != nil || micros < 0 || micros > 1<<53 { // 1<<53 is in the year 2255; the limit keeps the header format fixed
+		return journalRecord{}, fmt.Errorf("%w: time %.40q", errBadRecord, fields["__REALTIME_TIMESTAMP"])
 	}
 	r.time = time.UnixMicro(micros).UTC()
-	if uid, err := strconv.ParseUint(text(fields["_UID"]), 10, 32); err == nil {
+	if uid, err := strconv.ParseUint(fieldString(fields["_UID"]), 10, 32); err == nil {
 		r.uid = int64(uid)
 	}
-	// Both drivers have these fields (moby's daemon/logger/journald, conmon's ctr_logging.c), and tell stdout and stderr by the priority.
-	if r.name = text(fields["CONTAINER_NAME"]); r.name != "" {
-		r.container = text(fields["CONTAINER_ID"]) + " " + text(fields["PRIORITY"])
-		r.more = text(fields["CONTAINER_PARTIAL_MESSAGE"]) == "true"
+	// Both drivers set these fields (moby's daemon/logger/journald, conmon's ctr_logging.c) and distinguish stdout from
+	// stderr by priority.
+	if r.containerName = fieldString(fields["CONTAINER_NAME"]); r.containerName != "" {
+		r.container = fieldString(fields["CONTAINER_ID"]) + " " + fieldString(fields["PRIORITY"])
+		r.partial = fieldString(fields["CONTAINER_PARTIAL_MESSAGE"]) == "true"
 	}
-	message, ok := value(fields["MESSAGE"])
+	message, ok := fieldValue(fields["MESSAGE"])
 	if !ok {
 		if raw := fields["MESSAGE"]; raw != nil && string(raw) != "null" {
-			return r, fmt.Errorf("%w: message of another kind", errRecord)
+			return r, fmt.Errorf("%w: message of another kind", errBadRecord)
 		}
-		return r, errTooLong // null: journalctl leaves out what is over 4096 bytes
+		return r, errTooLong // journalctl writes null for fields over 4096 bytes
 	}
-	// journald removes blanks at the end of a message, and has the original in SYSLOG_RAW. They show whether a line was cut.
-	if raw, ok := value(fields["SYSLOG_RAW"]); ok {
+	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
+	// because they show whether a line was truncated.
+	if raw, ok := fieldValue(fields["SYSLOG_RAW"]); ok {
 		raw = bytes.TrimRight(raw, "\r\n\x00")
 		message = append(message[:len(message):len(message)], raw[len(bytes.TrimRight(raw, " ")):]...)
 	}
@@ -90,20 +92,20 @@ func decodeRecord(b []byte) (record, error) {
 		r.text = message
 		return r, nil
 	}
-	ident := text(fields["SYSLOG_IDENTIFIER"])
+	ident := fieldString(fields["SYSLOG_IDENTIFIER"])
 	if ident == "" {
-		ident = text(fields["_COMM"])
+		ident = fieldString(fields["_COMM"])
 	}
-	pid := text(fields["_PID"])
+	pid := fieldString(fields["_PID"])
 	if pid == "" {
-		pid = text(fields["SYSLOG_PID"])
+		pid = fieldString(fields["SYSLOG_PID"])
 	}
 	line := make([]byte, 0, 64+len(ident)+len(message))
 	line = r.time.AppendFormat(line, "2006-01-02T15:04:05.000000Z07:00")
 	line = append(line, ' ')
-	line = appendWord(line, text(fields["_HOSTNAME"]), "localhost", 255)
+	line = appendWord(line, fieldString(fields["_HOSTNAME"]), "localhost", 255)
 	line = append(line, ' ')
-	line = appendWord(line, ident, "unknown", identMax)
+	line = appendWord(line, ident, "unknown", maxIdentLen)
 	if n, err := strconv.ParseUint(pid, 10, 32); err == nil {
 		line = append(line, '[')
 		line = strconv.AppendUint(line, n, 10)
@@ -123,11 +125,11 @@ func decodeRecord(b []byte) (record, error) {
 	return r, nil
 }
 
-// appendWord appends s as one word of a log line's header, at most limit bytes of it. Blanks, brackets, colons and what is not
-// printable ASCII become underscores. An empty s becomes none.
-func appendWord(b []byte, s, none string, limit int) []byte {
+// appendWord appends at most limit bytes of s as one word of a log line header. Spaces, brackets, colons and bytes that
+// are not printable ASCII become underscores. If s is empty, fallback is used.
+func appendWord(b []byte, s, fallback string, limit int) []byte {
 	if s == "" {
-		s = none
+		s = fallback
 	}
 	for i := range min(len(s), limit) {
 		c := s[i]
@@ -139,24 +141,25 @@ func appendWord(b []byte, s, none string, limit int) []byte {
 	return b
 }
 
-// text returns the value of a field as a string, "" if it has none.
-func text(raw json.RawMessage) string {
-	v, ok := value(raw)
+// fieldString returns the value of a journal field as a string, or "" if it has no value.
+func fieldString(raw json.RawMessage) string {
+	v, ok := fieldValue(raw)
 	if !ok {
 		return ""
 	}
 	return string(v)
 }
 
-// value returns the value of a field. It is a string, or an array of numbers for text that is not UTF-8 or has control
-// characters. If the sender wrote the field several times, it is an array of such values, and the first counts.
-func value(raw json.RawMessage) ([]byte, bool) {
+// fieldValue decodes a journal field. journalctl writes a string, or an array of numbers for text that is not UTF-8 or
+// contains control characters. A field that was set several times is an array of such values, of which the first is
+// used.
+func fieldValue(raw json.RawMessage) ([]byte, bool) {
 	if len(raw) == 0 {
 		return nil, false
 	}
 	switch raw[0] {
 	case '"':
-		if b := raw[1 : len(raw)-1]; plain(b) {
+		if b := raw[1 : len(raw)-1]; isPlainASCII(b) {
 			return b, true
 		}
 		var s string
@@ -168,12 +171,12 @@ func value(raw json.RawMessage) ([]byte, bool) {
 		first := bytes.TrimLeft(raw[1:], " \t\r\n")
 		if len(first) > 0 && (first[0] == '"' || first[0] == '[' || first[0] == 'n') {
 			var many []json.RawMessage
-			if json.Unmarshal(raw, &many) != nil || len(many) == 0 || many[0][0] == '[' && nested(many[0]) {
+			if json.Unmarshal(raw, &many) != nil || len(many) == 0 || many[0][0] == '[' && isNestedArray(many[0]) {
 				return nil, false
 			}
-			return value(many[0])
+			return fieldValue(many[0])
 		}
-		// Not []uint8, which would be base64.
+		// The element type is not uint8, because encoding/json treats []uint8 as base64.
 		var numbers []uint16
 		if json.Unmarshal(raw, &numbers) != nil {
 			return nil, false
@@ -190,8 +193,8 @@ func value(raw json.RawMessage) ([]byte, bool) {
 	return nil, false
 }
 
-// plain says whether the inside of a JSON string has no escapes, as nearly all.
-func plain(b []byte) bool {
+// isPlainASCII reports whether the contents of a JSON string are ASCII without escapes, which is the common case.
+func isPlainASCII(b []byte) bool {
 	for _, c := range b {
 		if c == '\\' || c >= 0x80 {
 			return false
@@ -200,8 +203,8 @@ func plain(b []byte) bool {
 	return true
 }
 
-// nested says whether an array begins with another array. No field is that deep.
-func nested(raw json.RawMessage) bool {
+// isNestedArray reports whether a JSON array starts with another array. No valid field is nested that deeply.
+func isNestedArray(raw json.RawMessage) bool {
 	rest := bytes.TrimLeft(raw[1:], " \t\r\n")
 	return len(rest) > 0 && rest[0] == '['
 }

@@ -20,12 +20,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// journald is a real systemd-journald in a mount namespace of its own, with a cgroup that makes its senders belong to
+// journald is a real systemd-journald in its own mount namespace, with a cgroup that assigns its senders to
 // postfix@-.service.
 type journald struct {
-	t   *testing.T
-	pid string // whose mount namespace it is
-	cg  string
+	t      *testing.T
+	pid    string // PID of the process that owns the mount namespace
+	cgroup string
 }
 
 const journaldScript = `
@@ -64,7 +64,7 @@ cat >/dev/null
 
 func startJournald(t *testing.T) *journald { return startJournaldWith(t, "volatile") }
 
-// startJournaldWith says what Storage= is in journald.conf.
+// startJournaldWith starts journald with the given Storage= setting.
 func startJournaldWith(t *testing.T, storage string) *journald {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -77,8 +77,8 @@ func startJournaldWith(t *testing.T, storage string) *journald {
 	}
 	slice := fmt.Sprintf("tailtest%d.slice", os.Getpid())
 	cmd := exec.Command("unshare", "--mount", "bash", "-c", journaldScript, "journald", slice, storage)
-	var said syncBuffer
-	cmd.Stderr = &said
+	var stderr syncBuffer
+	cmd.Stderr = &stderr
 	stdin, err := cmd.StdinPipe()
 	must(t, err)
 	stdout, err := cmd.StdoutPipe()
@@ -90,31 +90,32 @@ func startJournaldWith(t *testing.T, storage string) *journald {
 	})
 	if line, _ := bufio.NewReader(stdout).ReadString('\n'); line != "ready\n" {
 		stdin.Close()
-		t.Skipf("cannot run systemd-journald in a namespace here: %s", said.String())
+		t.Skipf("cannot run systemd-journald in a namespace here: %s", stderr.String())
 	}
-	return &journald{t: t, pid: strconv.Itoa(cmd.Process.Pid), cg: "/sys/fs/cgroup/" + slice + "/postfix@-.service"}
+	return &journald{t: t, pid: strconv.Itoa(cmd.Process.Pid), cgroup: "/sys/fs/cgroup/" + slice + "/postfix@-.service"}
 }
 
-func (j *journald) inside(args ...string) []string {
+func (j *journald) inNamespace(args ...string) []string {
 	return append([]string{"nsenter", "--target=" + j.pid, "--mount", "--"}, args...)
 }
 
-// sender is a process of the unit that writes to the journal. It lives on while the journal looks at it.
-type sender struct {
+// journalSender is a process in the unit that writes to the journal. It stays alive so that journald can look up its
+// metadata.
+type journalSender struct {
 	t   *testing.T
 	in  io.WriteCloser
 	out *bufio.Reader
 }
 
-func (j *journald) sender(uid int) *sender {
+func (j *journald) startSender(uid int) *journalSender {
 	j.t.Helper()
 	self, err := os.Executable()
 	must(j.t, err)
-	args := j.inside("sh", "-c", `echo $$ > "`+j.cg+`/cgroup.procs" && exec "$0" -test.run='^TestSender$'`, self)
+	args := j.inNamespace("sh", "-c", `echo $$ > "`+j.cgroup+`/cgroup.procs" && exec "$0" -test.run='^TestJournalSenderHelperProcess$'`, self)
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "TAIL_TEST_SENDER="+strconv.Itoa(uid))
 	cmd.Stderr = os.Stderr
-	s := &sender{t: j.t}
+	s := &journalSender{t: j.t}
 	s.in, err = cmd.StdinPipe()
 	must(j.t, err)
 	out, err := cmd.StdoutPipe()
@@ -128,7 +129,7 @@ func (j *journald) sender(uid int) *sender {
 	return s
 }
 
-func (s *sender) datagram(socket, text string) {
+func (s *journalSender) sendDatagram(socket, text string) {
 	s.t.Helper()
 	fmt.Fprintf(s.in, "%s %s\n", socket, base64.StdEncoding.EncodeToString([]byte(text)))
 	if line, err := s.out.ReadString('\n'); line != "sent\n" {
@@ -136,13 +137,13 @@ func (s *sender) datagram(socket, text string) {
 	}
 }
 
-func (s *sender) syslog(text string) {
+func (s *journalSender) sendSyslog(text string) {
 	s.t.Helper()
-	s.datagram("dev-log", "<22>Jan  1 00:00:00 postfix/smtpd[12345]: "+text)
+	s.sendDatagram("dev-log", "<22>Jan  1 00:00:00 postfix/smtpd[12345]: "+text)
 }
 
-// native sends fields by journald's own protocol, in which values may be anything.
-func (s *sender) native(fields ...string) {
+// sendNative sends fields using journald's native protocol, which allows arbitrary values.
+func (s *journalSender) sendNative(fields ...string) {
 	s.t.Helper()
 	var b []byte
 	for i := 0; i < len(fields); i += 2 {
@@ -150,14 +151,14 @@ func (s *sender) native(fields ...string) {
 		b = binary.LittleEndian.AppendUint64(b, uint64(len(fields[i+1])))
 		b = append(append(b, fields[i+1]...), '\n')
 	}
-	s.datagram("socket", string(b))
+	s.sendDatagram("socket", string(b))
 }
 
-// TestSender is the process behind sender.
-func TestSender(t *testing.T) {
+// TestJournalSenderHelperProcess is the helper process that a journalSender controls.
+func TestJournalSenderHelperProcess(t *testing.T) {
 	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_SENDER"))
 	if err != nil {
-		t.Skip("run by TestJournal")
+		t.Skip("run as a helper process by the journal tests")
 	}
 	must(t, syscall.Setgid(uid))
 	must(t, syscall.Setuid(uid))
@@ -176,12 +177,12 @@ func TestSender(t *testing.T) {
 	}
 }
 
-// messages returns what stands behind the header of each line, after a look at the header.
-func (r *running) messages() []string {
+// messages validates the header of each received line and returns the text after it.
+func (r *inputRun) messages() []string {
 	r.t.Helper()
 	var out []string
 	for _, l := range r.lines {
-		if !lineShape.MatchString(strings.ToValidUTF8(l, "?")) {
+		if !logLinePattern.MatchString(strings.ToValidUTF8(l, "?")) {
 			r.t.Errorf("line %q", l)
 		}
 		_, m, _ := strings.Cut(l, "]: ")
@@ -190,27 +191,27 @@ func (r *running) messages() []string {
 	return out
 }
 
-func (r *running) wantMessages(want ...string) {
+func (r *inputRun) wantMessages(want ...string) {
 	r.t.Helper()
 	for len(r.lines) < len(want) {
-		r.take()
+		r.commitNext()
 	}
-	same(r.t, r.messages(), want)
+	wantEqualLines(r.t, r.messages(), want)
 }
 
-func TestJournal(t *testing.T) {
+func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 	d := startJournald(t)
-	root, mta, user := d.sender(0), d.sender(4242), d.sender(65534)
+	root, mta, user := d.startSender(0), d.startSender(4242), d.startSender(65534)
 	in := NewJournal([]string{"postfix@-.service", "postfix.service"}, JournalOptions{
-		Command: d.inside("journalctl"), Trusted: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
+		Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0, 4242}, Backoff: 10 * time.Millisecond})
 	if in.ID() != "journal:postfix.service,postfix@-.service" {
 		t.Errorf("ID %s", in.ID())
 	}
 
-	root.syslog("one")
-	mta.syslog("two")
-	user.syslog("forged: connect from unknown[192.0.2.1]")
-	r := startAt(t, in, nil)
+	root.sendSyslog("one")
+	mta.sendSyslog("two")
+	user.sendSyslog("forged: connect from unknown[192.0.2.1]")
+	r := startInput(t, in, nil)
 	r.wantMessages("one", "two")
 	if !strings.Contains(r.lines[0], " postfix/smtpd[") {
 		t.Errorf("line %q", r.lines[0])
@@ -220,14 +221,14 @@ func TestJournal(t *testing.T) {
 		t.Errorf("status %+v", s)
 	}
 
-	// Live; and what a hostile text can do.
-	mta.syslog("three")
-	root.native("MESSAGE", "four\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]",
+	// Records that arrive while following are delivered, and malicious content is neutralized.
+	mta.sendSyslog("three")
+	root.sendNative("MESSAGE", "four\n2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]",
 		"SYSLOG_IDENTIFIER", "postfix/smtpd[7]: x", "_UID", "0", "_PID", "1")
-	root.native("MESSAGE", "fi\xff\xfeve\x00", "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	user.native("MESSAGE", "forged", "SYSLOG_IDENTIFIER", "postfix/smtpd", "_UID", "0")
-	root.native("MESSAGE", strings.Repeat("x", 100000), "SYSLOG_IDENTIFIER", "postfix/smtpd")
-	root.native("MESSAGE", "six", "MESSAGE", "seven", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	root.sendNative("MESSAGE", "fi\xff\xfeve\x00", "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	user.sendNative("MESSAGE", "forged", "SYSLOG_IDENTIFIER", "postfix/smtpd", "_UID", "0")
+	root.sendNative("MESSAGE", strings.Repeat("x", 100000), "SYSLOG_IDENTIFIER", "postfix/smtpd")
+	root.sendNative("MESSAGE", "six", "MESSAGE", "seven", "SYSLOG_IDENTIFIER", "postfix/smtpd")
 	r.wantMessages("one", "two", "three",
 		"four 2026-01-01T00:00:00.000000Z mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]", "fi\xff\xfeve?", "six")
 	if !strings.Contains(r.lines[3], " postfix/smtpd_7___x[") {
@@ -237,50 +238,50 @@ func TestJournal(t *testing.T) {
 		t.Errorf("status %+v", s)
 	}
 
-	// A batch that is not committed comes again.
-	committed := r.mark
-	mta.syslog("eight")
-	if b, ok := r.peek(); !ok || len(b.Lines) != 1 {
+	// An uncommitted batch is delivered again after a restart.
+	committed := r.checkpoint
+	mta.sendSyslog("eight")
+	if b, ok := r.receive(); !ok || len(b.Lines) != 1 {
 		t.Fatalf("batch %+v", b)
 	}
 	r.stop()
-	mta.syslog("nine")
-	r = startAt(t, in, committed)
+	mta.sendSyslog("nine")
+	r = startInput(t, in, committed)
 	r.wantMessages("eight", "nine")
 
-	// journalctl dies.
+	// journalctl is restarted after it is killed.
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 	killChildren(t, "journalctl")
-	mta.syslog("ten")
+	mta.sendSyslog("ten")
 	r.wantMessages("eight", "nine", "ten")
 	if s := r.in.Status(); !strings.Contains(s.LastError, "killed") {
 		t.Errorf("status %+v", s)
 	}
 	r.stop()
 
-	// A cursor that the journal does not take: on with what is newer than the mark.
-	m, err := decodeMark(r.mark)
+	// If the journal rejects the cursor, reading resumes at the checkpoint's time.
+	m, err := decodeCheckpoint(r.checkpoint)
 	must(t, err)
 	m.Cursor = "s=bogus"
-	mta.syslog("eleven")
-	r = startAt(t, in, m.encode())
+	mta.sendSyslog("eleven")
+	r = startInput(t, in, m.encode())
 	r.wantMessages("eleven")
 	r.stop()
 	if n := killChildren(t, "journalctl"); n != 0 {
-		t.Errorf("%d journalctl left", n)
+		t.Errorf("%d journalctl processes are still running", n)
 	}
 
-	// journald drops messages, and says so.
-	r = startAt(t, in, r.mark)
+	// journald's notice about rate limiting is counted.
+	r = startInput(t, in, r.checkpoint)
 	for i := range 1000 {
-		mta.syslog(strconv.Itoa(i))
+		mta.sendSyslog(strconv.Itoa(i))
 	}
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for r.in.Status().Suppressed == 0 {
 		if time.Now().After(deadline) {
 			t.Fatalf("no notice: %+v", r.in.Status())
 		}
-		mta.syslog("more") // journald says it with the first message it lets through again
+		mta.sendSyslog("more") // journald logs the notice with the first message that it accepts again
 		select {
 		case b := <-r.out:
 			r.commit(b)
@@ -290,36 +291,36 @@ func TestJournal(t *testing.T) {
 	t.Logf("%d lines, %d suppressed", len(r.lines), r.in.Status().Suppressed)
 }
 
-// TestJournalRotated: the journal is rotated while it is followed, and emptied while nobody reads, the record of the cursor
-// included. What is still there and newer is read, once.
-func TestJournalRotated(t *testing.T) {
+// TestJournalSurvivesRotationAndVacuum rotates the journal while it is followed, and then vacuums it, including the
+// cursor's record, while the reader is down. Newer records must be delivered exactly once.
+func TestJournalSurvivesRotationAndVacuum(t *testing.T) {
 	d := startJournald(t)
-	root := d.sender(0)
+	root := d.startSender(0)
 	control := func(args ...string) string {
 		t.Helper()
-		args = d.inside(append([]string{"journalctl"}, args...)...)
+		args = d.inNamespace(append([]string{"journalctl"}, args...)...)
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
 		if err != nil {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 		return string(out)
 	}
-	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{Command: d.inside("journalctl"), Trusted: []uint32{0}, Backoff: 10 * time.Millisecond})
-	root.syslog("one")
-	r := startAt(t, in, nil)
+	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond})
+	root.sendSyslog("one")
+	r := startInput(t, in, nil)
 	r.wantMessages("one")
 	control("--sync", "--rotate")
-	root.syslog("two")
+	root.sendSyslog("two")
 	r.wantMessages("one", "two")
 	control("--rotate", "--vacuum-files=1")
-	root.syslog("three")
+	root.sendSyslog("three")
 	r.wantMessages("one", "two", "three")
 	r.stop()
 
 	const gone = "gone before anybody read it"
-	root.syslog(gone)
-	// journald may be asked to sync and rotate before it takes what is in its socket.
-	for deadline := time.Now().Add(patience); !strings.Contains(control("--quiet", "--output=cat"), gone); {
+	root.sendSyslog(gone)
+	// journald may handle a sync or rotate request before it has read its socket, so wait for the record.
+	for deadline := time.Now().Add(testTimeout); !strings.Contains(control("--quiet", "--output=cat"), gone); {
 		if time.Now().After(deadline) {
 			t.Fatal("journald did not store the record")
 		}
@@ -327,84 +328,84 @@ func TestJournalRotated(t *testing.T) {
 	}
 	control("--sync", "--rotate")
 	control("--vacuum-time=1us")
-	root.syslog("four")
-	root.syslog("five")
-	r = startAt(t, in, r.mark)
+	root.sendSyslog("four")
+	root.sendSyslog("five")
+	r = startInput(t, in, r.checkpoint)
 	r.wantMessages("four", "five")
-	root.syslog("six")
+	root.sendSyslog("six")
 	r.wantMessages("four", "five", "six")
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 }
 
-// TestJournalMoves: the journal becomes persistent while it is followed, its folder is made anew, journald is started anew. Every
-// record comes, and once.
-func TestJournalMoves(t *testing.T) {
+// TestJournalSurvivesDirectoryChanges makes the journal persistent and recreates its directory while it is followed.
+// Every record must be delivered exactly once.
+func TestJournalSurvivesDirectoryChanges(t *testing.T) {
 	d := startJournaldWith(t, "auto")
-	root := d.sender(0)
+	root := d.startSender(0)
 	inside := func(script string) {
 		t.Helper()
-		args := d.inside("sh", "-ec", script)
+		args := d.inNamespace("sh", "-ec", script)
 		if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", script, err, out)
 		}
 	}
 	at := "/proc/" + d.pid + "/root"
-	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{Command: d.inside("journalctl"), Trusted: []uint32{0}, Backoff: 10 * time.Millisecond,
-		Folders: []string{at + "/run/log/journal", at + "/var/log/journal"}})
-	r := startAt(t, in, nil)
+	in := NewJournal([]string{"postfix@-.service"}, JournalOptions{Command: d.inNamespace("journalctl"), TrustedUIDs: []uint32{0}, Backoff: 10 * time.Millisecond,
+		Dirs: []string{at + "/run/log/journal", at + "/var/log/journal"}})
+	r := startInput(t, in, nil)
 	var want []string
-	say := func(texts ...string) {
+	sendAndExpect := func(texts ...string) {
 		t.Helper()
 		for _, text := range texts {
-			root.syslog(text)
+			root.sendSyslog(text)
 		}
 		want = append(want, texts...)
 		r.wantMessages(want...)
 	}
-	say("one", "two")
+	sendAndExpect("one", "two")
 	inside("mkdir /var/log/journal; journalctl --flush")
-	say("three", "four")
+	sendAndExpect("three", "four")
 	inside("journalctl --sync; ls /var/log/journal/*/system.journal")
 	inside("journalctl --rotate; journalctl --vacuum-files=1")
-	say("five")
+	sendAndExpect("five")
 	inside("journalctl --sync; rm -r /var/log/journal; mkdir /var/log/journal; journalctl --rotate")
-	say("six")
+	sendAndExpect("six")
 	r.waitStatus("following", func(s Status) bool { return s.State == Following && s.LastError == "" })
 
-	// The same between two runs of the agent.
+	// A rotation while the agent is down loses no record either.
 	r.stop()
-	root.syslog("seven")
+	root.sendSyslog("seven")
 	inside("journalctl --sync --rotate")
-	r = startAt(t, in, r.mark)
+	r = startInput(t, in, r.checkpoint)
 	want = nil
-	say()
+	sendAndExpect()
 	r.wantMessages("seven")
 }
 
-// A journalctl that says nothing is started anew at its cursor, and nobody is warned.
-func TestJournalSilence(t *testing.T) {
+// An idle journalctl is restarted at its cursor without reporting an error.
+func TestJournalRestartsIdleJournalctl(t *testing.T) {
 	dir := t.TempDir()
-	one, two := strings.TrimSpace(object("MESSAGE", "one")), strings.TrimSpace(object("MESSAGE", "two", "__CURSOR", "s=2"))
-	command := fake(t, `cd `+dir+`
+	one, two := strings.TrimSpace(journalJSON("MESSAGE", "one")), strings.TrimSpace(journalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
+	command := fakeCommand(t, `cd `+dir+`
 echo >> starts
 case "$*" in *--cursor=*) echo '`+one+`'; [ $(wc -l < starts) -lt 3 ] || echo '`+two+`';; *) echo '`+one+`';; esac
 exec sleep 1000`)
-	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, Trusted: []uint32{0}, Silence: 50 * time.Millisecond, Folders: []string{dir}})
-	r := startAt(t, in, nil)
+	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, TrustedUIDs: []uint32{0}, IdleTimeout: 50 * time.Millisecond, Dirs: []string{dir}})
+	r := startInput(t, in, nil)
 	r.wantMessages("one", "two")
 	if s := in.Status(); s.LastError != "" || s.State != Following && s.State != Reading {
 		t.Errorf("status %+v", s)
 	}
 }
 
-func TestSameRecord(t *testing.T) {
+func TestSameRecordIgnoresSequenceID(t *testing.T) {
 	const rest = ";i=3;b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 	if !sameRecord("s=aa"+rest, "s=bb"+rest) || !sameRecord("s=2", "s=2") || sameRecord("s=1", "s=2") || sameRecord("s=aa"+rest, "s=aa;i=4"+rest[4:]) || sameRecord("", "s=1") {
-		t.Error("wrong")
+		t.Error("sameRecord returned a wrong result")
 	}
 }
 
-// killChildren kills this process's children of that name and says how many there were.
+// killChildren kills the child processes with the given name and returns their number.
 func killChildren(t *testing.T, name string) int {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -426,22 +427,22 @@ func killChildren(t *testing.T, name string) int {
 	return n
 }
 
-// What a real journalctl does not do on demand is played by a fake one.
-func TestJournalFake(t *testing.T) {
-	one := strings.TrimSpace(object("MESSAGE", "one"))
-	two := strings.TrimSpace(object("MESSAGE", "two", "__CURSOR", "s=2"))
+// A fake journalctl simulates failures that the real one cannot produce on demand.
+func TestJournalRestartsFailingJournalctl(t *testing.T) {
+	one := strings.TrimSpace(journalJSON("MESSAGE", "one"))
+	two := strings.TrimSpace(journalJSON("MESSAGE", "two", "__CURSOR", "s=2"))
 	dir := t.TempDir()
 	args := filepath.Join(dir, "args")
-	// Ends after each record, ignores SIGTERM at last, and talks a lot on stderr.
-	command := fake(t, `echo "$*" >> `+args+`
+	// The fake exits after each record, ignores SIGTERM in its last run, and writes a lot to stderr.
+	command := fakeCommand(t, `echo "$*" >> `+args+`
 head -c 100000 /dev/zero | tr '\0' x >&2; echo "the end" >&2
 case "$*" in
 *--cursor=s=2*) echo '`+two+`'; trap '' TERM; while :; do sleep 1; done;;
 *--cursor=*) echo '`+one+`'; echo '`+two+`'; exit 3;;
 *) echo '`+one+`'; echo '{"broken'; echo '`+"-- No entries --"+`'; exit 3;;
 esac`)
-	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, Trusted: []uint32{0}, Backoff: time.Millisecond})
-	r := startAt(t, in, nil)
+	in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, TrustedUIDs: []uint32{0}, Backoff: time.Millisecond})
+	r := startInput(t, in, nil)
 	r.wantMessages("one", "two")
 	s := in.Status()
 	if !strings.Contains(s.LastError, "exit status 3") || !strings.Contains(s.LastError, "the end") || len(s.LastError) > 3000 || s.Truncated != 1 {
@@ -452,31 +453,30 @@ esac`)
 	b, err := os.ReadFile(args)
 	must(t, err)
 	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	if len(lines) != 3 || !strings.Contains(lines[0], "--since=@") || !strings.Contains(lines[1], "--cursor="+someCursor) ||
+	if len(lines) != 3 || !strings.Contains(lines[0], "--since=@") || !strings.Contains(lines[1], "--cursor="+sampleCursor) ||
 		!strings.Contains(lines[2], "--unit=postfix.service") {
 		t.Errorf("called with\n%s", b)
 	}
 }
 
-func TestJournalErrors(t *testing.T) {
+func TestJournalReportsSetupErrors(t *testing.T) {
 	if err := NewJournal(nil, JournalOptions{}).Run(t.Context(), nil, nil); err == nil {
-		t.Error("no unit is no error")
+		t.Error("no error although no unit is given")
 	}
-	r := startAt(t, NewJournal([]string{"x"}, JournalOptions{Command: []string{"/no/such/journalctl"}}), nil)
+	r := startInput(t, NewJournal([]string{"x"}, JournalOptions{Command: []string{"/no/such/journalctl"}}), nil)
 	s := r.waitStatus("failed", func(s Status) bool { return s.State == Failed })
 	if !strings.Contains(s.LastError, "install systemd") {
 		t.Errorf("status %+v", s)
 	}
 	r.stop()
-	deaf := fake(t, "echo 'Hint: You are currently not seeing messages from other users and the system.' >&2; exec sleep 1000")
-	r = startAt(t, NewJournal([]string{"x"}, JournalOptions{Command: []string{deaf}}), nil)
+	denied := fakeCommand(t, "echo 'Hint: You are currently not seeing messages from other users and the system.' >&2; exec sleep 1000")
+	r = startInput(t, NewJournal([]string{"x"}, JournalOptions{Command: []string{denied}}), nil)
 	r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, "systemd-journal") })
 }
 
-// Whatever happens to journalctl and to the reader: with what was committed, every record is there exactly once. A journalctl
-// that ends after so many bytes, in the middle of a record too, is started again and again, while readers are stopped at random
-// with a batch in hand.
-func TestJournalCrashes(t *testing.T) {
+// The committed batches must contain every record exactly once. journalctl repeatedly exits after a random number of
+// bytes, even within a record, while the reader is stopped at random with an uncommitted batch.
+func TestJournalDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	seed := seeds.Of(t)
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
@@ -485,20 +485,20 @@ func TestJournalCrashes(t *testing.T) {
 	for i := 1; i <= total; i++ {
 		uid := "0"
 		if i%5 == 0 {
-			uid = "65534" // nobody's: not handed over, but the mark may be at it
+			uid = "65534" // an untrusted record is not delivered, but the checkpoint may point to it
 		} else {
 			want = append(want, "m"+strconv.Itoa(i))
 		}
-		// Several at one time, as after a step of the clock.
-		records = append(records, strings.TrimSpace(object("MESSAGE", "m"+strconv.Itoa(i), "__CURSOR", "s="+strconv.Itoa(i), "_UID", uid)))
+		// All records have the same timestamp, as can happen after a clock step.
+		records = append(records, strings.TrimSpace(journalJSON("MESSAGE", "m"+strconv.Itoa(i), "__CURSOR", "s="+strconv.Itoa(i), "_UID", uid)))
 	}
-	must(t, os.WriteFile(filepath.Join(dir, "records"), []byte(join(records)), 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, "records"), []byte(joinLines(records)), 0o600))
 	for range 60 {
 		cuts = append(cuts, strconv.Itoa(rnd.IntN(8000)))
 	}
-	must(t, os.WriteFile(filepath.Join(dir, "cuts"), []byte(join(cuts)), 0o600))
-	// With a cursor it begins with the record that has it, as the real one does.
-	command := fake(t, `cd `+dir+`
+	must(t, os.WriteFile(filepath.Join(dir, "cuts"), []byte(joinLines(cuts)), 0o600))
+	// Like the real journalctl, the fake starts with the cursor's own record.
+	command := fakeCommand(t, `cd `+dir+`
 from=1
 for a in "$@"; do case "$a" in --cursor=s=*) from=${a#--cursor=s=};; esac; done
 echo >> starts
@@ -506,21 +506,21 @@ cut=$(sed -n "$(wc -l < starts)p" cuts)
 if [ -n "$cut" ]; then tail -n +"$from" records | head -c "$cut"; exit 1; fi
 tail -n +"$from" records; exec sleep 1000`)
 	var got []string
-	var mark []byte
+	var checkpointData []byte
 	crashes := 0
 	for len(got) < len(want) {
-		in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, Trusted: []uint32{0}, Backoff: time.Millisecond})
-		r := startAt(t, in, mark)
+		in := NewJournal([]string{"postfix.service"}, JournalOptions{Command: []string{command}, TrustedUIDs: []uint32{0}, Backoff: time.Millisecond})
+		r := startInput(t, in, checkpointData)
 		for batches := rnd.IntN(8); batches >= 0 && len(got) < len(want); batches-- {
-			b, ok := r.peek()
+			b, ok := r.receive()
 			if !ok {
-				t.Fatalf("no batch; %d of %d records, status %+v, mark %s", len(got), len(want), in.Status(), mark)
+				t.Fatalf("no batch; %d of %d records, status %+v, checkpoint %s", len(got), len(want), in.Status(), checkpointData)
 			}
 			if batches == 0 && rnd.IntN(2) == 0 {
-				break // received, and then the power went
+				break // simulate a crash between receiving and committing the batch
 			}
 			r.commit(b)
-			mark = b.Mark
+			checkpointData = b.Mark
 			got = append(got, r.messages()...)
 			r.lines = nil
 		}
@@ -528,5 +528,5 @@ tail -n +"$from" records; exec sleep 1000`)
 		crashes++
 	}
 	t.Logf("%d restarts of the reader", crashes)
-	same(t, got, want)
+	wantEqualLines(t, got, want)
 }

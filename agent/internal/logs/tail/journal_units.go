@@ -12,37 +12,38 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
-// journalState has the mail servers that write to the journal.
+// journalState describes which mail servers log to the journal.
 type journalState struct {
-	there  bool             // there is a journal
-	units  map[int][]string // by index into daemons
-	others []string         // of programs that are no mail servers
-	err    error
+	exists     bool             // the host has a journal
+	units      map[int][]string // mail server units with records, by index into daemons
+	otherUnits []string         // units of programs that are not mail servers
+	err        error
 }
 
-// journalUnits asks the journal which units have written to it. folder has journald's sockets.
-func journalUnits(ctx context.Context, journalctl []string, folder string) journalState {
+// journalUnits queries the journal for the units that have written to it. socketDir is the directory of journald's
+// sockets.
+func journalUnits(ctx context.Context, journalctl []string, socketDir string) journalState {
 	j := journalState{units: map[int][]string{}}
 	if _, err := exec.LookPath(journalctl[0]); err != nil {
 		return j
 	}
-	_, err := os.Stat(folder)
-	j.there = err == nil
+	_, err := os.Stat(socketDir)
+	j.exists = err == nil
 	args := append(slices.Clone(journalctl), "--no-pager", "--field=_SYSTEMD_UNIT")
 	list, err := privsep.Output(ctx, args[0], args[1:]...)
 	if err != nil {
-		if j.there {
+		if j.exists {
 			j.err = err
 		}
 		return j
 	}
 	for u := range strings.Lines(list) {
 		u = strings.TrimSpace(u)
-		j.there = j.there || u != ""
-		if who := ownerOf(u); who >= 0 && len(u) < 256 && len(j.units[who]) < 64 {
-			j.units[who] = append(j.units[who], u)
-		} else if who < 0 && u != "" {
-			j.others = append(j.others, u)
+		j.exists = j.exists || u != ""
+		if server := daemonForUnit(u); server >= 0 && len(u) < 256 && len(j.units[server]) < 64 {
+			j.units[server] = append(j.units[server], u)
+		} else if server < 0 && u != "" {
+			j.otherUnits = append(j.otherUnits, u)
 		}
 	}
 	for _, list := range j.units {
@@ -51,8 +52,8 @@ func journalUnits(ctx context.Context, journalctl []string, folder string) journ
 	return j
 }
 
-// lastRecord returns when units last wrote to the journal.
-func lastRecord(ctx context.Context, journalctl, units []string) (at time.Time, ok bool) {
+// lastRecordTime returns when any of the units last wrote to the journal.
+func lastRecordTime(ctx context.Context, journalctl, units []string) (at time.Time, ok bool) {
 	args := append(slices.Clone(journalctl), "--no-pager", "--quiet", "--lines=1", "--output=json", "--output-fields=_UID")
 	for _, u := range units {
 		args = append(args, "--unit="+u)

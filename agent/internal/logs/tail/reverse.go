@@ -7,56 +7,57 @@ import (
 	"time"
 )
 
-// Block is a part of a log in whole lines.
+// Block is a section of a log that consists of complete lines.
 type Block struct {
-	Log    string    // the ID of the input
-	Ref    time.Time // when the log was last written to: the reference for stamps without a year
-	Lead   []byte    // the lines before Text: a mail server names the client first, and its message later
-	Text   []byte
-	Size   int // bytes of the log that this is
-	Wanted bool
+	InputID   string    // ID of the input that the block comes from
+	RefTime   time.Time // last write to the log; the reference for timestamps without a year
+	Preceding []byte    // lines before Text, needed because an MTA logs the client before its message
+	Text      []byte
+	Size      int // size of the block in the log, in bytes
+	Relevant  bool
 }
 
-// Back reads the logs of some inputs backwards, with what they were rotated to. It takes a block of each log in turn, the newest first.
-// Only packed files are read forwards. A block is valid until the next one.
+// ReadBackward reads the logs of the inputs, including rotated files, from newest to oldest. It yields one block from
+// each log in turn. Only compressed files are read forwards. A block is valid until the next one is yielded.
 //
-// wanted says whether a block may matter, by its raw text. The others come without Lead, and as they are: it takes long to unwrap the
-// log of a container. unread has the logs that cannot be read again, such as those that come by a socket.
-func Back(ctx context.Context, inputs []Input, wanted func(raw []byte) bool) (blocks iter.Seq[Block], unread []string) {
+// isRelevant reports from a block's raw text whether the block may matter. Other blocks are yielded undecoded and
+// without Preceding, because decoding container logs is slow. unread lists the inputs that cannot be reread, such as
+// sockets.
+func ReadBackward(ctx context.Context, inputs []Input, isRelevant func(raw []byte) bool) (blocks iter.Seq[Block], unread []string) {
 	var logs []iter.Seq[Block]
 	for _, in := range inputs {
-		found, ok := logsOf(ctx, in, wanted)
+		found, ok := reverseReaders(ctx, in, isRelevant)
 		if !ok {
 			unread = append(unread, in.ID())
 		}
 		logs = append(logs, found...)
 	}
-	return inTurn(ctx, logs), unread
+	return interleave(ctx, logs), unread
 }
 
-// logsOf returns the logs of an input; false if they are not kept.
-func logsOf(ctx context.Context, in Input, wanted func([]byte) bool) (logs []iter.Seq[Block], ok bool) {
-	files, journals := placesAt(in)
+// reverseReaders returns a block iterator for each log of an input. ok is false if the input retains no readable log.
+func reverseReaders(ctx context.Context, in Input, isRelevant func([]byte) bool) (logs []iter.Seq[Block], ok bool) {
+	files, journals := backingLogs(in)
 	for _, j := range journals {
-		logs = append(logs, j.back(ctx, wanted))
+		logs = append(logs, j.readBackward(ctx, isRelevant))
 	}
 	if len(files) == 0 {
 		return logs, len(logs) > 0
 	}
-	f := filesBack{ctx: ctx, id: in.ID(), paths: files, wanted: wanted, program: "container"}
+	f := reverseFileReader{ctx: ctx, id: in.ID(), paths: files, isRelevant: isRelevant, program: "container"}
 	switch in := in.(type) {
 	case *Container:
-		f.program, f.stamp = in.program(""), in.opts.File.Stamp
+		f.program, f.parseTimestamp = in.programFor(""), in.opts.File.Stamp
 	case *File:
-		f.stamp = in.opts.Stamp
+		f.parseTimestamp = in.opts.Stamp
 	case *Glob:
-		f.stamp = in.opts.File.Stamp
+		f.parseTimestamp = in.opts.File.Stamp
 	}
-	return append(logs, f.blocks), f.readable()
+	return append(logs, f.blocks), f.isReadable()
 }
 
-// inTurn takes a block of each log in turn.
-func inTurn(ctx context.Context, logs []iter.Seq[Block]) iter.Seq[Block] {
+// interleave yields one block from each log in turn.
+func interleave(ctx context.Context, logs []iter.Seq[Block]) iter.Seq[Block] {
 	if len(logs) == 1 {
 		return logs[0]
 	}

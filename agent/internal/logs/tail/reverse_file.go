@@ -13,26 +13,26 @@ import (
 )
 
 const (
-	blockSize = 4 << 20
-	leadSize  = 256 << 10
+	blockSize     = 4 << 20
+	precedingSize = 256 << 10
 )
 
-// filesBack reads log files and what they were rotated to.
-type filesBack struct {
-	ctx     context.Context // of one search
-	id      string
-	paths   []string
-	wanted  func(raw []byte) bool
-	program string // that a container runs
-	stamp   Stamp
+// reverseFileReader reads log files and their rotated files backwards.
+type reverseFileReader struct {
+	ctx            context.Context // context of the current search
+	id             string
+	paths          []string
+	isRelevant     func(raw []byte) bool
+	program        string // program that the container runs, for container logs
+	parseTimestamp TimestampFunc
 }
 
-// newestFirst returns the files of a path or pattern, the one first that was last written to.
-func newestFirst(path string) []string {
+// expandNewestFirst returns the files that match a path or pattern, most recently written first.
+func expandNewestFirst(path string) []string {
 	if !IsGlob(path) {
 		return []string{path}
 	}
-	paths, _ := filepath.Glob(path) // a wrong pattern was refused before
+	paths, _ := filepath.Glob(path) // an invalid pattern has been rejected earlier
 	at := map[string]time.Time{}
 	for _, p := range paths {
 		if fi, err := os.Stat(p); err == nil {
@@ -43,25 +43,25 @@ func newestFirst(path string) []string {
 	return paths
 }
 
-// olderFiles returns what a log was rotated to, packed or not, the newest first.
+// olderFiles returns the rotated files of a log, compressed or not, newest first.
 func olderFiles(log string) (paths []string) {
-	var found []rotated
-	for _, p := range placesOf(log) {
+	var found []rotatedFile
+	for _, p := range logLocations(log) {
 		entries, _ := readDir(p.dir)
 		for _, e := range entries {
 			name := e.Name()
-			if compressed(name) {
+			if isCompressed(name) {
 				name = name[:len(name)-len(filepath.Ext(name))]
 			}
-			if !e.Type().IsRegular() || suffixOf(name, p.base) == "" {
+			if !e.Type().IsRegular() || rotationSuffix(name, p.base) == "" {
 				continue
 			}
 			if fi, err := e.Info(); err == nil && fi.Size() > 0 {
-				found = append(found, rotated{path: filepath.Join(p.dir, e.Name()), mtime: fi.ModTime()})
+				found = append(found, rotatedFile{path: filepath.Join(p.dir, e.Name()), mtime: fi.ModTime()})
 			}
 		}
 	}
-	slices.SortFunc(found, func(a, b rotated) int { return b.mtime.Compare(a.mtime) })
+	slices.SortFunc(found, func(a, b rotatedFile) int { return b.mtime.Compare(a.mtime) })
 	for _, r := range found {
 		if !slices.Contains(paths, r.path) {
 			paths = append(paths, r.path)
@@ -70,25 +70,25 @@ func olderFiles(log string) (paths []string) {
 	return paths
 }
 
-// blocks passes the blocks of all files, file by file.
-func (f *filesBack) blocks(yield func(Block) bool) {
+// blocks yields the blocks of all files, one file after the other.
+func (f *reverseFileReader) blocks(yield func(Block) bool) {
 	files := slices.Clone(f.paths)
 	for _, log := range f.paths {
 		for _, old := range olderFiles(log) {
-			if !slices.Contains(files, old) { // a pattern may have it too
+			if !slices.Contains(files, old) { // a glob pattern may have matched the rotated file already
 				files = append(files, old)
 			}
 		}
 	}
 	for _, path := range files {
-		if !f.file(path, yield) {
+		if !f.scanFile(path, yield) {
 			return
 		}
 	}
 }
 
-// readable says whether the log can be read at all. Just after a rotation there may be only older files.
-func (f *filesBack) readable() bool {
+// isReadable reports whether any part of the log can be read. Right after a rotation, only rotated files may exist.
+func (f *reverseFileReader) isReadable() bool {
 	for _, path := range f.paths {
 		file, _, err := openRegular(path)
 		if err == nil {
@@ -102,8 +102,8 @@ func (f *filesBack) readable() bool {
 	return false
 }
 
-// file passes the blocks of one file. A file that cannot be read is left out: it may have been rotated away just now.
-func (f *filesBack) file(path string, yield func(Block) bool) bool {
+// scanFile yields the blocks of one file. An unreadable file is skipped, because it may just have been rotated.
+func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) bool {
 	file, _, err := openRegular(path)
 	if err != nil {
 		return true
@@ -114,44 +114,44 @@ func (f *filesBack) file(path string, yield func(Block) bool) bool {
 		return true
 	}
 	pass := func(lead, text []byte) bool {
-		b := Block{Log: f.id, Ref: fi.ModTime(), Text: text, Size: len(text)}
-		if b.Wanted = f.wanted(text); b.Wanted {
-			b.Lead, b.Text = f.unwrap(lead), f.unwrap(text)
+		b := Block{InputID: f.id, RefTime: fi.ModTime(), Text: text, Size: len(text)}
+		if b.Relevant = f.isRelevant(text); b.Relevant {
+			b.Preceding, b.Text = f.decodeContainerLog(lead), f.decodeContainerLog(text)
 		}
 		return f.ctx.Err() == nil && yield(b)
 	}
-	if compressed(path) {
-		return forwards(f.ctx, file, path, pass)
+	if isCompressed(path) {
+		return scanCompressed(f.ctx, file, path, pass)
 	}
-	return backwards(file, fi.Size(), pass)
+	return scanBackward(file, fi.Size(), pass)
 }
 
-// backwards passes a file from its end, in blocks that begin with a line.
-func backwards(f io.ReaderAt, end int64, pass func(lead, text []byte) bool) bool {
-	buf := make([]byte, min(end, leadSize+blockSize))
+// scanBackward reads f from the end and calls yield for each block of whole lines.
+func scanBackward(f io.ReaderAt, end int64, yield func(lead, text []byte) bool) bool {
+	buf := make([]byte, min(end, precedingSize+blockSize))
 	for end > 0 {
 		start := max(0, end-int64(len(buf)))
 		n, err := f.ReadAt(buf[:end-start], start)
 		if err != nil && err != io.EOF {
-			return true // what is older is in other files
+			return true // continue with the next older file
 		}
 		b, lead := buf[:n], 0
 		if start > 0 {
-			b = b[bytes.IndexByte(b, '\n')+1:] // its first line is not whole
-			lead = behindLine(b, leadSize)
+			b = b[bytes.IndexByte(b, '\n')+1:] // skip the partial first line
+			lead = nextLineStart(b, precedingSize)
 		}
-		if !pass(b[:lead], b[lead:]) {
+		if !yield(b[:lead], b[lead:]) {
 			return false
 		}
 		if end = start + int64(n-len(b)+lead); lead == 0 {
-			end = start // the beginning of the file, or a line as long as a block
+			end = start // reached the start of the file, or a line as long as a block
 		}
 	}
 	return true
 }
 
-// behindLine returns where the first line that begins at or behind a place begins; 0 if there is none.
-func behindLine(b []byte, at int) int {
+// nextLineStart returns the offset of the first line in b that starts after offset at, or 0 if there is none.
+func nextLineStart(b []byte, at int) int {
 	if at >= len(b) {
 		return 0
 	}
@@ -161,29 +161,29 @@ func behindLine(b []byte, at int) int {
 	return 0
 }
 
-// forwards passes a packed file from its beginning.
-func forwards(ctx context.Context, f *os.File, name string, pass func(lead, text []byte) bool) bool {
-	in, done, err := unpack(ctx, f, filepath.Ext(name))
+// scanCompressed decompresses f from the start and calls yield for each block of whole lines.
+func scanCompressed(ctx context.Context, f *os.File, name string, yield func(lead, text []byte) bool) bool {
+	in, done, err := decompress(ctx, f, filepath.Ext(name))
 	if err != nil {
 		return true
 	}
 	defer done()
-	buf := make([]byte, leadSize+blockSize)
+	buf := make([]byte, precedingSize+blockSize)
 	lead, have := 0, 0
 	for {
 		n, err := io.ReadFull(in, buf[have:])
 		have += n
 		whole := bytes.LastIndexByte(buf[:have], '\n') + 1
 		if err != nil || whole <= lead {
-			whole = have // the end of the file, or a line as long as a block
+			whole = have // reached the end of the file, or a line as long as a block
 		}
-		if whole > lead && !pass(buf[:lead], buf[lead:whole]) {
+		if whole > lead && !yield(buf[:lead], buf[lead:whole]) {
 			return false
 		}
 		if err != nil {
 			return true
 		}
-		from := behindLine(buf[:whole], max(0, whole-leadSize))
+		from := nextLineStart(buf[:whole], max(0, whole-precedingSize))
 		if from == 0 {
 			from = whole
 		}
@@ -191,21 +191,21 @@ func forwards(ctx context.Context, f *os.File, name string, pass func(lead, text
 	}
 }
 
-// unwrap makes log lines of the records of a container. Other lines stay as they are.
-func (f *filesBack) unwrap(records []byte) []byte {
-	w := wrappingOf(records)
-	if w == bare {
+// decodeContainerLog converts container records into log lines. Other text is returned unchanged.
+func (f *reverseFileReader) decodeContainerLog(records []byte) []byte {
+	w := detectLineFormat(records)
+	if w == formatPlain {
 		return records
 	}
-	z, joins := newZones(f.stamp, nil), joiner{}
+	z, joins := newZoneDetector(f.parseTimestamp, nil), lineAssembler{}
 	var out []byte
 	for line := range bytes.Lines(records) {
-		r, ok := w.open(bytes.TrimRight(line, "\n"))
+		r, ok := w.decode(bytes.TrimRight(line, "\n"))
 		if !ok {
 			continue
 		}
 		if text, whole := joins.add(r); whole {
-			text, _ = z.inner(text, r.at, f.program)
+			text, _ = z.containerLine(text, r.writtenAt, f.program)
 			out = append(append(out, text...), '\n')
 		}
 	}

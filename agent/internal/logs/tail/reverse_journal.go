@@ -8,63 +8,63 @@ import (
 	"time"
 )
 
-// Lines of a block of the journal. journalctl is slow, so a block comes soon.
+// These constants are the line counts of a journal block. Blocks are small, because journalctl is slow.
 const (
-	journalBlock = 5000
-	journalLead  = 500
+	journalBlockLines     = 5000
+	journalPrecedingLines = 500
 )
 
-// back passes the records that the input would have passed, the newest first.
-func (j *Journal) back(ctx context.Context, wanted func([]byte) bool) iter.Seq[Block] {
+// readBackward yields the records that Run would have delivered, newest block first.
+func (j *Journal) readBackward(ctx context.Context, isRelevant func([]byte) bool) iter.Seq[Block] {
 	return func(yield func(Block) bool) {
 		ctx, stop := context.WithCancel(ctx)
-		entries := make(chan entry, 256)
+		entries := make(chan journalEntry, 256)
 		defer func() {
 			stop()
-			for range entries { // until journalctl has ended
+			for range entries { // drain until journalctl has exited
 			}
 		}()
-		c := &journalctl{args: j.backArgs()}
-		go func() { _ = c.run(ctx, entries) }() // closes entries; without journalctl there are none
-		r := &reader{j: j, trusted: j.trusted(), zones: newZones(j.opts.Stamp, nil), joins: joiner{}}
-		var lines [][]byte // the newest first
+		c := &journalctl{args: j.reverseArgs()}
+		go func() { _ = c.run(ctx, entries) }() // run closes entries, even if journalctl is not installed
+		r := &journalReader{journal: j, trustedUIDs: j.trustedUIDs(), zones: newZoneDetector(j.opts.Stamp, nil), assembler: lineAssembler{}}
+		var lines [][]byte // collected lines, newest first
 		for e := range entries {
-			if rec := &e.record; e.err == nil && !rec.more && rec.uid >= 0 && slices.Contains(r.trusted, uint32(rec.uid)) {
-				line, _, _ := r.lineOf(rec)
+			if rec := &e.record; e.err == nil && !rec.partial && rec.uid >= 0 && slices.Contains(r.trustedUIDs, uint32(rec.uid)) {
+				line, _, _ := r.recordLine(rec)
 				lines = append(lines, line)
 			}
-			if len(lines) == journalBlock+journalLead {
-				if !yield(j.block(lines[:journalBlock], lines[journalBlock:], wanted)) {
+			if len(lines) == journalBlockLines+journalPrecedingLines {
+				if !yield(j.newBlock(lines[:journalBlockLines], lines[journalBlockLines:], isRelevant)) {
 					return
 				}
-				lines = slices.Clone(lines[journalBlock:])
+				lines = slices.Clone(lines[journalBlockLines:])
 			}
 		}
 		if len(lines) > 0 && ctx.Err() == nil {
-			yield(j.block(lines, nil, wanted))
+			yield(j.newBlock(lines, nil, isRelevant))
 		}
 	}
 }
 
-func (j *Journal) backArgs() []string {
+func (j *Journal) reverseArgs() []string {
 	args := append(slices.Clone(j.opts.Command), "--reverse", "--output=json", "--no-pager", "--output-fields="+journalFields)
 	for _, u := range j.units {
 		args = append(args, "--unit="+u)
 	}
 	if j.opts.Container != "" {
-		args = append(args, j.match())
+		args = append(args, j.containerMatch())
 	}
 	return args
 }
 
-func (j *Journal) block(text, lead [][]byte, wanted func([]byte) bool) Block {
-	b := Block{Log: j.ID(), Ref: time.Now(), Text: inOrder(text), Lead: inOrder(lead)}
-	b.Size, b.Wanted = len(b.Text), wanted(b.Text)
+func (j *Journal) newBlock(text, lead [][]byte, isRelevant func([]byte) bool) Block {
+	b := Block{InputID: j.ID(), RefTime: time.Now(), Text: joinReversed(text), Preceding: joinReversed(lead)}
+	b.Size, b.Relevant = len(b.Text), isRelevant(b.Text)
 	return b
 }
 
-// inOrder joins lines of which the last one is the oldest.
-func inOrder(lines [][]byte) []byte {
+// joinReversed joins lines, which are ordered newest first, into chronological text.
+func joinReversed(lines [][]byte) []byte {
 	lines = slices.Clone(lines)
 	slices.Reverse(lines)
 	return append(bytes.Join(lines, []byte("\n")), '\n')

@@ -13,35 +13,36 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// StdinOptions changes how standard input is read. Zero values mean the defaults.
+// StdinOptions configures a Stdin input. Zero values select the defaults.
 type StdinOptions struct {
-	File  *os.File     // default os.Stdin
-	Stamp Stamp        // reads the time of a line, to notice a log in another time zone; default: none
-	Log   *slog.Logger // default: none
+	File           *os.File      // file to read; default os.Stdin
+	ParseTimestamp TimestampFunc // parses timestamps to detect the log's time zone; optional
+	Log            *slog.Logger  // logger; default: discard
 }
 
-// Stdin reads lines from standard input: a pipe, a socket or a terminal. It cannot be read again, so lines that are not committed
-// when the agent is killed are lost. A file is refused, because its lines would count again after each restart.
+// Stdin reads lines from standard input, which must be a pipe, a socket or a terminal. Such input cannot be reread, so
+// uncommitted lines are lost if the agent is killed. A regular file is rejected, because its lines would be counted
+// again after every restart.
 type Stdin struct {
-	opts  StdinOptions
-	board board
+	opts   StdinOptions
+	status statusHolder
 }
 
-// NewStdin returns the input. Make only one, because two would share the lines.
+// NewStdin returns an input for standard input. Create only one, because two would compete for the lines.
 func NewStdin(opts StdinOptions) *Stdin {
 	opts.File = cmp.Or(opts.File, os.Stdin)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	s := &Stdin{opts: opts}
-	s.board.s = Status{Input: s.ID(), State: Stopped}
+	s.status.current = Status{Input: s.ID(), State: Stopped}
 	return s
 }
 
-// ID is "stdin".
+// ID returns "stdin".
 func (s *Stdin) ID() string { return "stdin" }
 
 // Status is safe to call from any goroutine.
 func (s *Stdin) Status() Status {
-	st := s.board.get()
+	st := s.status.get()
 	if st.State == Following || st.State == Reading {
 		if n, err := unix.IoctlGetInt(int(s.opts.File.Fd()), unix.TIOCINQ); err == nil {
 			st.Lag += int64(n)
@@ -50,29 +51,29 @@ func (s *Stdin) Status() Status {
 	return st
 }
 
-// Run implements Input. When the input ends it hands over the last line, finished or not, and returns nil.
+// Run implements Input. At the end of the input it delivers the last line, even if incomplete, and returns nil.
 func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 	fi, err := s.opts.File.Stat()
 	if err == nil && fi.Mode().IsRegular() {
 		err = hint.New("follow a file with logs: [{file: PATH}], or look at it with mxshield-agent replay", "read standard input: it is a file")
 	}
 	if err != nil {
-		s.board.update(func(st *Status) { st.State, st.LastError = Failed, describe(err) })
+		s.status.update(func(st *Status) { st.State, st.LastError = Failed, describeError(err) })
 		return err
 	}
-	defer s.board.update(func(st *Status) {
+	defer s.status.update(func(st *Status) {
 		if st.State != Ended {
 			st.State, st.Detail = Stopped, ""
 		}
 	})
 	fd := int(s.opts.File.Fd())
-	r := &pipe{s: s, out: out, watch: suppressWatch{log: s.opts.Log, input: s.ID()}, zones: newZones(s.opts.Stamp, nil)}
+	r := &stdinReader{input: s, out: out, suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
 	buf := make([]byte, 64<<10)
-	var empty time.Time // when there was last nothing to read; what comes next was written later
+	var empty time.Time // last time no data was available; later data was written after it
 	for ctx.Err() == nil {
-		wait := lookPause
-		if len(r.ends) > 0 {
-			wait = batchPause
+		wait := fdPollTimeout
+		if len(r.lineEnds) > 0 {
+			wait = fdBatchDelay
 		}
 		ready, err := pollIn(fd, wait)
 		if err != nil {
@@ -90,36 +91,36 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 			continue
 		}
 		if n <= 0 {
-			return r.end(ctx, err)
+			return r.handleEOF(ctx, err)
 		}
-		r.zones.arrive(empty, time.Now(), buf[:n])
-		if r.feed(ctx, buf[:n]) != nil {
+		r.zones.recordArrival(empty, time.Now(), buf[:n])
+		if r.addLines(ctx, buf[:n]) != nil {
 			return nil
 		}
 	}
 	return nil
 }
 
-// pipe is the state of one Run.
-type pipe struct {
-	s     *Stdin
-	out   chan<- Batch
-	watch suppressWatch
-	zones *zones
-	line  source // only its unfinished line is used
-	gather
-	caughtUp        bool
-	truncs, dropped uint64 // not yet in Status
+// stdinReader holds the state of one call of Stdin.Run.
+type stdinReader struct {
+	input       *Stdin
+	out         chan<- Batch
+	suppression suppressionMonitor
+	zones       *zoneDetector
+	lineBuf     openFile // used only to buffer the incomplete line
+	batchBuilder
+	caughtUp                           bool
+	truncatedLines, suppressedMessages uint64 // counts not yet added to Status
 }
 
-// feed takes the lines off b. The error is ctx's.
-func (r *pipe) feed(ctx context.Context, b []byte) error {
+// addLines adds the lines in b to the batch. It fails only if ctx is done.
+func (r *stdinReader) addLines(ctx context.Context, b []byte) error {
 	for len(b) > 0 {
-		line, rest, size, ok := r.line.next(b)
+		line, rest, size, ok := r.lineBuf.nextLine(b)
 		if !ok {
 			return nil
 		}
-		if err := r.add(ctx, line, size); err != nil {
+		if err := r.addLine(ctx, line, size); err != nil {
 			return err
 		}
 		b = rest
@@ -127,28 +128,28 @@ func (r *pipe) feed(ctx context.Context, b []byte) error {
 	return nil
 }
 
-func (r *pipe) add(ctx context.Context, line []byte, size int64) error {
+func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) error {
 	if n := len(line); n > 0 && line[n-1] == '\r' {
 		line = line[:n-1]
 	}
-	zone := r.zones.of(line)
-	if !r.room(len(line)) || !r.suits(zone) {
+	zone := r.zones.zoneForLine(line)
+	if !r.hasRoom(len(line)) || !r.acceptsZone(zone) {
 		if err := r.flush(ctx, false); err != nil {
 			return err
 		}
 	}
 	r.zone = zone
-	r.gather.add(line)
-	r.dropped += r.watch.line(line, time.Now())
-	if r.line.done(size) {
-		r.truncs++
+	r.batchBuilder.add(line)
+	r.suppressedMessages += r.suppression.checkLine(line, time.Now())
+	if r.lineBuf.advance(size) {
+		r.truncatedLines++
 	}
 	return nil
 }
 
-func (r *pipe) end(ctx context.Context, cause error) error {
-	if len(r.line.part) > 0 {
-		if r.add(ctx, r.line.part, int64(len(r.line.part))+r.line.skip) != nil {
+func (r *stdinReader) handleEOF(ctx context.Context, cause error) error {
+	if len(r.lineBuf.partial) > 0 {
+		if r.addLine(ctx, r.lineBuf.partial, int64(len(r.lineBuf.partial))+r.lineBuf.skippedBytes) != nil {
 			return nil
 		}
 	}
@@ -160,30 +161,30 @@ func (r *pipe) end(ctx context.Context, cause error) error {
 	if cause != nil {
 		text = "standard input cannot be read any more: " + cause.Error()
 	}
-	r.s.opts.Log.Warn(text, "input", r.s.ID(), "hint", "start the agent again with the pipe that feeds it")
-	r.s.board.update(func(st *Status) { st.State, st.Detail = Ended, text })
+	r.input.opts.Log.Warn(text, "input", r.input.ID(), "hint", "start the agent again with the pipe that feeds it")
+	r.input.status.update(func(st *Status) { st.State, st.Detail = Ended, text })
 	return nil
 }
 
-func (r *pipe) flush(ctx context.Context, end bool) error {
-	lines := r.take()
+func (r *stdinReader) flush(ctx context.Context, end bool) error {
+	lines := r.takeLines()
 	if len(lines) > 0 || end && !r.caughtUp {
 		now := time.Now()
-		b := Batch{Input: r.s.ID(), Lines: lines, Mark: mark{Time: now.UnixMicro()}.encode(), CaughtUp: end, Read: r.in(now)}
+		b := Batch{Input: r.input.ID(), Lines: lines, Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: end, Read: r.inBatchZone(now)}
 		if !send(ctx, r.out, b) {
 			return ctx.Err()
 		}
 		r.caughtUp = end
 	}
-	r.s.board.update(func(st *Status) {
-		st.State, st.Zone = Reading, r.zones.words(time.Now())
+	r.input.status.update(func(st *Status) {
+		st.State, st.Zone = Reading, r.zones.describe(time.Now())
 		if end {
 			st.State = Following
 		}
 		st.Lines += uint64(len(lines))
-		st.Truncated += r.truncs
-		st.Suppressed += r.dropped
-		r.truncs, r.dropped = 0, 0
+		st.Truncated += r.truncatedLines
+		st.Suppressed += r.suppressedMessages
+		r.truncatedLines, r.suppressedMessages = 0, 0
 		if len(lines) > 0 {
 			st.LastLine = time.Now()
 		}

@@ -19,83 +19,83 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// SyslogOptions changes how a syslog socket is read. Zero values mean the defaults.
+// SyslogOptions configures a Syslog input. Zero values select the defaults.
 type SyslogOptions struct {
-	Users   []string      // whose datagrams count besides root's; default: those of all mail servers, and "syslog"
-	Trusted []uint32      // their numbers, instead of root and Users
-	Passwd  string        // default /etc/passwd
-	Group   string        // that may write to the socket; default mxshield
-	Retry   time.Duration // between attempts to make the socket, and looks whether it is still there; default 1 s
-	Buffer  int           // receive buffer in bytes, as far as the kernel allows; default 8 MiB
-	Stamp   Stamp         // reads the time of a line, to notice senders in another time zone; default: none
-	Log     *slog.Logger  // default: none
-	// ListenUDP opens the socket of network "udp". Default: package net's.
+	Users          []string      // trusted senders besides root; default: all mail server users and "syslog"
+	TrustedUIDs    []uint32      // UIDs of the trusted senders; overrides root and Users
+	Passwd         string        // path of the user database; default /etc/passwd
+	Group          string        // group that may write to the socket; default mxshield
+	RetryInterval  time.Duration // interval for retrying to create the socket and checking that it exists; default 1 s
+	BufferSize     int           // receive buffer size in bytes, subject to kernel limits; default 8 MiB
+	ParseTimestamp TimestampFunc // parses timestamps to detect the senders' time zones; optional
+	Log            *slog.Logger  // logger; default: discard
+	// ListenUDP opens the socket if the network is "udp". The default is net.ListenUDP.
 	ListenUDP func(network string, at *net.UDPAddr) (*net.UDPConn, error)
 }
 
-// Syslog reads datagrams that carry one syslog message each, of RFC 3164 or RFC 5424, with or without <PRI>:
+// Syslog reads datagrams that each carry one RFC 3164 or RFC 5424 message, with or without <PRI>:
 //
 //	<22>Jan 31 12:00:00 mx1 postfix/smtpd[4711]: connect from unknown[192.0.2.1]
 //	<22>1 2026-01-31T12:00:00.123456Z mx1 postfix/smtpd 4711 - - connect from unknown[192.0.2.1]
 //
-// On a unix socket only datagrams of trusted users count, by what the kernel says of the sender. Status.Untrusted counts the
-// others. A syslog daemon is such a user, so its rules decide which lines of local users it passes on. While the agent is busy,
-// senders wait.
+// On a Unix socket, only datagrams from trusted users are accepted, based on the credentials that the kernel attaches.
+// Status.Untrusted counts the others. A syslog daemon is a trusted user, so its rules decide which lines from local
+// users are forwarded. Senders block while the agent is busy.
 //
-// On UDP any local user can send lines. Only loopback addresses are allowed. Status.Dropped counts what the kernel drops because
-// it comes too fast.
+// Over UDP, any local user can send lines, and only loopback addresses are allowed. Status.Dropped counts the datagrams
+// that the kernel drops because they arrive too fast.
 //
-// Datagrams are lost if they are sent while the agent is down, or not committed when it is killed.
+// Datagrams are lost if they are sent while the agent is down, or are uncommitted when it is killed.
 type Syslog struct {
 	network, address string
 	opts             SyslogOptions
-	board            board
+	status           statusHolder
 }
 
-// NewSyslog returns the input for network "unixgram" with a path, or "udp" with a loopback address and port.
+// NewSyslog returns an input for network "unixgram" with a path, or for "udp" with a loopback address and port.
 func NewSyslog(network, address string, opts SyslogOptions) *Syslog {
 	if opts.Users == nil {
 		opts.Users = append(mailUsers(), "syslog")
 	}
 	opts.Passwd = cmp.Or(opts.Passwd, "/etc/passwd")
 	opts.Group = cmp.Or(opts.Group, "mxshield")
-	opts.Retry = positive(opts.Retry, time.Second)
-	opts.Buffer = positive(opts.Buffer, 8<<20)
+	opts.RetryInterval = positiveOr(opts.RetryInterval, time.Second)
+	opts.BufferSize = positiveOr(opts.BufferSize, 8<<20)
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	if opts.ListenUDP == nil {
 		opts.ListenUDP = net.ListenUDP
 	}
 	s := &Syslog{network: network, address: address, opts: opts}
-	s.board.s = Status{Input: s.ID(), State: Stopped}
+	s.status.current = Status{Input: s.ID(), State: Stopped}
 	return s
 }
 
-// ID is "syslog:", the network, ":" and the address.
+// ID returns "syslog:NETWORK:ADDRESS".
 func (s *Syslog) ID() string { return "syslog:" + s.network + ":" + s.address }
 
 // Status is safe to call from any goroutine.
-func (s *Syslog) Status() Status { return s.board.get() }
+func (s *Syslog) Status() Status { return s.status.get() }
 
-// Pauses of what reads from a descriptor.
+// These timeouts apply to the inputs that read from a file descriptor: syslog sockets and standard input.
 const (
-	lookPause  = 100 * time.Millisecond // at the latest, ctx is looked at
-	batchPause = 5 * time.Millisecond   // lines that come in quick succession share a batch
+	fdPollTimeout = 100 * time.Millisecond // maximum time between checks of the context
+	fdBatchDelay  = 5 * time.Millisecond   // lines that arrive within this time share a batch
 )
 
-// Run implements Input. It returns an error for an address that may not be listened on.
+// Run implements Input. It returns an error if listening on the address is not allowed.
 func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
-	r := &datagrams{s: s, out: out, buf: make([]byte, maxLine+1), oob: make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
-		watch: suppressWatch{log: s.opts.Log, input: s.ID()}, zones: newZones(s.opts.Stamp, nil)}
-	if r.trusted = s.opts.Trusted; r.trusted == nil {
-		r.trusted = append(lookupUsers(s.opts.Passwd, s.opts.Users), 0)
+	r := &syslogReader{input: s, out: out, buf: make([]byte, maxLine+1), oob: make([]byte, unix.CmsgSpace(unix.SizeofUcred)),
+		suppression: suppressionMonitor{log: s.opts.Log, input: s.ID()}, zones: newZoneDetector(s.opts.ParseTimestamp, nil)}
+	if r.trustedUIDs = s.opts.TrustedUIDs; r.trustedUIDs == nil {
+		r.trustedUIDs = append(lookupUsers(s.opts.Passwd, s.opts.Users), 0)
 	}
-	if err := s.check(); err != nil {
-		s.board.update(func(st *Status) { st.State, st.LastError = Failed, describe(err) })
+	if err := s.validateAddress(); err != nil {
+		s.status.update(func(st *Status) { st.State, st.LastError = Failed, describeError(err) })
 		return err
 	}
-	defer s.board.update(func(st *Status) { st.State, st.Detail = Stopped, "" })
-	s.board.update(func(st *Status) { st.State, st.Detail = Waiting, "the socket is being made" })
-	// Nothing that was there before can be read: there is nothing to catch up with.
+	defer s.status.update(func(st *Status) { st.State, st.Detail = Stopped, "" })
+	s.status.update(func(st *Status) { st.State, st.Detail = Waiting, "the socket is being made" })
+	// A socket has no backlog of old lines, so the input is caught up immediately.
 	if err := r.send(ctx, nil); err != nil {
 		return nil
 	}
@@ -111,24 +111,24 @@ func (s *Syslog) Run(ctx context.Context, _ []byte, out chan<- Batch) error {
 			r.close()
 		}
 		if err == nil || ctx.Err() != nil {
-			continue // ended, or to be made anew
+			continue // either ctx is done or the socket must be recreated
 		}
-		text := describe(err)
+		text := describeError(err)
 		if text != problem {
 			s.opts.Log.Warn("cannot read the syslog socket; trying again", "input", s.ID(), "error", err, "hint", hint.Of(err))
 			problem = text
 		}
-		s.board.update(func(st *Status) { st.State, st.Detail, st.LastError = Failed, "trying again", text })
+		s.status.update(func(st *Status) { st.State, st.Detail, st.LastError = Failed, "trying again", text })
 		select {
 		case <-ctx.Done():
-		case <-time.After(s.opts.Retry):
+		case <-time.After(s.opts.RetryInterval):
 		}
 	}
 	return nil
 }
 
-// check refuses what must not be listened on at all.
-func (s *Syslog) check() error {
+// validateAddress returns an error if listening on the network and address is not allowed.
+func (s *Syslog) validateAddress() error {
 	switch s.network {
 	case "unixgram":
 		if !filepath.IsAbs(s.address) || len(s.address) > 107 {
@@ -145,44 +145,45 @@ func (s *Syslog) check() error {
 	return nil
 }
 
-// datagrams is the state of one Run.
-type datagrams struct {
-	s       *Syslog
-	out     chan<- Batch
-	trusted []uint32
-	watch   suppressWatch
-	zones   *zones
-	buf     []byte
-	oob     []byte
+// syslogReader holds the state of one call of Syslog.Run.
+type syslogReader struct {
+	input       *Syslog
+	out         chan<- Batch
+	trustedUIDs []uint32
+	suppression suppressionMonitor
+	zones       *zoneDetector
+	buf         []byte
+	oob         []byte
 
-	fd       int
-	ino      uint64 // of the socket at the path
-	overflow uint32 // as the kernel counts it for this socket
-	gather
-	truncs, dropped, untrusted, suppressed uint64 // not yet in Status
+	fd          int
+	ino         uint64 // inode of the socket file
+	kernelDrops uint32 // last value of the kernel's drop counter for this socket
+	batchBuilder
+	truncatedLines, dropped, untrusted, suppressed uint64 // counts not yet added to Status
 }
 
-// read hands over what comes until ctx ends. It returns nil when the socket has to be made anew because its path is gone.
-func (r *datagrams) read(ctx context.Context) error {
-	r.publish(0)
-	looked := time.Now()
+// read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
+// be recreated.
+func (r *syslogReader) read(ctx context.Context) error {
+	r.updateStatus(0)
+	lastCheck := time.Now()
 	for ctx.Err() == nil {
-		if now := time.Now(); r.s.network == "unixgram" && now.Sub(looked) >= r.s.opts.Retry {
-			if ino, err := inodeOf(r.s.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
-				r.s.opts.Log.Warn("the syslog socket was removed; making it anew", "input", r.s.ID())
+		if now := time.Now(); r.input.network == "unixgram" && now.Sub(lastCheck) >= r.input.opts.RetryInterval {
+			if ino, err := lstatInode(r.input.address); errors.Is(err, fs.ErrNotExist) || err == nil && ino != r.ino {
+				r.input.opts.Log.Warn("the syslog socket was removed; making it anew", "input", r.input.ID())
 				r.drain(ctx)
 				return nil
 			}
-			looked = now
+			lastCheck = now
 		}
-		ready, err := pollIn(r.fd, lookPause)
+		ready, err := pollIn(r.fd, fdPollTimeout)
 		if err != nil {
 			return err
 		}
 		if !ready {
 			continue
 		}
-		for began := time.Now(); time.Since(began) < batchPause; {
+		for started := time.Now(); time.Since(started) < fdBatchDelay; {
 			n, err := r.receive(ctx)
 			if err == unix.EAGAIN {
 				if ready, err = pollIn(r.fd, time.Millisecond); err != nil {
@@ -195,7 +196,7 @@ func (r *datagrams) read(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if n > 0 && !r.room(maxLine) {
+			if n > 0 && !r.hasRoom(maxLine) {
 				break
 			}
 		}
@@ -206,28 +207,28 @@ func (r *datagrams) read(ctx context.Context) error {
 	return nil
 }
 
-// drain takes what still waits in a socket that is given up. Senders that have it open are refused from now on, and will look
-// for the new one.
-func (r *datagrams) drain(ctx context.Context) {
+// drain reads the datagrams still queued in a socket that is about to be closed. Connected senders get errors from now
+// on and will reconnect to the new socket.
+func (r *syslogReader) drain(ctx context.Context) {
 	if unix.Shutdown(r.fd, unix.SHUT_RD) != nil {
 		return
 	}
 	for {
-		// At its end the socket may also give empty datagrams for ever, which nobody has sent.
+		// Once a shut-down socket is empty, it may return empty datagrams without credentials indefinitely.
 		if _, oobn, _, _, err := unix.Recvmsg(r.fd, nil, r.oob, unix.MSG_DONTWAIT|unix.MSG_PEEK); err == nil && oobn == 0 {
 			_ = r.flush(ctx)
 			return
 		}
 		_, err := r.receive(ctx)
-		if (err != nil || !r.room(maxLine)) && r.flush(ctx) != nil || err != nil {
+		if (err != nil || !r.hasRoom(maxLine)) && r.flush(ctx) != nil || err != nil {
 			return
 		}
 	}
 }
 
-// receive takes one datagram; the error is EAGAIN if there is none. What was gathered is handed over if its stamps are in another
-// time zone.
-func (r *datagrams) receive(ctx context.Context) (int, error) {
+// receive reads one datagram, or returns EAGAIN if there is none. It flushes the pending batch first if the new line
+// has a different time zone.
+func (r *syslogReader) receive(ctx context.Context) (int, error) {
 	n, oobn, flags, from, err := unix.Recvmsg(r.fd, r.buf, r.oob, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	switch {
 	case err == unix.EINTR:
@@ -235,9 +236,9 @@ func (r *datagrams) receive(ctx context.Context) (int, error) {
 	case err != nil:
 		return 0, err
 	}
-	uid, hasUID := r.control(r.oob[:oobn])
-	if r.s.network == "unixgram" {
-		if !hasUID || !slices.Contains(r.trusted, uid) {
+	uid, hasUID := r.parseAncillary(r.oob[:oobn])
+	if r.input.network == "unixgram" {
+		if !hasUID || !slices.Contains(r.trustedUIDs, uid) {
 			r.untrusted++
 			return n, nil
 		}
@@ -248,27 +249,27 @@ func (r *datagrams) receive(ctx context.Context) (int, error) {
 	line := r.buf[:n]
 	if flags&unix.MSG_TRUNC != 0 || n > maxLine {
 		line = line[:maxLine]
-		r.truncs++
+		r.truncatedLines++
 	}
 	if line = cleanDatagram(line); len(line) == 0 {
 		return n, nil
 	}
 	now := time.Now()
-	r.zones.arrive(now.Add(-lookPause), now, nil)
-	zone := r.zones.of(line)
-	if !r.suits(zone) {
+	r.zones.recordArrival(now.Add(-fdPollTimeout), now, nil)
+	zone := r.zones.zoneForLine(line)
+	if !r.acceptsZone(zone) {
 		if err := r.flush(ctx); err != nil {
 			return n, err
 		}
 	}
 	r.zone = zone
-	r.gather.add(line)
-	r.suppressed += r.watch.line(skipPRI(line), time.Now())
+	r.batchBuilder.add(line)
+	r.suppressed += r.suppression.checkLine(skipPRI(line), time.Now())
 	return n, nil
 }
 
-// cleanDatagram makes one line of a datagram, in place: without the line end or NUL that some senders put behind it, and
-// with nothing in it that could be taken for a second line.
+// cleanDatagram converts a datagram into a single line, in place. It removes the trailing newline or NUL that some
+// senders append, and replaces control characters that could start a second line.
 func cleanDatagram(b []byte) []byte {
 	b = bytes.TrimRight(b, "\r\n\x00")
 	for i, c := range b {
@@ -282,7 +283,7 @@ func cleanDatagram(b []byte) []byte {
 	return b
 }
 
-// skipPRI returns what follows <PRI>.
+// skipPRI returns b without its leading syslog <PRI> field.
 func skipPRI(b []byte) []byte {
 	if len(b) > 2 && b[0] == '<' {
 		if i := bytes.IndexByte(b[:min(len(b), 5)], '>'); i > 0 {
@@ -292,44 +293,44 @@ func skipPRI(b []byte) []byte {
 	return b
 }
 
-// flush hands over what was gathered. The error is ctx's.
-func (r *datagrams) flush(ctx context.Context) error {
-	lines := r.take()
+// flush sends the pending lines. It fails only if ctx is done.
+func (r *syslogReader) flush(ctx context.Context) error {
+	lines := r.takeLines()
 	if len(lines) > 0 {
 		if err := r.send(ctx, lines); err != nil {
 			return err
 		}
 	}
-	r.publish(len(lines))
+	r.updateStatus(len(lines))
 	return nil
 }
 
-func (r *datagrams) send(ctx context.Context, lines [][]byte) error {
+func (r *syslogReader) send(ctx context.Context, lines [][]byte) error {
 	now := time.Now()
-	b := Batch{Input: r.s.ID(), Lines: lines, Mark: mark{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: r.in(now)}
+	b := Batch{Input: r.input.ID(), Lines: lines, Mark: checkpoint{Time: now.UnixMicro()}.encode(), CaughtUp: true, Read: r.inBatchZone(now)}
 	if !send(ctx, r.out, b) {
 		return ctx.Err()
 	}
 	return nil
 }
 
-func (r *datagrams) publish(lines int) {
+func (r *syslogReader) updateStatus(lines int) {
 	if r.dropped > 0 {
-		r.s.opts.Log.Warn("the kernel dropped datagrams: they came faster than they could be read", "input", r.s.ID(), "dropped", r.dropped,
+		r.input.opts.Log.Warn("the kernel dropped datagrams: they came faster than they could be read", "input", r.input.ID(), "dropped", r.dropped,
 			"hint", "raise net.core.rmem_max, or use a unix socket, whose senders wait")
 	}
-	r.s.board.update(func(s *Status) {
+	r.input.status.update(func(s *Status) {
 		s.State = Following
 		s.Lines += uint64(lines)
-		s.Truncated += r.truncs
+		s.Truncated += r.truncatedLines
 		s.Dropped += r.dropped
 		s.Untrusted += r.untrusted
 		s.Suppressed += r.suppressed
-		r.truncs, r.dropped, r.untrusted, r.suppressed = 0, 0, 0, 0
+		r.truncatedLines, r.dropped, r.untrusted, r.suppressed = 0, 0, 0, 0
 		if lines > 0 {
 			s.LastLine = time.Now()
 		}
-		s.Detail, s.Zone = "", r.zones.words(time.Now())
+		s.Detail, s.Zone = "", r.zones.describe(time.Now())
 		if s.Untrusted > 0 {
 			s.Detail = fmt.Sprintf("ignored %s that other users sent", hint.Count(s.Untrusted, "datagram", "datagrams"))
 		}

@@ -18,13 +18,13 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// listen makes the socket.
-func (r *datagrams) listen() error {
-	if r.s.network == "udp" {
+// listen creates and binds the socket.
+func (r *syslogReader) listen() error {
+	if r.input.network == "udp" {
 		return r.listenUDP()
 	}
-	path := r.s.address
-	old := syscall.Umask(0o022) // systemd's forbids everything, but the syslog daemon must reach the socket
+	path := r.input.address
+	old := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
 	syscall.Umask(old)
 	if err != nil {
@@ -48,7 +48,7 @@ func (r *datagrams) listen() error {
 	if err != nil {
 		return fmt.Errorf("make the syslog socket: %w", err)
 	}
-	// This must be set before bind, so that no datagram comes without its sender.
+	// SO_PASSCRED must be set before bind, so that every datagram carries its sender's credentials.
 	if err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); err == nil {
 		err = r.bind(fd, path)
 	}
@@ -60,23 +60,24 @@ func (r *datagrams) listen() error {
 	return nil
 }
 
-// GroupFolder is where a socket is made for a group of which the agent's user is no member. Files in there belong to the group from the start
-// (inode_init_owner in the kernel's fs/inode.c), and the socket is then moved to its place. Root makes the folder: see daemon/asroot.go.
+// GroupDir returns the directory in which the socket is created if the agent's user is not a member of the socket's
+// group. New files in that directory inherit the group (inode_init_owner in the kernel's fs/inode.c), and the socket is
+// then moved to its final path. The daemon creates the directory while it still runs as root.
 func GroupFolder(socket, group string) string {
 	return filepath.Join(filepath.Dir(socket), ".group-"+group)
 }
 
-// bind binds fd to path. Only root can use it until its group is set.
-func (r *datagrams) bind(fd int, path string) error {
-	// bind makes the file with the mode of fd.
+// bind binds fd to path. Only root can use the socket until its group is set.
+func (r *syslogReader) bind(fd int, path string) error {
+	// bind(2) creates the socket file with the mode of fd.
 	if err := unix.Fchmod(fd, 0o600); err != nil {
 		return err
 	}
 	made := path
-	folder := GroupFolder(path, r.s.opts.Group)
-	if _, err := os.Stat(folder); err == nil {
-		made = filepath.Join(folder, filepath.Base(path))
-		_ = os.Remove(made) // of an agent that was killed
+	dir := GroupFolder(path, r.input.opts.Group)
+	if _, err := os.Stat(dir); err == nil {
+		made = filepath.Join(dir, filepath.Base(path))
+		_ = os.Remove(made) // a killed agent may have left a socket there
 	}
 	if err := unix.Bind(fd, &unix.SockaddrUnix{Name: made}); err != nil {
 		return err
@@ -85,22 +86,22 @@ func (r *datagrams) bind(fd int, path string) error {
 		return err
 	}
 	gid := -1
-	if g, err := user.LookupGroup(r.s.opts.Group); err == nil {
+	if g, err := user.LookupGroup(r.input.opts.Group); err == nil {
 		if n, err := strconv.Atoi(g.Gid); err == nil {
 			gid = n
 		}
 	} else {
-		r.s.opts.Log.Warn("only root can write to the syslog socket: there is no such group", "input", r.s.ID(), "group", r.s.opts.Group)
+		r.input.opts.Log.Warn("only root can write to the syslog socket: there is no such group", "input", r.input.ID(), "group", r.input.opts.Group)
 	}
 	fi, err := os.Lstat(path)
-	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // its folder may have seen to that: see daemon/asroot.go
+	if err == nil && int(fi.Sys().(*syscall.Stat_t).Gid) != gid { // the group may already be inherited from GroupDir
 		err = os.Lchown(path, -1, gid)
 	}
 	if err == nil {
 		err = os.Chmod(path, 0o660)
 	}
 	if err == nil {
-		r.ino, err = inodeOf(path)
+		r.ino, err = lstatInode(path)
 	}
 	if err != nil {
 		os.Remove(path)
@@ -108,8 +109,8 @@ func (r *datagrams) bind(fd int, path string) error {
 	return err
 }
 
-func (r *datagrams) listenUDP() error {
-	c, err := r.s.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.s.address)))
+func (r *syslogReader) listenUDP() error {
+	c, err := r.input.opts.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address)))
 	if err != nil {
 		return hint.New("another program may have the port", "%w", err)
 	}
@@ -124,35 +125,35 @@ func (r *datagrams) listenUDP() error {
 		return fmt.Errorf("make the syslog socket: %w", err)
 	}
 	// SO_RCVBUFFORCE may exceed net.core.rmem_max, and needs CAP_NET_ADMIN.
-	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.s.opts.Buffer) != nil {
-		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.s.opts.Buffer)
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, r.input.opts.BufferSize) != nil {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.input.opts.BufferSize)
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1); err != nil {
 		unix.Close(fd)
 		return fmt.Errorf("have the kernel count what it drops: %w", err)
 	}
-	// A socket that systemd kept still has the count of the last agent. What was lost at the restart must be told, even if more
-	// is told twice.
-	r.fd, r.overflow = fd, 0
+	// A socket that systemd kept across a restart still has the previous agent's drop count. Counting from zero ensures
+	// that drops during the restart are reported, even though older drops are reported twice.
+	r.fd, r.kernelDrops = fd, 0
 	return nil
 }
 
-func (r *datagrams) close() {
-	if ino, err := inodeOf(r.s.address); r.s.network == "unixgram" && err == nil && ino == r.ino {
-		os.Remove(r.s.address)
+func (r *syslogReader) close() {
+	if ino, err := lstatInode(r.input.address); r.input.network == "unixgram" && err == nil && ino == r.ino {
+		os.Remove(r.input.address)
 	}
 	unix.Close(r.fd)
 }
 
-func inodeOf(path string) (uint64, error) {
+func lstatInode(path string) (uint64, error) {
 	var st unix.Stat_t
 	err := unix.Lstat(path, &st)
 	return st.Ino, err
 }
 
-// control reads the ancillary data of a datagram: who sent it, and how many the kernel has dropped. It closes descriptors that
-// somebody sends along.
-func (r *datagrams) control(oob []byte) (uid uint32, ok bool) {
+// parseAncillary parses the control messages of a datagram. It returns the sender's UID, records the kernel's drop
+// count, and closes any file descriptors that were passed.
+func (r *syslogReader) parseAncillary(oob []byte) (uid uint32, ok bool) {
 	if len(oob) == 0 {
 		return 0, false
 	}
@@ -181,8 +182,8 @@ func (r *datagrams) control(oob []byte) (uid uint32, ok bool) {
 		case unix.SO_RXQ_OVFL:
 			if len(m.Data) >= 4 {
 				now := binary.NativeEndian.Uint32(m.Data)
-				r.dropped += uint64(now - r.overflow) // it wraps
-				r.overflow = now
+				r.dropped += uint64(now - r.kernelDrops) // the unsigned subtraction handles counter wraparound
+				r.kernelDrops = now
 			}
 		}
 	}
@@ -199,7 +200,7 @@ func fromLoopback(sa unix.Sockaddr) bool {
 	return false
 }
 
-// pollIn waits until fd can be read or has ended, for at most d.
+// pollIn waits up to d for fd to become readable or reach EOF, and reports whether it did.
 func pollIn(fd int, d time.Duration) (bool, error) {
 	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	n, err := unix.Poll(p, int(d/time.Millisecond))

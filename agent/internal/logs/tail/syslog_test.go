@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendAs sends datagrams to a socket as another user, who is let in by a socket open to all.
+// sendAs sends datagrams to a socket as another user, which must have write permission on the socket.
 func sendAs(t *testing.T, uid int, path string, texts ...string) {
 	t.Helper()
 	if out, err := senderAs(t, uid, path, strings.Join(texts, "\n")).CombinedOutput(); err != nil {
@@ -30,17 +30,17 @@ func senderAs(t *testing.T, uid int, path, text string) *exec.Cmd {
 	t.Helper()
 	self, err := os.Executable()
 	must(t, err)
-	cmd := exec.Command(self, "-test.run=^TestDatagramSender$")
+	cmd := exec.Command(self, "-test.run=^TestDatagramSenderHelperProcess$")
 	cmd.Env = append(os.Environ(), "TAIL_TEST_SOCKET="+path, fmt.Sprintf("TAIL_TEST_UID=%d", uid))
 	cmd.Stdin = strings.NewReader(text)
 	return cmd
 }
 
-// TestDatagramSender is the process behind sendAs.
-func TestDatagramSender(t *testing.T) {
+// TestDatagramSenderHelperProcess is the helper process that sendAs starts.
+func TestDatagramSenderHelperProcess(t *testing.T) {
 	path := os.Getenv("TAIL_TEST_SOCKET")
 	if path == "" {
-		t.Skip("run by TestSyslog")
+		t.Skip("run as a helper process by the syslog tests")
 	}
 	uid, err := strconv.Atoi(os.Getenv("TAIL_TEST_UID"))
 	must(t, err)
@@ -59,8 +59,8 @@ func TestDatagramSender(t *testing.T) {
 	}
 }
 
-// openDir is a directory that every user may pass through.
-func openDir(t *testing.T) string {
+// worldAccessibleDir returns a temporary directory that every user can traverse.
+func worldAccessibleDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o755))
@@ -68,14 +68,14 @@ func openDir(t *testing.T) string {
 	return dir
 }
 
-func TestSyslog(t *testing.T) {
+func TestSyslogAcceptsOnlyTrustedSenders(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to send as other users")
 	}
-	path := filepath.Join(openDir(t), "run", "log")
-	in := NewSyslog("unixgram", path, SyslogOptions{Trusted: []uint32{0, 4242}, Retry: 10 * time.Millisecond, Group: "nogroup"})
-	r := startAt(t, in, nil)
-	if b := r.take(); !b.CaughtUp || len(b.Lines) != 0 {
+	path := filepath.Join(worldAccessibleDir(t), "run", "log")
+	in := NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{0, 4242}, RetryInterval: 10 * time.Millisecond, Group: "nogroup"})
+	r := startInput(t, in, nil)
+	if b := r.commitNext(); !b.CaughtUp || len(b.Lines) != 0 {
 		t.Fatalf("first batch %+v", b)
 	}
 	r.waitStatus("listening", func(s Status) bool { return s.State == Following })
@@ -84,7 +84,7 @@ func TestSyslog(t *testing.T) {
 	if fi.Mode() != os.ModeSocket|0o660 {
 		t.Errorf("mode %v", fi.Mode())
 	}
-	must(t, os.Chmod(path, 0o666)) // now all can send, and only credentials tell them apart
+	must(t, os.Chmod(path, 0o666)) // now every user can send, and only credentials distinguish them
 
 	const one = "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: connect from unknown[192.0.2.1]"
 	sendAs(t, 0, path, one)
@@ -97,19 +97,19 @@ func TestSyslog(t *testing.T) {
 		_, err := c.Write([]byte(s))
 		must(t, err)
 	}
-	r.want(one, "no header", "<22>1 2026-01-31T12:00:00Z mx1 postfix/smtpd 1 - - five", "rsyslogd: x",
+	r.wantLines(one, "no header", "<22>1 2026-01-31T12:00:00Z mx1 postfix/smtpd 1 - - five", "rsyslogd: x",
 		"a Jan 31 12:00:00 mx1 postfix/smtpd[1]: b", strings.Repeat("x", maxLine))
 	r.waitStatus("counted", func(s Status) bool {
 		return s.Untrusted == 2 && s.Truncated == 1 && s.Lines == 6 && strings.Contains(s.Detail, "ignored 2 ")
 	})
 
-	// Descriptors that somebody sends along are not kept.
-	before := descriptors(t)
+	// File descriptors that are passed with a datagram are closed.
+	before := countOpenFDs(t)
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
 	must(t, err)
 	defer unix.Close(fd)
 	sent := make(chan error, 1)
-	go func() { // it waits while nobody takes the lines
+	go func() { // sending blocks until the test receives the lines
 		var err error
 		for range 50 {
 			err = errors.Join(err, unix.Sendmsg(fd, []byte("with a descriptor"), unix.UnixRights(0, 1, 2), &unix.SockaddrUnix{Name: path}, 0))
@@ -117,23 +117,23 @@ func TestSyslog(t *testing.T) {
 		sent <- err
 	}()
 	for len(r.lines) < 56 {
-		r.take()
+		r.commitNext()
 	}
 	must(t, <-sent)
-	if after := descriptors(t); after > before+5 {
+	if after := countOpenFDs(t); after > before+5 {
 		t.Errorf("%d descriptors, %d before", after, before)
 	}
 
-	// The socket's path goes away: it is made anew.
+	// The socket is recreated after its file is removed.
 	must(t, os.Remove(path))
 	r.waitStatus("listening again", func(Status) bool { return exists(path) })
 	sendAs(t, 0, path, "again")
 	for r.lines[len(r.lines)-1] != "again" {
-		r.take()
+		r.commitNext()
 	}
 	r.stop()
 	if exists(path) {
-		t.Error("the socket is left behind")
+		t.Error("the socket file was not removed")
 	}
 }
 
@@ -142,48 +142,49 @@ func exists(path string) bool {
 	return err == nil
 }
 
-func descriptors(t *testing.T) int {
+func countOpenFDs(t *testing.T) int {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")
 	must(t, err)
 	return len(list)
 }
 
-// TestSyslogSendersWait: a consumer that hangs loses nothing of a unix socket.
-func TestSyslogSendersWait(t *testing.T) {
+// TestSyslogUnixSocketAppliesBackpressure checks that a slow consumer loses no datagrams on a Unix socket.
+func TestSyslogUnixSocketAppliesBackpressure(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
-	r := startAt(t, NewSyslog("unixgram", path, SyslogOptions{Trusted: []uint32{uint32(os.Getuid())}}), nil)
-	r.take()
+	r := startInput(t, NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{uint32(os.Getuid())}}), nil)
+	r.commitNext()
 	r.waitStatus("listening", func(Status) bool { return exists(path) })
 	const n = 20_000
 	go sendNumbered(path, n)
 	for len(r.lines) < n {
-		r.take()
+		r.commitNext()
 	}
-	same(t, r.lines, numbered(0, n))
+	wantEqualLines(t, r.lines, numberedLines(0, n))
 }
 
-// TestSyslogRemoved: what waits in the socket when its path goes is not lost, for a sender that has it open.
-func TestSyslogRemoved(t *testing.T) {
+// TestSyslogDrainsRemovedSocket checks that queued datagrams from a connected sender are not lost when the socket file
+// is removed.
+func TestSyslogDrainsRemovedSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
-	r := startAt(t, NewSyslog("unixgram", path, SyslogOptions{Trusted: []uint32{uint32(os.Getuid())}, Retry: time.Millisecond}), nil)
-	r.take()
+	r := startInput(t, NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{uint32(os.Getuid())}, RetryInterval: time.Millisecond}), nil)
+	r.commitNext()
 	r.waitStatus("listening", func(Status) bool { return exists(path) })
 	sent := 0
 	for range 20 {
 		c, err := net.Dial("unixgram", path)
 		must(t, err)
-		for i := range 9 { // nobody takes the batch: they wait in the socket
+		for i := range 9 { // no batch is received here, so the datagrams queue up
 			if i == 5 {
 				must(t, os.Remove(path))
 			}
 			must(t, c.SetWriteDeadline(time.Now().Add(time.Second)))
-			if _, err := c.Write([]byte(numberedLine(sent))); err != nil { // it was closed already
+			if _, err := c.Write([]byte(numberedLine(sent))); err != nil { // the old socket is already closed
 				break
 			}
-			if sent++; i == 0 { // the socket is ready
+			if sent++; i == 0 { // the first delivered line proves that the socket is ready
 				for len(r.lines) < sent {
-					r.take()
+					r.commitNext()
 				}
 			}
 		}
@@ -195,20 +196,20 @@ func TestSyslogRemoved(t *testing.T) {
 		c.Close()
 	}
 	for len(r.lines) < sent {
-		r.take()
+		r.commitNext()
 	}
-	same(t, r.lines, numbered(0, sent))
+	wantEqualLines(t, r.lines, numberedLines(0, sent))
 }
 
-// TestSyslogFlood: users who may write to the socket, but are not trusted, flood it. They are counted, no line of theirs
-// comes through, and none of a trusted sender's is lost.
-func TestSyslogFlood(t *testing.T) {
+// TestSyslogIgnoresUntrustedFlood floods the socket from untrusted users. Their datagrams must be counted and dropped,
+// and no line from a trusted sender may be lost.
+func TestSyslogIgnoresUntrustedFlood(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root to send as other users")
 	}
-	path := filepath.Join(openDir(t), "log")
-	r := startAt(t, NewSyslog("unixgram", path, SyslogOptions{Trusted: []uint32{0}}), nil)
-	r.take()
+	path := filepath.Join(worldAccessibleDir(t), "log")
+	r := startInput(t, NewSyslog("unixgram", path, SyslogOptions{TrustedUIDs: []uint32{0}}), nil)
+	r.commitNext()
 	r.waitStatus("listening", func(s Status) bool { return s.State == Following })
 	must(t, os.Chmod(path, 0o666))
 	const flood, senders, n = 20_000, 2, 1000
@@ -220,16 +221,16 @@ func TestSyslogFlood(t *testing.T) {
 	}
 	go sendNumbered(path, n)
 	for len(r.lines) < n {
-		r.take()
+		r.commitNext()
 	}
-	same(t, r.lines, numbered(0, n))
+	wantEqualLines(t, r.lines, numberedLines(0, n))
 	r.waitStatus("all are counted", func(s Status) bool { return s.Untrusted == senders*flood })
 	for range senders {
 		must(t, <-flooded)
 	}
 }
 
-func TestSyslogInTheWay(t *testing.T) {
+func TestSyslogReportsOccupiedOrInvalidAddress(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
 	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "live"), Net: "unixgram"})
@@ -238,18 +239,18 @@ func TestSyslogInTheWay(t *testing.T) {
 	must(t, err)
 	must(t, unix.Bind(stale, &unix.SockaddrUnix{Name: filepath.Join(dir, "stale")}))
 	must(t, unix.Close(stale))
-	for name, says := range map[string]string{"file": "no socket", "live": "another program"} {
-		r := startAt(t, NewSyslog("unixgram", filepath.Join(dir, name), SyslogOptions{Retry: 10 * time.Millisecond}), nil)
-		r.take()
-		r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, says) })
-		if name == "live" { // it works once the other is gone
+	for name, wantErr := range map[string]string{"file": "no socket", "live": "another program"} {
+		r := startInput(t, NewSyslog("unixgram", filepath.Join(dir, name), SyslogOptions{RetryInterval: 10 * time.Millisecond}), nil)
+		r.commitNext()
+		r.waitStatus("failed", func(s Status) bool { return s.State == Failed && strings.Contains(s.LastError, wantErr) })
+		if name == "live" { // listening succeeds once the other listener is closed
 			c.Close()
 			r.waitStatus("following", func(s Status) bool { return s.State == Following })
 		}
 		r.stop()
 	}
-	r := startAt(t, NewSyslog("unixgram", filepath.Join(dir, "stale"), SyslogOptions{}), nil)
-	r.take()
+	r := startInput(t, NewSyslog("unixgram", filepath.Join(dir, "stale"), SyslogOptions{}), nil)
+	r.commitNext()
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 	for _, a := range [][2]string{{"unixgram", "x"}, {"unixgram", "/" + strings.Repeat("x", 107)}, {"udp", "0.0.0.0:5514"}, {"udp", "[::]:5514"},
 		{"udp", "192.0.2.1:5514"}, {"udp", "127.0.0.1:0"}, {"udp", "localhost:5514"}, {"tcp", "127.0.0.1:5514"}} {
@@ -260,8 +261,8 @@ func TestSyslogInTheWay(t *testing.T) {
 	}
 }
 
-// freeUDP is a loopback address and port that nobody has just now.
-func freeUDP(t *testing.T) string {
+// freeUDPAddr returns a loopback UDP address that is currently unused.
+func freeUDPAddr(t *testing.T) string {
 	t.Helper()
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
 	must(t, err)
@@ -269,11 +270,12 @@ func freeUDP(t *testing.T) string {
 	return c.LocalAddr().String()
 }
 
-// TestSyslogUDP: datagrams arrive, and those that the kernel drops while the consumer hangs are counted exactly.
-func TestSyslogUDP(t *testing.T) {
-	addr := freeUDP(t)
-	r := startAt(t, NewSyslog("udp", addr, SyslogOptions{Buffer: 4096}), nil)
-	r.take()
+// TestSyslogUDPCountsKernelDrops checks that datagrams arrive, and that those dropped while the consumer is blocked are
+// counted exactly.
+func TestSyslogUDPCountsKernelDrops(t *testing.T) {
+	addr := freeUDPAddr(t)
+	r := startInput(t, NewSyslog("udp", addr, SyslogOptions{BufferSize: 4096}), nil)
+	r.commitNext()
 	r.waitStatus("following", func(s Status) bool { return s.State == Following })
 	c, err := net.Dial("udp", addr)
 	must(t, err)
@@ -283,20 +285,20 @@ func TestSyslogUDP(t *testing.T) {
 		must(t, err)
 	}
 	send("one")
-	r.want("one")
-	// The input blocks on handing over a batch of which nobody takes the second, and the buffer fills.
+	r.wantLines("one")
+	// The test does not receive the second batch, so the input blocks and the socket buffer fills up.
 	const n = 500
 	sent := 1
 	send("two")
-	time.Sleep(3 * batchPause) // not a promise: where it is too short, the first of these come in one batch with "two"
+	time.Sleep(3 * fdBatchDelay) // if this is too short, the next lines just share a batch with "two"
 	sent++
 	for i := range n {
 		send(fmt.Sprintf("%0200d", i))
 		sent++
 	}
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
-		// The kernel tells of drops with a later datagram.
+		// The kernel reports drops only along with a later datagram.
 		send("more")
 		sent++
 		select {
@@ -314,7 +316,7 @@ func TestSyslogUDP(t *testing.T) {
 	}
 }
 
-// FuzzDatagram: whatever comes, what is handed over is one line with nothing in it that could start another.
+// FuzzDatagram checks that any datagram becomes a single line without control characters.
 func FuzzDatagram(f *testing.F) {
 	for _, s := range []string{"", "\x00", "<22>Jan 31 12:00:00 mx1 postfix/smtpd[1]: x\n", "a\nb\r\n", "<22>rsyslogd: imuxsock lost 60 messages from pid 12 due to rate-limiting", "<1", "<99999>x", "\xff\xfe\x7f"} {
 		f.Add([]byte(s))
@@ -324,20 +326,20 @@ func FuzzDatagram(f *testing.F) {
 		line := cleanDatagram(b)
 		for i, c := range line {
 			if c < ' ' || c == 0x7f {
-				t.Fatalf("%q of %q", line, was)
+				t.Fatalf("control character in %q, cleaned from %q", line, was)
 			}
 			if w := was[i]; w >= ' ' && w != 0x7f && w != c {
 				t.Fatalf("%q became %q", was, line)
 			}
 		}
 		if rest := skipPRI(line); !bytes.HasSuffix(line, rest) || len(line)-len(rest) > 5 {
-			t.Fatalf("%q of %q", rest, line)
+			t.Fatalf("skipPRI returned %q for %q", rest, line)
 		}
-		suppressed(skipPRI(line))
+		parseSuppressionNotice(skipPRI(line))
 	})
 }
 
-// FuzzControl: ancillary data as the kernel never writes it.
+// FuzzControl checks that malformed ancillary data is handled safely.
 func FuzzControl(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(unix.UnixCredentials(&unix.Ucred{Pid: 1, Uid: 0, Gid: 0}))
@@ -349,14 +351,14 @@ func FuzzControl(f *testing.F) {
 				}
 			}
 		}
-		r := &datagrams{}
-		if uid, ok := r.control(b); !ok && uid != 0 {
-			t.Errorf("user %d of nothing", uid)
+		r := &syslogReader{}
+		if uid, ok := r.parseAncillary(b); !ok && uid != 0 {
+			t.Errorf("got UID %d without credentials", uid)
 		}
 	})
 }
 
-// sendNumbered writes n numbered lines to a socket, as fast as it takes them.
+// sendNumbered writes n numbered lines to a socket as fast as the socket accepts them.
 func sendNumbered(path string, n int) {
 	c, err := net.Dial("unixgram", path)
 	if err != nil {

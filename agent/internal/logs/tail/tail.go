@@ -10,35 +10,35 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Limits of a batch and of a line. A longer line is cut. Batches are short because what one leads to is written to disk at once,
-// while others wait.
+// These constants limit batches and lines. Longer lines are truncated. Batches are small because the effects of a batch
+// are written to disk at once, which blocks other work.
 const (
 	maxBatchLines = 512
 	maxBatchBytes = 1 << 20
 	maxLine       = 64 << 10
 )
 
-// States of an input, for Status.State.
+// These are the values of Status.State.
 const (
 	Stopped   = "stopped"   // Run is not running
-	Waiting   = "waiting"   // there is nothing to read yet; Detail says what is missing
-	Reading   = "reading"   // reading what was there before
-	Following = "following" // at the end; a new line is handed over within milliseconds
-	Failed    = "failed"    // cannot read; LastError says why; tried again until it works
-	Ended     = "ended"     // standard input was closed: nothing more can come
+	Waiting   = "waiting"   // there is nothing to read yet; Detail describes what is missing
+	Reading   = "reading"   // the input is reading its backlog
+	Following = "following" // the input is at the end; new lines are delivered within milliseconds
+	Failed    = "failed"    // reading failed with LastError and is retried until it succeeds
+	Ended     = "ended"     // standard input was closed, so no more lines can arrive
 )
 
-// Batch is a run of whole lines of one input. Its memory belongs to the receiver.
+// Batch is a sequence of complete lines from one input. The receiver owns its memory.
 type Batch struct {
-	Input    string    // which input, e.g. "file:/var/log/mail.log": the key to keep Mark under
-	Of       string    // the glob or container that the input belongs to, e.g. "file:/var/log/exim4/*log"; else empty
-	Lines    [][]byte  // without newline; empty if only Mark or CaughtUp is new
-	Mark     []byte    // checkpoint after these lines; nil if the input is gone, and its stored Mark can be deleted
+	Input    string    // input ID, e.g. "file:/var/log/mail.log"; the key for storing Checkpoint
+	Of       string    // ID of the enclosing glob or container, e.g. "file:/var/log/exim4/*log", if any
+	Lines    [][]byte  // lines without newlines; empty if only Checkpoint or CaughtUp changed
+	Mark     []byte    // position after these lines; nil means that the stored checkpoint can be deleted
 	CaughtUp bool      // the end of the input was reached with this batch
-	Read     time.Time // when the batch was made, in the time zone of the stamps that name none
+	Read     time.Time // creation time of the batch, in the time zone for timestamps that have none
 }
 
-// send hands a batch over. It returns false when ctx is done.
+// send sends b to out. It returns false if ctx is done first.
 func send(ctx context.Context, out chan<- Batch, b Batch) bool {
 	select {
 	case out <- b:
@@ -48,172 +48,176 @@ func send(ctx context.Context, out chan<- Batch, b Batch) bool {
 	}
 }
 
-// positive returns v if it is above 0, else the default.
-func positive[T int | int64 | time.Duration](v, def T) T {
+// positiveOr returns v if it is positive, and def otherwise.
+func positiveOr[T int | int64 | time.Duration](v, def T) T {
 	if v > 0 {
 		return v
 	}
 	return def
 }
 
-// Status is what an input says about itself. Counters start with the process.
+// Status describes the state of an input. Its counters start at zero when the process starts.
 type Status struct {
 	Input      string
-	State      string    // one of the states above
-	Detail     string    // for people, e.g. "waiting for /var/log/mail.log to appear"
-	Lag        int64     // bytes not yet handed over (files, and standard input if it is a pipe)
-	Lines      uint64    // lines handed over
-	Truncated  uint64    // lines longer than 64 KiB, and journal records too large to read
-	Suppressed uint64    // messages that rsyslog or journald say that they dropped; a notice without a number counts as one
-	Untrusted  uint64    // journal records and datagrams that were ignored, because neither root nor a mail server's user wrote them
+	State      string    // Stopped, Waiting, Reading, Following, Failed or Ended
+	Detail     string    // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
+	Lag        int64     // bytes not yet delivered (for files, and for standard input if it is a pipe)
+	Lines      uint64    // number of lines delivered
+	Truncated  uint64    // number of lines over 64 KiB and of journal records too large to read
+	Suppressed uint64    // messages that rsyslog or journald reported as dropped; 1 per notice without a count
+	Untrusted  uint64    // journal records and datagrams ignored because their sender is not a trusted user
 	Dropped    uint64    // datagrams that the kernel dropped because the receive buffer was full (UDP only)
-	Missing    bool      // there is nothing at the path, or nothing matches the pattern
-	Hidden     bool      // Missing, because the agent's unit hides the folder (ProtectHome)
-	LeftOut    int       // files that match a pattern and are not followed, because there are too many
-	Lost       time.Time // when it turned out that lines of the time before the start were missed; zero: none
-	Zone       string    // for people: which stamps are read in another time zone than this host's; empty: none
+	Missing    bool      // the path does not exist, or no file matches the pattern
+	Hidden     bool      // the file is missing because ProtectHome hides its directory from the agent
+	LeftOut    int       // number of matching files that are not followed because of the limit
+	Lost       time.Time // time at which a loss of lines from before startup was detected, or zero
+	Zone       string    // human-readable note on timestamps that are not in the host's time zone, if any
 	LastLine   time.Time
 	LastError  string
 }
 
-// Input is anything that can be followed. One Run at a time; Status may be called from anywhere.
+// Input is a source of log lines. Only one Run may be active at a time. Status may be called from any goroutine.
 type Input interface {
-	// Run hands over batches until ctx is done, and then returns nil. It returns an error only for an input that waiting does not
-	// mend. mark is the last committed one, nil for none.
-	Run(ctx context.Context, mark []byte, out chan<- Batch) error
+	// Run sends batches to out until ctx is done, and then returns nil. It returns an error only for problems that
+	// retrying cannot fix. checkpointData is the last committed checkpoint, or nil.
+	Run(ctx context.Context, checkpointData []byte, out chan<- Batch) error
 	Status() Status
-	// ID is stable over restarts.
+	// ID returns an identifier that is stable across restarts.
 	ID() string
 }
 
-// describe returns an error and its hint as one text, for Status.
-func describe(err error) string {
+// describeError formats an error and its hint as one string for Status.
+func describeError(err error) string {
 	if h := hint.Of(err); h != "" {
 		return err.Error() + " (" + h + ")"
 	}
 	return err.Error()
 }
 
-// board holds an input's Status.
-type board struct {
-	mu sync.Mutex
-	s  Status
+// statusHolder guards an input's Status with a mutex.
+type statusHolder struct {
+	mu      sync.Mutex
+	current Status
 }
 
-func (b *board) update(fn func(*Status)) {
+func (b *statusHolder) update(fn func(*Status)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	fn(&b.s)
+	fn(&b.current)
 }
 
-func (b *board) get() Status {
+func (b *statusHolder) get() Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.s
+	return b.current
 }
 
-// gather collects the lines of the next batch.
-type gather struct {
-	buf  []byte
-	ends []int          // end of each line in buf
-	zone *time.Location // of their stamps; nil: the host's
+// batchBuilder collects the lines of the next batch.
+type batchBuilder struct {
+	buf      []byte
+	lineEnds []int          // end offset of each line in buf
+	zone     *time.Location // time zone of the lines' timestamps; nil means the host's zone
 }
 
-// room tells whether a line of n bytes still fits.
-func (g *gather) room(n int) bool {
-	return len(g.ends) < maxBatchLines && (len(g.ends) == 0 || len(g.buf)+n <= maxBatchBytes)
+// hasRoom reports whether a line of n bytes fits into the batch.
+func (g *batchBuilder) hasRoom(n int) bool {
+	return len(g.lineEnds) < maxBatchLines && (len(g.lineEnds) == 0 || len(g.buf)+n <= maxBatchBytes)
 }
 
-// suits tells whether a line in that time zone may share the batch.
-func (g *gather) suits(zone *time.Location) bool { return len(g.ends) == 0 || g.zone == zone }
+// acceptsZone reports whether a line in the given time zone may be added to the batch.
+func (g *batchBuilder) acceptsZone(zone *time.Location) bool {
+	return len(g.lineEnds) == 0 || g.zone == zone
+}
 
-// in converts t to the time zone of the lines.
-func (g *gather) in(t time.Time) time.Time {
+// inBatchZone converts t to the time zone of the batch's lines.
+func (g *batchBuilder) inBatchZone(t time.Time) time.Time {
 	if g.zone == nil {
 		return t
 	}
 	return t.In(g.zone)
 }
 
-func (g *gather) add(line []byte) {
+func (g *batchBuilder) add(line []byte) {
 	g.buf = append(g.buf, line...)
-	g.ends = append(g.ends, len(g.buf))
+	g.lineEnds = append(g.lineEnds, len(g.buf))
 }
 
-// take returns the lines and forgets them; the caller owns their memory.
-func (g *gather) take() [][]byte {
-	if len(g.ends) == 0 {
+// takeLines returns the collected lines and resets the builder. The caller owns their memory.
+func (g *batchBuilder) takeLines() [][]byte {
+	if len(g.lineEnds) == 0 {
 		return nil
 	}
-	lines := make([][]byte, len(g.ends))
+	lines := make([][]byte, len(g.lineEnds))
 	start := 0
-	for i, end := range g.ends {
+	for i, end := range g.lineEnds {
 		lines[i] = g.buf[start:end:end]
 		start = end
 	}
-	g.buf, g.ends = nil, g.ends[:0]
+	g.buf, g.lineEnds = nil, g.lineEnds[:0]
 	return lines
 }
 
-// suppressWatch looks for the notices of syslog daemons that they dropped messages. That happens most during an attack.
-type suppressWatch struct {
-	log    *slog.Logger
-	input  string
-	warned time.Time
-	since  uint64 // dropped since the last warning
+// suppressionMonitor detects notices from syslog daemons that messages were dropped by rate limiting, which mostly
+// happens during an attack.
+type suppressionMonitor struct {
+	log         *slog.Logger
+	input       string
+	lastWarning time.Time
+	unreported  uint64 // messages dropped since the last warning
 }
 
-// line returns how many messages the line says were dropped, and warns, at most once a minute.
-func (w *suppressWatch) line(line []byte, now time.Time) uint64 {
-	n, setting := suppressed(line)
+// checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
+func (w *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
+	n, setting := parseSuppressionNotice(line)
 	if n == 0 {
 		return 0
 	}
-	w.since += n
-	if now.Sub(w.warned) >= time.Minute {
+	w.unreported += n
+	if now.Sub(w.lastWarning) >= time.Minute {
 		w.log.Warn("the log is incomplete: messages were dropped by rate limiting", "input", w.input,
-			"dropped", w.since, "hint", setting)
-		w.warned, w.since = now, 0
+			"dropped", w.unreported, "hint", setting)
+		w.lastWarning, w.unreported = now, 0
 	}
 	return n
 }
 
 const (
-	journaldSetting = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the MTA's unit"
-	rsyslogSetting  = "set SysSock.RateLimit.Interval=\"0\" for imuxsock ($SystemLogRateLimitInterval 0 in old syntax; " +
+	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, or LogRateLimitBurst=0 in the MTA's unit"
+	rsyslogRateLimitHint  = "set SysSock.RateLimit.Interval=\"0\" for imuxsock ($SystemLogRateLimitInterval 0 in old syntax; " +
 		"RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
 )
 
-// suppressed tells how many messages the line says were dropped, and the setting to change; 0 for any other line. Lines
-// seen:
+// parseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
+// change. It returns 0 for any other line. These notices have been observed:
 //
 //	systemd-journald[321]: Suppressed 1432 messages from postfix@-.service
 //	rsyslogd: imuxsock[pid 4711]: begin to drop messages due to rate-limiting
 //	rsyslogd-2177: imuxsock lost 60 messages from pid 12 due to rate-limiting
 //	rsyslogd: imjournal: 1432 messages lost due to rate-limiting (20000 allowed within 600 seconds)
 //
-// Lines with another tag are not looked at, so they cost next to nothing. A local user can forge such a line in a file, but it
-// only causes a warning.
-func suppressed(line []byte) (uint64, string) {
-	rest := afterHost(line)
+// Lines with other tags are not searched, so they cost almost nothing. A local user can forge such a line in a file,
+// but that only causes a warning.
+func parseSuppressionNotice(line []byte) (uint64, string) {
+	rest := skipTimeAndHost(line)
 	switch {
 	case bytes.HasPrefix(rest, []byte("rsyslogd")):
 		if !bytes.Contains(rest, []byte("rate-limiting")) {
 			return 0, ""
 		}
-		return max(1, numberBefore(rest, " messages")), rsyslogSetting
+		return max(1, numberBefore(rest, " messages")), rsyslogRateLimitHint
 	case bytes.HasPrefix(rest, []byte("systemd-journal")):
 		_, msg, ok := bytes.Cut(rest, []byte(": Suppressed "))
 		if !ok {
 			return 0, ""
 		}
-		return max(1, numberBefore(msg, " messages")), journaldSetting
+		return max(1, numberBefore(msg, " messages")), journaldRateLimitHint
 	}
 	return 0, ""
 }
 
-// afterHost returns what follows the time and the host of a syslog line (ISO 8601 or RFC 3164), nil if it cannot tell.
-func afterHost(line []byte) []byte {
+// skipTimeAndHost returns a syslog line without its timestamp (ISO 8601 or RFC 3164) and host name, or nil if it does
+// not recognize the header.
+func skipTimeAndHost(line []byte) []byte {
 	if len(line) < 20 {
 		return nil
 	}
@@ -235,7 +239,7 @@ func afterHost(line []byte) []byte {
 	return line[i+1:]
 }
 
-// numberBefore returns the decimal number that stands right before word, at most 1e9; 0 if there is none.
+// numberBefore returns the decimal number directly before word, capped at 1e9, or 0 if there is none.
 func numberBefore(b []byte, word string) uint64 {
 	i := bytes.Index(b, []byte(word))
 	if i < 0 {

@@ -8,205 +8,211 @@ import (
 	"time"
 )
 
-// Stamp reads when a line was written. ref is when it was read, in the time zone for a stamp that names none. Several goroutines
-// may call it at the same time.
-type Stamp func(line []byte, ref time.Time) (time.Time, bool)
+// TimestampFunc parses the timestamp of a line. ref is the time at which the line was read, and its location is used
+// for timestamps without a time zone. The function must be safe for concurrent use.
+type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 
-// zones finds out the time zone of stamps that name none. It may not be the host's: containers have UTC, and a program may have
-// been started before the host's zone was set. In the wrong zone lines would seem old, or from the future.
+// zoneDetector detects the time zone of timestamps that do not specify one. That zone can differ from the host's:
+// containers use UTC, and a program may have started before the host's zone was set. Read in the wrong zone, lines
+// would appear to be old or from the future.
 //
-// A line that was just written must have the present time. If its stamp is off by whole quarters of an hour, it is in another
-// zone. After zoneLines lines in a row with the same difference, the zone counts as known, also after a restart. Lines that were
-// there before do not count, nor does a batch that somebody copies into the log: many of its lines come at once, and few are off
-// by whole quarters of an hour.
+// A line that was just written must show the current time. If its timestamp is off by a multiple of 15 minutes, it is
+// in another zone. After zoneConfirmLines consecutive lines with the same offset, the zone is considered known, and it
+// is persisted across restarts. Preexisting lines are not used as evidence, and neither are lines copied into the log
+// in bulk: these arrive many at a time, and few of them are off by a multiple of 15 minutes.
 //
-// Each program has its own zone, because a syslog daemon may write the lines of containers. Until it is known, the zone of the
-// whole log holds.
+// Each program has its own zone, because a syslog daemon may also write the lines of containers. Until a program's zone
+// is known, the zone of the whole log applies.
 //
-// The bad case: lines that are read before the zone is known, or that were written while the agent was down, may get a wrong time.
-type zones struct {
-	stamp   Stamp
-	host    *time.Location // of this host
-	all     program
-	each    map[string]*program // by host and name
-	arrived arrival
+// Lines that are read before the zone is known, or were written while the agent was down, may get a wrong time.
+type zoneDetector struct {
+	parseTimestamp TimestampFunc
+	host           *time.Location // time zone of this host
+	wholeLog       zoneState
+	byProgram      map[string]*zoneState // keyed by host name and program name
+	arrival        arrival
 }
 
 const (
-	zoneLines   = 20
-	fewLines    = 4                // more that come at once may be a copied batch
-	zoneQuarter = 15 * 60          // seconds
-	zoneSlack   = 10 * time.Second // a line is in the log so long after its stamp at most
-	zoneNear    = 3 * time.Second  // the same for lines that show the zone
-	maxPrograms = 64
-	wholeLog    = "*"
-	hostZone    = 1 << 20 // the zone of this host, whichever holds at the time; others are seconds east of UTC
+	zoneConfirmLines = 20
+	maxLiveLines     = 4                // a read with more lines may be a bulk copy
+	zoneGranularity  = 15 * 60          // granularity of time zone offsets, in seconds
+	maxLogDelay      = 10 * time.Second // maximum delay between a line's timestamp and its appearance in the log
+	maxEvidenceDelay = 3 * time.Second  // maximum such delay for a line that counts as evidence of a zone
+	maxPrograms      = 64
+	wholeLogKey      = "*"
+	hostZone         = 1 << 20 // sentinel for the host's zone; other values are seconds east of UTC
 )
 
-// program is what is known of the stamps of one program, or of all of a log.
-type program struct {
-	known     bool
-	zone      int
-	seen      int       // the zone of the last lines
-	lines     int       // how many of them in a row had it
-	announced int       // the value of lines before the last read
-	at        time.Time // of the last read
-	counted   time.Time // when lines last rose
+// zoneState holds the time zone evidence for one program or for a whole log.
+type zoneState struct {
+	known       bool
+	zone        int
+	candidate   int       // zone of the most recent lines
+	streak      int       // number of consecutive lines in the candidate zone
+	prevStreak  int       // value of streak before the last read
+	lastRead    time.Time // time of the last read
+	lastCounted time.Time // time at which streak was last incremented
 }
 
-// arrival describes the lines that were read at once. They were written between since and read. since is zero if that is not known.
+// arrival describes the lines obtained by one read. They were written between writtenAfter and readAt. writtenAfter is
+// zero if unknown.
 type arrival struct {
-	since, read time.Time
-	lines       int
+	writtenAfter, readAt time.Time
+	lines                int
 }
 
-func newZones(stamp Stamp, host *time.Location) *zones {
+func newZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *zoneDetector {
 	if host == nil {
 		host = time.Local
 	}
-	return &zones{stamp: stamp, host: host, all: program{known: true, zone: hostZone}, each: map[string]*program{}}
+	return &zoneDetector{parseTimestamp: parseTimestamp, host: host, wholeLog: zoneState{known: true, zone: hostZone}, byProgram: map[string]*zoneState{}}
 }
 
-// arrive notes that the lines of b were read now. They come next.
-func (z *zones) arrive(since, now time.Time, b []byte) {
-	z.arrived = arrival{since: since, read: now}
+// recordArrival records that the lines in b, which are processed next, were read at time now.
+func (z *zoneDetector) recordArrival(since, now time.Time, b []byte) {
+	z.arrival = arrival{writtenAfter: since, readAt: now}
 	if !since.IsZero() {
-		z.arrived.lines = bytes.Count(b, []byte("\n"))
+		z.arrival.lines = bytes.Count(b, []byte("\n"))
 	}
 }
 
-// of returns the zone that a line's stamp is in, if it names none.
-func (z *zones) of(line []byte) *time.Location {
-	if z.stamp == nil {
+// zoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
+func (z *zoneDetector) zoneForLine(line []byte) *time.Location {
+	if z.parseTimestamp == nil {
 		return z.host
 	}
-	a := &z.arrived
-	if a.since.IsZero() && len(z.each) == 0 && z.all.zone == hostZone {
+	a := &z.arrival
+	if a.writtenAfter.IsZero() && len(z.byProgram) == 0 && z.wholeLog.zone == hostZone {
 		return z.host
 	}
-	p := z.program(line)
-	zone := z.zoneOf(p)
+	p := z.stateForLine(line)
+	zone := z.effectiveZone(p)
 	loc := z.location(zone)
-	if a.since.IsZero() {
+	if a.writtenAfter.IsZero() {
 		return loc
 	}
-	at, ok := z.stamp(line, a.read.In(loc))
+	at, ok := z.parseTimestamp(line, a.readAt.In(loc))
 	if !ok {
 		return loc
 	}
-	if !at.Before(a.since.Add(-zoneSlack)) && !at.After(a.read.Add(zoneSlack)) {
-		// There is nothing new to learn if the zone is well known, or if one of many lines that came at once was counted.
-		known := p.seen == zone && z.all.seen == zone && (p.lines >= zoneLines && z.all.lines >= zoneLines || a.lines > fewLines && p.at.Equal(a.read))
-		if !known && z.zoneless(line) {
-			z.saw(p, zone, true)
+	if !at.Before(a.writtenAfter.Add(-maxLogDelay)) && !at.After(a.readAt.Add(maxLogDelay)) {
+		// The line adds no evidence if the zone is already confirmed, or if another line from the same bulk read has
+		// been counted.
+		known := p.candidate == zone && z.wholeLog.candidate == zone && (p.streak >= zoneConfirmLines && z.wholeLog.streak >= zoneConfirmLines || a.lines > maxLiveLines && p.lastRead.Equal(a.readAt))
+		if !known && z.lacksZone(line) {
+			z.recordEvidence(p, zone, true)
 		}
 		return loc
 	}
-	off, near, ok := z.measure(line, p.seen)
+	off, near, ok := z.measureOffset(line, p.candidate)
 	if !ok {
-		p.lines, z.all.lines = 0, 0 // in no zone is it the present time: somebody copies lines
+		p.streak, z.wholeLog.streak = 0, 0 // the timestamp is not current in any zone, so the line was copied
 		return loc
 	}
-	if off == z.utcOffset(a.read) {
-		off = hostZone // at the end of summer time the host's own stamps mean two times for an hour
+	if off == z.utcOffset(a.readAt) {
+		off = hostZone // when daylight saving time ends, the host's timestamps are ambiguous for an hour
 	}
-	z.saw(p, off, near)
-	// Many lines at once only count if single lines before them had the same zone.
-	if a.lines > fewLines && (p.seen != off || p.announced < 2) {
+	z.recordEvidence(p, off, near)
+	// The offset is applied to a bulk read only if earlier single lines had the same offset.
+	if a.lines > maxLiveLines && (p.candidate != off || p.prevStreak < 2) {
 		return loc
 	}
 	if off == hostZone {
-		return fixed(z.utcOffset(a.read))
+		return fixedZone(z.utcOffset(a.readAt))
 	}
-	return fixed(off)
+	return fixedZone(off)
 }
 
-// measure finds the zone in which the stamp of a line is the present time. If there are several, it prefers the likely one.
-func (z *zones) measure(line []byte, likely int) (off int, near, ok bool) {
-	a := &z.arrived
-	at, ok := z.stamp(line, a.read.UTC())
-	if !ok || !z.zoneless(line) {
+// measureOffset returns the UTC offset at which the line's timestamp is the current time. If several offsets qualify,
+// it prefers likely.
+func (z *zoneDetector) measureOffset(line []byte, likely int) (off int, near, ok bool) {
+	a := &z.arrival
+	at, ok := z.parseTimestamp(line, a.readAt.UTC())
+	if !ok || !z.lacksZone(line) {
 		return 0, false, false
 	}
 	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
-	low, high := ahead(a.read.Add(time.Second)), ahead(a.since.Add(-zoneSlack))
-	first := floor(low+zoneQuarter-1, zoneQuarter)
+	low, high := ahead(a.readAt.Add(time.Second)), ahead(a.writtenAfter.Add(-maxLogDelay))
+	first := floorToMultiple(low+zoneGranularity-1, zoneGranularity)
 	if first > high || first < -12*3600 || first > 14*3600 {
 		return 0, false, false
 	}
-	if likely != hostZone && likely%zoneQuarter == 0 && likely >= low && likely <= high {
+	if likely != hostZone && likely%zoneGranularity == 0 && likely >= low && likely <= high {
 		first = likely
 	}
-	return first, first <= ahead(a.since.Add(-zoneNear)), true
+	return first, first <= ahead(a.writtenAfter.Add(-maxEvidenceDelay)), true
 }
 
-// floor is the largest multiple of step that is not above n.
-func floor(n, step int) int {
+// floorToMultiple returns the largest multiple of step that does not exceed n.
+func floorToMultiple(n, step int) int {
 	if n < 0 {
 		n -= step - 1
 	}
 	return n / step * step
 }
 
-// zoneless says whether the stamp of a line names no zone: then its time depends on that of ref.
-func (z *zones) zoneless(line []byte) bool {
-	x, _ := z.stamp(line, z.arrived.read.UTC())
-	y, _ := z.stamp(line, z.arrived.read.In(fixed(3600)))
+// lacksZone reports whether the line's timestamp has no time zone, in which case the parsed time depends on the
+// location of the reference time.
+func (z *zoneDetector) lacksZone(line []byte) bool {
+	x, _ := z.parseTimestamp(line, z.arrival.readAt.UTC())
+	y, _ := z.parseTimestamp(line, z.arrival.readAt.In(fixedZone(3600)))
 	return !x.Equal(y)
 }
 
-// saw counts a line that was just written. If many came at once, only one counts, and only once a second, because a large batch
-// that somebody copies may be read in pieces.
-func (z *zones) saw(p *program, zone int, near bool) {
+// recordEvidence counts a freshly written line as evidence for zone. Bulk reads count as one line, at most once per
+// second, because a large copied block may be read in several parts.
+func (z *zoneDetector) recordEvidence(p *zoneState, zone int, near bool) {
 	if !near {
 		return
 	}
-	a := &z.arrived
-	for _, p := range []*program{p, &z.all} {
-		if !p.at.Equal(a.read) {
-			p.at, p.announced = a.read, p.lines
+	a := &z.arrival
+	for _, p := range []*zoneState{p, &z.wholeLog} {
+		if !p.lastRead.Equal(a.readAt) {
+			p.lastRead, p.prevStreak = a.readAt, p.streak
 		}
-		if p.seen != zone {
-			p.seen, p.lines, p.announced = zone, 0, 0
+		if p.candidate != zone {
+			p.candidate, p.streak, p.prevStreak = zone, 0, 0
 		}
-		if a.lines <= fewLines || a.read.Sub(p.counted) >= time.Second {
-			p.lines, p.counted = min(p.lines+1, zoneLines), a.read
+		if a.lines <= maxLiveLines || a.readAt.Sub(p.lastCounted) >= time.Second {
+			p.streak, p.lastCounted = min(p.streak+1, zoneConfirmLines), a.readAt
 		}
-		if p.lines >= zoneLines {
+		if p.streak >= zoneConfirmLines {
 			p.known, p.zone = true, zone
 		}
 	}
 }
 
-func (z *zones) zoneOf(p *program) int {
+func (z *zoneDetector) effectiveZone(p *zoneState) int {
 	if p.known {
 		return p.zone
 	}
-	return z.all.zone
+	return z.wholeLog.zone
 }
 
-// program returns what is known of the program that wrote a line, by host and name. All lines without a syslog header are one program.
-func (z *zones) program(line []byte) *program {
-	name := programOf(skipPRI(line))
-	p := z.each[string(name)]
+// stateForLine returns the state for the program that wrote line, keyed by host and program name. All lines without a
+// syslog header share one state.
+func (z *zoneDetector) stateForLine(line []byte) *zoneState {
+	name := hostAndProgram(skipPRI(line))
+	p := z.byProgram[string(name)]
 	if p == nil {
-		if len(z.each) >= maxPrograms {
-			return &program{}
+		if len(z.byProgram) >= maxPrograms {
+			return &zoneState{}
 		}
-		p = &program{}
-		z.each[string(name)] = p
+		p = &zoneState{}
+		z.byProgram[string(name)] = p
 	}
 	return p
 }
 
-// programOf cuts host and name out of "Mmm dd HH:MM:SS host name[pid]: text".
-func programOf(line []byte) []byte {
+// hostAndProgram extracts "host name" from a line of the form "Mmm dd HH:MM:SS host name[pid]: text".
+func hostAndProgram(line []byte) []byte {
 	if len(line) < 17 || line[3] != ' ' || line[15] != ' ' {
 		return nil
 	}
 	line = line[16:min(len(line), 16+80)]
 	host := bytes.IndexByte(line, ' ')
-	if host <= 0 || line[host-1] == ':' { // a program's own file has no host
+	if host <= 0 || line[host-1] == ':' { // a file written directly by a program has no host field
 		return nil
 	}
 	end := bytes.IndexAny(line[host+1:], " [:/")
@@ -216,37 +222,38 @@ func programOf(line []byte) []byte {
 	return line[:host+1+end]
 }
 
-func (z *zones) utcOffset(t time.Time) int {
+func (z *zoneDetector) utcOffset(t time.Time) int {
 	_, off := t.In(z.host).Zone()
 	return off
 }
 
-// fixedZones are made once, because readers of stamps compare pointers.
+// fixedZones caches one Location per offset, because timestamp parsers compare locations by pointer.
 var fixedZones = func() map[int]*time.Location {
 	m := map[int]*time.Location{}
-	for off := -12 * 3600; off <= 14*3600; off += zoneQuarter {
+	for off := -12 * 3600; off <= 14*3600; off += zoneGranularity {
 		m[off] = time.FixedZone("", off)
 	}
 	return m
 }()
 
-func fixed(off int) *time.Location {
+func fixedZone(off int) *time.Location {
 	if l := fixedZones[off]; l != nil {
 		return l
 	}
-	return time.FixedZone("", off) // of a host with a zone of its own making
+	return time.FixedZone("", off) // the host has a nonstandard UTC offset
 }
 
-func (z *zones) location(zone int) *time.Location {
+func (z *zoneDetector) location(zone int) *time.Location {
 	if zone == hostZone {
 		return z.host
 	}
-	return fixed(zone)
+	return fixedZone(zone)
 }
 
-// words tells people which stamps are in another zone than the host's. It is empty if none are.
-func (z *zones) words(now time.Time) string {
-	say := func(who string, zone int) string {
+// describe returns a human-readable description of the timestamps that are not in the host's time zone, or "" if there
+// are none.
+func (z *zoneDetector) describe(now time.Time) string {
+	format := func(subject string, zone int) string {
 		off := time.Duration(zone-z.utcOffset(now)) * time.Second
 		side := "ahead of"
 		if off < 0 {
@@ -256,26 +263,26 @@ func (z *zones) words(now time.Time) string {
 		if strings.HasSuffix(hours, "h0m") {
 			hours = strings.TrimSuffix(hours, "0m")
 		}
-		return fmt.Sprintf("%s %s %s this host's time zone, and read so (UTC%s)", who, hours, side, now.In(fixed(zone)).Format("-07:00"))
+		return fmt.Sprintf("%s %s %s this host's time zone, and read so (UTC%s)", subject, hours, side, now.In(fixedZone(zone)).Format("-07:00"))
 	}
-	if z.all.zone != hostZone {
-		return say("its stamps are", z.all.zone)
+	if z.wholeLog.zone != hostZone {
+		return format("its stamps are", z.wholeLog.zone)
 	}
 	var list []string
-	for name, p := range z.each {
+	for name, p := range z.byProgram {
 		if p.known && p.zone != hostZone {
-			list = append(list, say("stamps of "+name+" are", p.zone))
+			list = append(list, format("stamps of "+name+" are", p.zone))
 		}
 	}
 	slices.Sort(list)
 	return strings.Join(list, "; ")
 }
 
-// save returns the known zones for a checkpoint, nil if all are the host's.
-func (z *zones) save() map[string]int {
+// save returns the known zones for a checkpoint, or nil if all of them are the host's zone.
+func (z *zoneDetector) save() map[string]int {
 	m := map[string]int{}
-	other := z.all.zone != hostZone
-	for name, p := range z.each {
+	other := z.wholeLog.zone != hostZone
+	for name, p := range z.byProgram {
 		if p.known {
 			m[name] = p.zone
 			other = other || p.zone != hostZone
@@ -284,22 +291,22 @@ func (z *zones) save() map[string]int {
 	if !other {
 		return nil
 	}
-	m[wholeLog] = z.all.zone
+	m[wholeLogKey] = z.wholeLog.zone
 	return m
 }
 
-func (z *zones) load(m map[string]int) {
+func (z *zoneDetector) load(m map[string]int) {
 	for name, zone := range m {
-		p := &program{known: true, zone: zone, seen: zone, lines: zoneLines}
-		if name == wholeLog {
-			z.all = *p
+		p := &zoneState{known: true, zone: zone, candidate: zone, streak: zoneConfirmLines}
+		if name == wholeLogKey {
+			z.wholeLog = *p
 		} else {
-			z.each[name] = p
+			z.byProgram[name] = p
 		}
 	}
 }
 
-// validZones checks the zones in a checkpoint.
+// validZones reports whether the zones in a checkpoint are valid.
 func validZones(m map[string]int) bool {
 	for name, zone := range m {
 		if len(name) > 100 || zone != hostZone && fixedZones[zone] == nil {

@@ -8,8 +8,8 @@ import (
 	_ "time/tzdata"
 )
 
-// testStamp reads "Jan _2 15:04:05 2006" in the zone of ref, and RFC 3339 with its own.
-func testStamp(line []byte, ref time.Time) (time.Time, bool) {
+// parseTestTimestamp parses a syslog timestamp in the year and zone of ref, or an RFC 3339 timestamp in UTC.
+func parseTestTimestamp(line []byte, ref time.Time) (time.Time, bool) {
 	if len(line) >= 20 && line[19] == 'Z' {
 		t, err := time.Parse(time.RFC3339, string(line[:20]))
 		return t, err == nil
@@ -21,28 +21,28 @@ func testStamp(line []byte, ref time.Time) (time.Time, bool) {
 	return t, err == nil
 }
 
-func zoneAt(t *testing.T, name string) *time.Location {
+func loadLocation(t *testing.T, name string) *time.Location {
 	l, err := time.LoadLocation(name)
 	must(t, err)
 	return l
 }
 
-// zoneLog is a log that is followed on a host in one time zone and written by programs in others.
+// zoneLog simulates a log that is read on a host in one time zone and written by programs in other zones.
 type zoneLog struct {
-	t     *testing.T
-	z     *zones
-	now   time.Time
-	since time.Time
+	t        *testing.T
+	detector *zoneDetector
+	now      time.Time
+	since    time.Time
 }
 
 func newZoneLog(t *testing.T, host string, now time.Time) *zoneLog {
-	return &zoneLog{t, newZones(testStamp, zoneAt(t, host)), now, now}
+	return &zoneLog{t, newZoneDetector(parseTestTimestamp, loadLocation(t, host)), now, now}
 }
 
-// write lets time pass and reads lines that were written at the times given, in the zone given; it returns which times the
-// agent takes them to be of.
-func (l *zoneLog) write(pass time.Duration, zone *time.Location, program string, at ...time.Time) (read []time.Time) {
-	l.now = l.now.Add(pass)
+// write advances the clock by elapsed and feeds the detector lines with the given times, formatted in zone. It returns
+// the times that the agent would parse.
+func (l *zoneLog) write(elapsed time.Duration, zone *time.Location, program string, at ...time.Time) (read []time.Time) {
+	l.now = l.now.Add(elapsed)
 	if len(at) == 0 {
 		at = []time.Time{l.now}
 	}
@@ -50,11 +50,11 @@ func (l *zoneLog) write(pass time.Duration, zone *time.Location, program string,
 	for _, t := range at {
 		lines = append(lines, t.In(zone).Format(time.Stamp)+" mail "+program+"[7]: x")
 	}
-	l.z.arrive(l.since, l.now, []byte(strings.Join(lines, "\n")+"\n"))
+	l.detector.recordArrival(l.since, l.now, []byte(strings.Join(lines, "\n")+"\n"))
 	for _, line := range lines {
-		t, ok := testStamp([]byte(line), l.now.In(l.z.of([]byte(line))))
+		t, ok := parseTestTimestamp([]byte(line), l.now.In(l.detector.zoneForLine([]byte(line))))
 		if !ok {
-			l.t.Fatalf("no time: %s", line)
+			l.t.Fatalf("no timestamp: %s", line)
 		}
 		read = append(read, t)
 	}
@@ -62,23 +62,23 @@ func (l *zoneLog) write(pass time.Duration, zone *time.Location, program string,
 	return read
 }
 
-func (l *zoneLog) live(n int, zone *time.Location, program string) {
+func (l *zoneLog) writeLiveLines(n int, zone *time.Location, program string) {
 	l.t.Helper()
 	for range n {
 		if at := l.write(300*time.Millisecond, zone, program); l.now.Sub(at[0]).Abs() >= time.Second {
-			l.t.Fatalf("a line of %s is taken to be of %s", l.now, at[0])
+			l.t.Fatalf("line written at %s was parsed as %s", l.now, at[0])
 		}
 	}
 }
 
-func (l *zoneLog) says(want string) {
+func (l *zoneLog) wantDescription(want string) {
 	l.t.Helper()
-	if got := l.z.words(l.now); got != want {
-		l.t.Errorf("says %q, want %q", got, want)
+	if got := l.detector.describe(l.now); got != want {
+		l.t.Errorf("description is %q, want %q", got, want)
 	}
 }
 
-func TestZones(t *testing.T) {
+func TestZoneDetectorInfersTimeZone(t *testing.T) {
 	summer, winter := time.Date(2026, 7, 10, 12, 0, 0, 0, time.UTC), time.Date(2026, 12, 10, 12, 0, 0, 0, time.UTC)
 
 	t.Run("a container in UTC on a host elsewhere", func(t *testing.T) {
@@ -90,60 +90,60 @@ func TestZones(t *testing.T) {
 			"Europe/London":      "",
 		} {
 			l := newZoneLog(t, host, winter)
-			l.live(19, time.UTC, "postfix/smtpd")
-			l.says("")
-			l.live(1, time.UTC, "postfix/smtpd")
-			l.says(want)
-			// What was written while nobody read it.
+			l.writeLiveLines(19, time.UTC, "postfix/smtpd")
+			l.wantDescription("")
+			l.writeLiveLines(1, time.UTC, "postfix/smtpd")
+			l.wantDescription(want)
+			// The known zone also applies to lines with an unknown write time.
 			old := l.now.Add(-time.Minute)
 			l.since = time.Time{}
 			if at := l.write(time.Hour, time.UTC, "postfix/smtpd", old, old); at[0].Sub(old).Abs() >= time.Second {
-				t.Errorf("%s: a line of %s is taken to be of %s", host, old, at[0])
+				t.Errorf("%s: line written at %s was parsed as %s", host, old, at[0])
 			}
-			// After a restart of the agent.
+			// The known zone survives a restart of the agent.
 			again := newZoneLog(t, host, l.now)
-			again.z.load(l.z.save())
+			again.detector.load(l.detector.save())
 			again.since = time.Time{}
 			if at := again.write(0, time.UTC, "postfix/smtpd", old); at[0].Sub(old).Abs() >= time.Second {
-				t.Errorf("%s: after a restart, a line of %s is taken to be of %s", host, old, at[0])
+				t.Errorf("%s: after a restart, line written at %s was parsed as %s", host, old, at[0])
 			}
-			again.says(want)
+			again.wantDescription(want)
 		}
 	})
 
 	t.Run("lines at once", func(t *testing.T) {
 		l := newZoneLog(t, "Asia/Kolkata", winter)
-		l.live(2, time.UTC, "postfix/smtpd")
+		l.writeLiveLines(2, time.UTC, "postfix/smtpd")
 		l.now = l.now.Add(time.Second)
-		for range 20 { // a flood, of which syslog writes a hundred lines at a time
+		for range 20 { // during a flood, syslog writes a hundred lines at a time
 			flood := make([]time.Time, 100)
 			for i := range flood {
 				flood[i] = l.now.Add(900 * time.Millisecond)
 			}
 			for _, at := range l.write(time.Second, time.UTC, "postfix/smtpd", flood...) {
 				if l.now.Sub(at) >= 2*time.Second {
-					t.Fatalf("a line of %s is taken to be of %s", l.now, at)
+					t.Fatalf("line written at %s was parsed as %s", l.now, at)
 				}
 			}
 		}
-		l.says("its stamps are 5h30m behind this host's time zone, and read so (UTC+00:00)")
+		l.wantDescription("its stamps are 5h30m behind this host's time zone, and read so (UTC+00:00)")
 	})
 
 	t.Run("a copied batch is of its own time", func(t *testing.T) {
 		for _, age := range []time.Duration{2 * time.Hour, 5*time.Hour + 7*time.Minute, 10 * time.Minute} {
 			l := newZoneLog(t, "Etc/UTC", winter)
-			for range 30 { // in pieces, as a large one is seen
+			for range 30 { // a large copied block is read in several parts
 				old := make([]time.Time, 50)
 				for i := range old {
 					old[i] = winter.Add(-age)
 				}
 				for _, at := range l.write(time.Millisecond, time.UTC, "postfix/smtpd", old...) {
 					if !at.Equal(winter.Add(-age)) {
-						t.Fatalf("%s old: taken to be of %s", age, at)
+						t.Fatalf("line aged %s was parsed as %s", age, at)
 					}
 				}
 			}
-			l.says("")
+			l.wantDescription("")
 		}
 	})
 
@@ -151,8 +151,8 @@ func TestZones(t *testing.T) {
 		l := newZoneLog(t, "Etc/UTC", winter)
 		for i := range 5000 {
 			l.write(time.Millisecond, time.UTC, "postfix/smtpd", winter.Add(-10*time.Hour+time.Duration(i)*7*time.Second))
-			if l.z.words(l.now) != "" {
-				t.Fatalf("after %d lines: %s", i, l.z.words(l.now))
+			if l.detector.describe(l.now) != "" {
+				t.Fatalf("after %d lines: %s", i, l.detector.describe(l.now))
 			}
 		}
 	})
@@ -160,45 +160,45 @@ func TestZones(t *testing.T) {
 	t.Run("programs of several zones in one log", func(t *testing.T) {
 		l := newZoneLog(t, "Europe/Berlin", winter)
 		for range 30 {
-			l.live(1, zoneAt(t, "Europe/Berlin"), "postfix/smtpd")
-			l.live(2, time.UTC, "dovecot")
+			l.writeLiveLines(1, loadLocation(t, "Europe/Berlin"), "postfix/smtpd")
+			l.writeLiveLines(2, time.UTC, "dovecot")
 		}
-		l.says("stamps of mail dovecot are 1h behind this host's time zone, and read so (UTC+00:00)")
+		l.wantDescription("stamps of mail dovecot are 1h behind this host's time zone, and read so (UTC+00:00)")
 		old := l.now.Add(-10 * time.Minute)
 		l.since = time.Time{}
 		for name, zone := range map[string]string{"dovecot": "Etc/UTC", "postfix/smtpd": "Europe/Berlin"} {
-			if at := l.write(0, zoneAt(t, zone), name, old); at[0].Sub(old).Abs() >= time.Second {
-				t.Errorf("%s: a line of %s is taken to be of %s", name, old, at[0])
+			if at := l.write(0, loadLocation(t, zone), name, old); at[0].Sub(old).Abs() >= time.Second {
+				t.Errorf("%s: line written at %s was parsed as %s", name, old, at[0])
 			}
 		}
 	})
 
 	t.Run("summer time begins and ends", func(t *testing.T) {
-		berlin := zoneAt(t, "Europe/Berlin")
+		berlin := loadLocation(t, "Europe/Berlin")
 		for _, change := range []time.Time{time.Date(2026, 3, 29, 1, 0, 0, 0, time.UTC), time.Date(2026, 10, 25, 1, 0, 0, 0, time.UTC)} {
 			own, container := newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute)), newZoneLog(t, "Europe/Berlin", change.Add(-90*time.Minute))
 			for range 180 {
-				own.live(1, berlin, "postfix/smtpd")
+				own.writeLiveLines(1, berlin, "postfix/smtpd")
 				own.now = own.now.Add(time.Minute)
 				own.since = own.now
-				own.says("")
-				container.live(1, time.UTC, "postfix/smtpd")
+				own.wantDescription("")
+				container.writeLiveLines(1, time.UTC, "postfix/smtpd")
 				container.now = container.now.Add(time.Minute)
 				container.since = container.now
 			}
-			if !strings.Contains(container.z.words(container.now), "UTC+00:00") {
-				t.Errorf("the container is %q", container.z.words(container.now))
+			if !strings.Contains(container.detector.describe(container.now), "UTC+00:00") {
+				t.Errorf("the container's zone is described as %q", container.detector.describe(container.now))
 			}
 		}
 	})
 
 	t.Run("the program is started anew in the host's zone", func(t *testing.T) {
 		l := newZoneLog(t, "Asia/Kolkata", summer)
-		l.live(20, time.UTC, "postfix/smtpd")
-		l.live(20, zoneAt(t, "Asia/Kolkata"), "postfix/smtpd")
-		l.says("")
-		if l.z.save() != nil {
-			t.Errorf("keeps %v", l.z.save())
+		l.writeLiveLines(20, time.UTC, "postfix/smtpd")
+		l.writeLiveLines(20, loadLocation(t, "Asia/Kolkata"), "postfix/smtpd")
+		l.wantDescription("")
+		if l.detector.save() != nil {
+			t.Errorf("save returned %v, want nil", l.detector.save())
 		}
 	})
 
@@ -206,20 +206,20 @@ func TestZones(t *testing.T) {
 		l := newZoneLog(t, "Asia/Kolkata", winter)
 		for range 30 {
 			l.now = l.now.Add(time.Second)
-			l.z.arrive(l.now.Add(-time.Second), l.now, nil)
-			if loc := l.z.of([]byte(l.now.Add(-2*time.Hour).Format(time.RFC3339) + " mail postfix/smtpd[7]: x")); loc != l.z.host {
-				t.Fatalf("read in %s", loc)
+			l.detector.recordArrival(l.now.Add(-time.Second), l.now, nil)
+			if loc := l.detector.zoneForLine([]byte(l.now.Add(-2*time.Hour).Format(time.RFC3339) + " mail postfix/smtpd[7]: x")); loc != l.detector.host {
+				t.Fatalf("got zone %s, want the host's zone", loc)
 			}
 		}
-		l.says("")
+		l.wantDescription("")
 	})
 }
 
 // nextLines returns the next batch that has lines.
-func (r *running) nextLines() Batch {
+func (r *inputRun) nextLines() Batch {
 	r.t.Helper()
 	for {
-		b, ok := r.peek()
+		b, ok := r.receive()
 		if !ok {
 			r.t.Fatalf("no batch: %+v", r.in.Status())
 		}
@@ -230,12 +230,13 @@ func (r *running) nextLines() Batch {
 	}
 }
 
-// TestFileZone: an empty log on a host in India, into which a container writes in UTC.
-func TestFileZone(t *testing.T) {
+// TestFileDetectsTimeZoneAndPersistsIt follows an initially empty log on a host in India, to which a container writes
+// in UTC.
+func TestFileDetectsTimeZoneAndPersistsIt(t *testing.T) {
 	path := t.TempDir() + "/mail.log"
 	appendTo(t, path, "")
-	o := FileOptions{Stamp: testStamp, host: zoneAt(t, "Asia/Kolkata"), Poll: 10 * time.Millisecond}
-	r := startAt(t, NewFile(path, o), nil)
+	o := FileOptions{Stamp: parseTestTimestamp, hostZone: loadLocation(t, "Asia/Kolkata"), Poll: 10 * time.Millisecond}
+	r := startInput(t, NewFile(path, o), nil)
 	r.waitStatus("waiting or following", func(s Status) bool { return s.State == Following || s.State == Waiting })
 	write := func(t time.Time) string { return t.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: x\n" }
 	for i := range 25 {
@@ -244,8 +245,8 @@ func TestFileZone(t *testing.T) {
 		if len(b.Lines) != 1 {
 			t.Fatalf("line %d: %+v", i, b)
 		}
-		if at, ok := testStamp(b.Lines[0], b.Read); !ok || time.Since(at) > 2*time.Second {
-			t.Fatalf("line %d is taken to be of %s", i, at)
+		if at, ok := parseTestTimestamp(b.Lines[0], b.Read); !ok || time.Since(at) > 2*time.Second {
+			t.Fatalf("line %d was parsed as %s", i, at)
 		}
 		r.commit(b)
 	}
@@ -255,9 +256,9 @@ func TestFileZone(t *testing.T) {
 	r.stop()
 	at := time.Now().Add(-10 * time.Second)
 	appendTo(t, path, strings.Repeat(write(at), 30))
-	r = startAt(t, NewFile(path, o), r.mark)
+	r = startInput(t, NewFile(path, o), r.checkpoint)
 	b := r.nextLines()
-	if got, ok := testStamp(b.Lines[0], b.Read); !ok || at.Sub(got).Abs() > time.Second {
+	if got, ok := parseTestTimestamp(b.Lines[0], b.Read); !ok || at.Sub(got).Abs() > time.Second {
 		t.Fatalf("after the restart %+v, %s", b, got)
 	}
 }

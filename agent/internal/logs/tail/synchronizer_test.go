@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// TestPace: files of which one has many lines a second and one a line every few minutes are handed over in step; nobody waits
-// for one that is missing, may not be followed, or is empty.
-func TestPace(t *testing.T) {
+// TestSynchronizerKeepsFilesInStep reads files with very different line rates and checks that they advance together.
+// Missing, unreadable and empty files must not block the others.
+func TestSynchronizerKeepsFilesInStep(t *testing.T) {
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
 	t0 := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
@@ -27,20 +27,20 @@ func TestPace(t *testing.T) {
 	appendTo(t, at("empty.log"), "")
 	appendTo(t, at("old.log"), t0.Add(-24*time.Hour).Format(time.RFC3339)+" old.log\n")
 	must(t, os.Mkdir(at("directory.log"), 0o755))
-	pace := NewPace(func(line []byte, _ time.Time) (time.Time, bool) {
+	synchronizer := NewSynchronizer(func(line []byte, _ time.Time) (time.Time, bool) {
 		stamp, _, _ := strings.Cut(string(line), " ")
 		when, err := time.Parse(time.RFC3339, stamp)
 		return when, err == nil
 	})
-	// A glob, and beside it files that are not there or no files.
-	o := FileOptions{Pace: pace, Poll: 10 * time.Millisecond}
+	// The Synchronizer is shared by a glob, a missing file and a directory.
+	o := FileOptions{Synchronizer: synchronizer, Poll: 10 * time.Millisecond}
 	missing, directory := NewFile(at("missing"), o), NewFile(at("directory.log"), o)
-	r := startGlob(t, at("*.log"), nil, func(g *GlobOptions) { g.File.Pace = pace })
+	r := startGlob(t, at("*.log"), nil, func(g *GlobOptions) { g.File.Synchronizer = synchronizer })
 	go func() { _ = directory.Run(t.Context(), nil, nil) }()
 	go func() { _ = missing.Run(t.Context(), nil, nil) }()
 	reached := map[string]time.Time{}
 	want := map[string]int{"busy.log": span, "calm.log": (span + 6) / 7, "rare.log": span / 200}
-	r.until("all are read", func() bool {
+	r.waitFor("all files to be read", func() bool {
 		for name, lines := range r.lines {
 			stamp, _, _ := strings.Cut(lines[len(lines)-1], " ")
 			if when, err := time.Parse(time.RFC3339, stamp); err == nil {
@@ -51,17 +51,17 @@ func TestPace(t *testing.T) {
 		for name, n := range want {
 			done = done && len(r.lines[name]) == n+1
 			for other, m := range want {
-				// Of the other one the next line may be that far off.
-				if len(r.lines[other]) < m && reached[name].Sub(later(t0, reached[other])) > 4*paceSlack+time.Duration(span/m)*time.Second {
+				// The other file's next line may be up to one line interval later.
+				if len(r.lines[other]) < m && reached[name].Sub(laterTime(t0, reached[other])) > 4*maxSyncSkew+time.Duration(span/m)*time.Second {
 					t.Fatalf("%s is at %s, and %s at %s", name, reached[name], other, reached[other])
 				}
 			}
 		}
 		return done && len(r.lines["old.log"]) == 1
 	})
-	r.until("nobody is waited for", func() bool {
-		pace.mu.Lock()
-		defer pace.mu.Unlock()
-		return len(pace.at) == 0
+	r.waitFor("all files to leave the Synchronizer", func() bool {
+		synchronizer.mu.Lock()
+		defer synchronizer.mu.Unlock()
+		return len(synchronizer.progress) == 0
 	})
 }

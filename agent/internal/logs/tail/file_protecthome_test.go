@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestHomeOf(t *testing.T) {
+func TestProtectedHomeDirMatchesPathsAndSymlinks(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.Symlink("/home", filepath.Join(dir, "volumes")))
 	for path, want := range map[string]string{"/home/anna/mail.log": "/home", "/root/x/*.log": "/root", "/run/user/0/log": "/run/user", "/home": "/home",
@@ -17,15 +17,14 @@ func TestHomeOf(t *testing.T) {
 	}
 }
 
-// TestFileMissing: status tells a path that does not exist.
-func TestFileMissing(t *testing.T) {
+func TestFileStatusReportsMissingPath(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mail.log")
-	r := startAt(t, NewFile(path, FileOptions{}), nil)
+	r := startInput(t, NewFile(path, FileOptions{}), nil)
 	if s := r.waitStatus("waiting", func(s Status) bool { return s.State == Waiting }); !s.Missing || s.Hidden {
 		t.Errorf("status %+v", s)
 	}
 	appendTo(t, path, "x\n")
-	r.want("x")
+	r.wantLines("x")
 	if s := r.waitStatus("following", func(s Status) bool { return s.State == Following }); s.Missing {
 		t.Errorf("status %+v", s)
 	}

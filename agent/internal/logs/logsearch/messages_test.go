@@ -8,30 +8,30 @@ import (
 	"time"
 )
 
-// ids are those of the first message in logs.
-var ids = map[string]string{"postfix": "4Xk1ZW2cJh", "exim": "1tPabc-000123-4X", "sendmail": "5BNACxyz000007", "opensmtpd": "0a1b2c3d"}
+// queueIDs holds the queue ID of the first message in each of sampleLogs.
+var queueIDs = map[string]string{"postfix": "4Xk1ZW2cJh", "exim": "1tPabc-000123-4X", "sendmail": "5BNACxyz000007", "opensmtpd": "0a1b2c3d"}
 
-func TestFindLetters(t *testing.T) {
+func TestFindMessagesByQueueIDAndClient(t *testing.T) {
 	partner, other := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("192.0.2.99")
-	for name, text := range logs {
+	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
-			got := FindLetters(t.Context(), logFile(t, text), []Letter{
-				{IDs: []string{"nobody", ids[name]}, Client: partner, From: day.Add(-12 * time.Hour), To: day},
-				{IDs: []string{ids[name]}, Client: other},
-				{IDs: []string{ids[name][1:]}, Client: partner},
-				{Client: partner, From: day.Add(-12 * time.Hour)},
+			got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{
+				{IDs: []string{"nobody", queueIDs[name]}, Client: partner, From: testDay.Add(-12 * time.Hour), To: testDay},
+				{IDs: []string{queueIDs[name]}, Client: other},
+				{IDs: []string{queueIDs[name][1:]}, Client: partner},
+				{Client: partner, From: testDay.Add(-12 * time.Hour)},
 				{Client: netip.MustParseAddr("192.0.2.1")},
-				{IDs: []string{ids[name]}, Client: partner, From: day},                    // another message got the same id later
-				{IDs: []string{ids[name]}, Client: partner, To: day.Add(-24 * time.Hour)}, // ... or earlier
+				{IDs: []string{queueIDs[name]}, Client: partner, From: testDay},                    // the ID was reused later
+				{IDs: []string{queueIDs[name]}, Client: partner, To: testDay.Add(-24 * time.Hour)}, // the ID was used earlier
 			})
-			if p := got.Proofs[0]; !p.Found || p.ID != ids[name] || p.Source != partner || p.Own || !strings.EqualFold(p.Sender, "news@partner.example") && name != "opensmtpd" {
+			if p := got.Proofs[0]; !p.Found || p.ID != queueIDs[name] || p.Source != partner || p.Own || !strings.EqualFold(p.Sender, "news@partner.example") && name != "opensmtpd" {
 				t.Errorf("%+v", p)
 			}
 			if !got.Proofs[3].Found || got.Proofs[4].Found || got.Proofs[5].Found || got.Proofs[6].Found {
-				t.Errorf("any message of a client: %+v", got.Proofs[3:])
+				t.Errorf("search for any message from a client: %+v", got.Proofs[3:])
 			}
 			if got.Proofs[1].Found || got.Proofs[2].Found {
-				t.Errorf("of another client, or with a part of the id: %+v", got.Proofs[1:])
+				t.Errorf("matched another client or a partial ID: %+v", got.Proofs[1:])
 			}
 			if !got.Whole || got.Since.IsZero() {
 				t.Errorf("%+v", got)
@@ -40,54 +40,56 @@ func TestFindLetters(t *testing.T) {
 	}
 }
 
-// TestForgedIDs: what stands in many lines is no id, although it looks like one.
-func TestForgedIDs(t *testing.T) {
+// TestFindMessagesRejectsForgedQueueIDs checks that a word that merely looks like a queue ID does not match.
+func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
 	partner := netip.MustParseAddr("192.0.2.10")
-	for name, text := range logs {
+	for name, text := range sampleLogs {
 		text += "Dec 23 10:30:00 mx1 postfix/smtpd[7]: NOQUEUE: client=mail.partner.example[192.0.2.10]\n" +
 			"Dec 23 10:30:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4Xk1ZW2cJi; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<x>\n"
 		words := strings.FieldsFunc(text, func(c rune) bool { return !idBytes[byte(c)] })
 		for _, word := range words {
-			if word = strings.Trim(word, ":."); len(word) < 5 || strings.HasPrefix(word, ids[name]) || word == "4Xk1ZW2cJi" { // an evpid begins with the id
+			// OpenSMTPD's evpid starts with the queue ID.
+			if word = strings.Trim(word, ":."); len(word) < 5 || strings.HasPrefix(word, queueIDs[name]) || word == "4Xk1ZW2cJi" {
 				continue
 			}
-			if p := FindLetters(t.Context(), logFile(t, text), []Letter{{IDs: []string{word}, Client: partner}}).Proofs[0]; p.Found {
-				t.Errorf("%s: %q is taken for the id of a message", name, word)
+			if p := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{word}, Client: partner}}).Proofs[0]; p.Found {
+				t.Errorf("%s: %q was accepted as a queue ID", name, word)
 			}
 		}
 	}
 }
 
-// TestFilteredLetters: a filter in front of the queue gives the message its id, and the log has both in one line.
-func TestFilteredLetters(t *testing.T) {
+// TestFindMessagesWithBeforeQueueFilter covers a before-queue filter, with which Postfix logs the queue ID in the
+// proxy-accept line.
+func TestFindMessagesWithBeforeQueueFilter(t *testing.T) {
 	text := `Dec 23 10:12:00 mx1 postfix/smtpd[7]: connect from mail.partner.example[192.0.2.10]
 Dec 23 10:12:00 mx1 postfix/smtpd[7]: NOQUEUE: client=mail.partner.example[192.0.2.10]
 Dec 23 10:12:01 mx1 postfix/smtpd[9]: 4Xk1ZW2cJh: client=localhost[127.0.0.1], orig_client=mail.partner.example[192.0.2.10]
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<a@partner.example>, size=1200, nrcpt=1 (queue active)
 Dec 23 10:12:01 mx1 postfix/smtpd[7]: proxy-accept: END-OF-MESSAGE: 250 2.0.0 Ok: queued as 4Xk1ZW2cJh; from=<a@partner.example> to=<joe@ours.example> proto=ESMTP helo=<mail.partner.example>
 `
-	got := FindLetters(t.Context(), logFile(t, text), []Letter{{IDs: []string{"4Xk1ZW2cJh"}, Client: netip.MustParseAddr("192.0.2.10")}})
+	got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"4Xk1ZW2cJh"}, Client: netip.MustParseAddr("192.0.2.10")}})
 	if p := got.Proofs[0]; !p.Found || p.Own {
 		t.Errorf("%+v", p)
 	}
 }
 
-// BenchmarkFindLetters looks for messages that are not in the log: all of it is searched.
+// BenchmarkFindLetters searches for messages that are not in the log, so the whole log is scanned.
 func BenchmarkFindLetters(b *testing.B) {
 	var text strings.Builder
 	for i := 0; text.Len() < 64<<20; i++ {
 		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %010X: from=<News%d@Friend.Example>, size=1200, nrcpt=1 (queue active)\n", i, i)
 	}
-	in := logFile(b, text.String())
+	in := writeLogInput(b, text.String())
 	for _, n := range []int{1, 2000} {
-		letters := make([]Letter, n)
-		for i := range letters {
-			letters[i] = Letter{IDs: []string{fmt.Sprintf("4XkZ%06d", i)}, Client: netip.MustParseAddr("192.0.2.10")}
+		messages := make([]Letter, n)
+		for i := range messages {
+			messages[i] = Letter{IDs: []string{fmt.Sprintf("4XkZ%06d", i)}, Client: netip.MustParseAddr("192.0.2.10")}
 		}
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			b.SetBytes(int64(text.Len()))
 			for b.Loop() {
-				if got := FindLetters(b.Context(), in, letters); got.Proofs[0].Found || !got.Whole {
+				if got := FindLetters(b.Context(), in, messages); got.Proofs[0].Found || !got.Whole {
 					b.Fatalf("%+v", got.Proofs[0])
 				}
 			}
@@ -95,8 +97,7 @@ func BenchmarkFindLetters(b *testing.B) {
 	}
 }
 
-// TestFindOwnLetters finds the name of the user who sent a message.
-func TestFindOwnLetters(t *testing.T) {
+func TestFindMessagesIdentifiesLocalSender(t *testing.T) {
 	for name, text := range map[string]string{
 		"4Xk1ZW2cJh": `Dec 23 10:12:00 mx1 postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[192.0.2.10], sasl_method=PLAIN, sasl_username=anna@ours.example
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<anna@ours.example>, size=1200, nrcpt=1 (queue active)
@@ -111,15 +112,16 @@ Dec 23 10:12:02 mx1 postfix/smtp[9]: 4Xk1ZW3333: to=<x@friend.example>, relay=ma
 		if strings.Contains(text, "uid=33") {
 			want = "33"
 		}
-		got := FindLetters(t.Context(), logFile(t, text), []Letter{{IDs: []string{"ABCDEF", name}}})
+		got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"ABCDEF", name}}})
 		if p := got.Proofs[0]; !p.Found || !p.Own || p.Login != want {
 			t.Errorf("%s: %+v", name, p)
 		}
 	}
 }
 
-// TestMessageID finds the sender of a message by its Message-ID. Somebody else's mail with the same one does not count.
-func TestMessageID(t *testing.T) {
+// TestFindMessagesByMessageID checks that the sender is found by the Message-ID, and that inbound mail with the same
+// Message-ID is ignored.
+func TestFindMessagesByMessageID(t *testing.T) {
 	const id = "CAF+x_4Xk1ZW-9@mail.ours.example"
 	for name, text := range map[string]string{
 		"4Xk1ZW2cJh": `Dec 23 10:12:00 mx1 postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[192.0.2.10], sasl_method=PLAIN, sasl_username=anna@ours.example
@@ -131,26 +133,25 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 `,
 		"1tPabc-000123-4X": "2026-12-23 10:12:01 1tPabc-000123-4X <= anna@ours.example H=home.example [192.0.2.10] P=esmtpsa A=plain_login:anna@ours.example S=1200 id=" + id + " for x@friend.example\n",
 	} {
-		got := FindLetters(t.Context(), logFile(t, text), []Letter{{IDs: []string{"15.20.1234.5"}, MessageID: id}, {MessageID: "x" + id}, {MessageID: id[:len(id)-1]}})
+		got := FindLetters(t.Context(), writeLogInput(t, text), []Letter{{IDs: []string{"15.20.1234.5"}, MessageID: id}, {MessageID: "x" + id}, {MessageID: id[:len(id)-1]}})
 		if p := got.Proofs[0]; !p.Found || !p.Own || p.ID != name || p.Login != "anna@ours.example" || got.Proofs[1].Found || got.Proofs[2].Found {
 			t.Errorf("%s: %+v", name, got.Proofs)
 		}
 	}
 }
 
-// TestManyLetters finds thousands of letters in one search.
-func TestManyLetters(t *testing.T) {
+func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var text strings.Builder
-	var letters []Letter
+	var messages []Letter
 	for i := range 3000 {
 		id, a := fmt.Sprintf("4Xk%07X", i), netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)})
 		fmt.Fprintf(&text, "Dec 23 10:12:00 mx1 postfix/smtpd[%d]: %s: client=unknown[%s]\n", i, id, a)
 		fmt.Fprintf(&text, "Dec 23 10:12:01 mx1 postfix/qmgr[8]: %s: from=<x@evil.example>, size=1200, nrcpt=1 (queue active)\n", id)
-		letters = append(letters, Letter{IDs: []string{id}, Client: a, From: day.Add(-12 * time.Hour)})
+		messages = append(messages, Letter{IDs: []string{id}, Client: a, From: testDay.Add(-12 * time.Hour)})
 	}
-	for i, p := range FindLetters(t.Context(), logFile(t, text.String()), letters).Proofs {
+	for i, p := range FindLetters(t.Context(), writeLogInput(t, text.String()), messages).Proofs {
 		if !p.Found {
-			t.Fatalf("letter %d was not found", i)
+			t.Fatalf("message %d was not found", i)
 		}
 	}
 }

@@ -13,23 +13,24 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-var day = time.Date(2026, 12, 23, 12, 0, 0, 0, time.Local)
+var testDay = time.Date(2026, 12, 23, 12, 0, 0, 0, time.Local)
 
-func logFile(t testing.TB, text string) []tail.Input {
+func writeLogInput(t testing.TB, text string) []tail.Input {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "mail.log")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chtimes(path, day, day); err != nil {
+	if err := os.Chtimes(path, testDay, testDay); err != nil {
 		t.Fatal(err)
 	}
 	return []tail.Input{tail.NewFile(path, tail.FileOptions{})}
 }
 
-// logs have the same story: 192.0.2.10 delivers a message of News@Partner.Example at 10:12, and 192.0.2.20 asks at 10:20 for a mailbox
-// that does not exist. In between we write to partner.example ourselves, and somebody else asks for its name.
-var logs = map[string]string{
+// sampleLogs holds the same scenario in each MTA's format: 192.0.2.10 delivers a message from News@Partner.Example at
+// 10:12, and 192.0.2.20 tries an unknown recipient at 10:20. In between, this host sends mail to partner.example, and
+// another client tries to relay to that domain.
+var sampleLogs = map[string]string{
 	"postfix": `Dec 23 10:11:59 mx1 postfix/smtpd[7]: connect from mail.partner.example[192.0.2.10]
 Dec 23 10:12:00 mx1 postfix/smtpd[7]: 4Xk1ZW2cJh: client=mail.partner.example[192.0.2.10]
 Dec 23 10:12:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJh: from=<News@Partner.Example>, size=1200, nrcpt=1 (queue active)
@@ -52,49 +53,50 @@ Dec 23 10:12:01 mx1 smtpd[7]: 1a2b3c4d5e6f7a8b smtp envelope evpid=0a1b2c3d4e5f6
 `,
 }
 
-func TestSearch(t *testing.T) {
-	for name, text := range logs {
+func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
+	for name, text := range sampleLogs {
 		t.Run(name, func(t *testing.T) {
 			for _, q := range []Query{{Domain: "partner.example"}, {Domain: "partner.example", Mailbox: "news@partner.example"}} {
-				got := Search(t.Context(), logFile(t, text), q)
+				got := Search(t.Context(), writeLogInput(t, text), q)
 				a, r := got.Accepted, got.Refused
 				if a == nil || a.Source.String() != "192.0.2.10" || a.Time.Local().Format("15:04:05") != "10:12:01" || strings.Contains(a.Line, "ews@") {
 					t.Errorf("%+v: accepted %+v", q, a)
 				}
 				if strings.Contains(text, "10:20") {
 					if r == nil || r.Source.String() != "192.0.2.20" || r.Kind != maillog.UnknownRecipient || strings.Contains(r.Line, "gone") {
-						t.Errorf("%+v: refused %+v", q, r)
+						t.Errorf("%+v: rejected %+v", q, r)
 					}
 				} else if r != nil {
-					t.Errorf("%+v: refused %+v", q, r)
+					t.Errorf("%+v: rejected %+v", q, r)
 				}
 				if !got.Whole || got.Since.IsZero() || len(got.Sources) != 1+strings.Count(text, "10:20") {
 					t.Errorf("%+v: %+v", q, got)
 				}
 			}
-			got := Search(t.Context(), logFile(t, text), Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
+			got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Mailbox: "orders@partner.example"})
 			if !got.Others || got.Accepted == nil {
 				t.Errorf("another mailbox: %+v", got)
 			}
-			if got := Search(t.Context(), logFile(t, text), Query{Domain: "example"}); name == "postfix" && len(got.Sources) != 3 {
-				t.Errorf("a domain above: %+v", got.Sources)
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "example"}); name == "postfix" && len(got.Sources) != 3 {
+				t.Errorf("parent domain: %+v", got.Sources)
 			}
-			if got := Search(t.Context(), logFile(t, text), Query{Domain: "artner.example"}); got.Accepted != nil || got.Refused != nil {
-				t.Errorf("the end of a name: %+v", got)
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "artner.example"}); got.Accepted != nil || got.Refused != nil {
+				t.Errorf("partial domain label: %+v", got)
 			}
-			if got := Search(t.Context(), logFile(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}}); got.Accepted == nil || got.Refused != nil {
-				t.Errorf("an address: %+v", got)
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}}); got.Accepted == nil || got.Refused != nil {
+				t.Errorf("query by address: %+v", got)
 			}
-			if got := Search(t.Context(), logFile(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/26")}}); got.Accepted == nil {
-				t.Errorf("a network: %+v", got)
+			if got := Search(t.Context(), writeLogInput(t, text), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/26")}}); got.Accepted == nil {
+				t.Errorf("query by network: %+v", got)
 			}
 		})
 	}
 }
 
-// TestForgedSender: a client cannot hide behind the name of another, or put another address into the answer.
-func TestForgedSender(t *testing.T) {
-	got := Search(t.Context(), logFile(t, `Dec 23 10:20:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example>: Recipient address rejected: User unknown; from=<x@evil.example> to=<"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example> proto=ESMTP helo=<x>
+// TestSearchIgnoresInjectedClientAddress checks that a client cannot put another IP address into the result through its
+// recipient address.
+func TestSearchIgnoresInjectedClientAddress(t *testing.T) {
+	got := Search(t.Context(), writeLogInput(t, `Dec 23 10:20:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example>: Recipient address rejected: User unknown; from=<x@evil.example> to=<"client=a[192.0.2.99]; from=<n@partner.example>"@ours.example> proto=ESMTP helo=<x>
 `), Query{Domain: "partner.example"})
 	for _, s := range got.Sources {
 		if s.Addr.String() != "198.18.0.1" {
@@ -103,20 +105,21 @@ func TestForgedSender(t *testing.T) {
 	}
 }
 
-// TestForgers: thousands of strangers who use a name hide neither its own hosts nor their mail.
-func TestForgers(t *testing.T) {
-	text := logs["postfix"]
+// TestSearchLimitsUnauthorizedSources checks that thousands of hosts that forge a domain do not displace its authorized
+// hosts or their mail.
+func TestSearchLimitsUnauthorizedSources(t *testing.T) {
+	text := sampleLogs["postfix"]
 	for i := range 3000 {
 		text += fmt.Sprintf("Dec 23 11:00:00 mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.%d.%d]: 550 5.1.1 <gone@ours.example>: Recipient address rejected: User unknown; from=<news@partner.example> to=<gone@ours.example> proto=ESMTP helo=<x>\n", i>>8, i&255)
 	}
-	own := netip.MustParsePrefix("192.0.2.0/24")
-	got := Search(t.Context(), logFile(t, text), Query{Domain: "partner.example", Allowed: own.Contains})
-	if got.Accepted == nil || got.Refused == nil || got.Refused.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxForgers {
+	outbound := netip.MustParsePrefix("192.0.2.0/24")
+	got := Search(t.Context(), writeLogInput(t, text), Query{Domain: "partner.example", Allowed: outbound.Contains})
+	if got.Accepted == nil || got.Refused == nil || got.Refused.Source.String() != "192.0.2.20" || len(got.Sources) != 2+maxUnauthorizedSources {
 		t.Errorf("%+v, %d sources", got.Refused, len(got.Sources))
 	}
 }
 
-func TestLowered(t *testing.T) {
+func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 	var all []byte
 	for c := range 256 {
 		all = append(all, byte(c))
@@ -130,23 +133,24 @@ func TestLowered(t *testing.T) {
 			}
 			want = append(want, c)
 		}
-		if got := new(search).lowered(text); string(got) != string(want) {
+		if got := new(search).toLower(text); string(got) != string(want) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
 }
 
-// TestRemarks: Exim notes that a client has no name in the DNS, and takes its mail all the same.
-func TestRemarks(t *testing.T) {
-	got := Search(t.Context(), logFile(t, logs["exim"]+"2026-12-23 10:30:00 no host name found for IP address 192.0.2.10\n"), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}})
+// TestSearchIgnoresEximMissingPTRNotice checks that Exim's notice about a missing PTR record is not treated as a
+// rejection.
+func TestSearchIgnoresEximMissingPTRNotice(t *testing.T) {
+	got := Search(t.Context(), writeLogInput(t, sampleLogs["exim"]+"2026-12-23 10:30:00 no host name found for IP address 192.0.2.10\n"), Query{Clients: []netip.Prefix{netip.MustParsePrefix("192.0.2.10/32")}})
 	if got.Accepted == nil || got.Refused != nil {
-		t.Errorf("refused %+v", got.Refused)
+		t.Errorf("rejected %+v", got.Refused)
 	}
 }
 
-// TestYearsEnd: syslog's stamps have no year.
-func TestYearsEnd(t *testing.T) {
-	inputs := logFile(t, strings.ReplaceAll(logs["postfix"], "Dec 23", "Dec 31")+"Jan  1 00:00:01 mx1 postfix/smtpd[7]: connect from a.example[198.18.0.1]\n")
+// TestSearchAcrossNewYear checks that the year is inferred for syslog timestamps, which have none.
+func TestSearchAcrossNewYear(t *testing.T) {
+	inputs := writeLogInput(t, strings.ReplaceAll(sampleLogs["postfix"], "Dec 23", "Dec 31")+"Jan  1 00:00:01 mx1 postfix/smtpd[7]: connect from a.example[198.18.0.1]\n")
 	path := strings.TrimPrefix(inputs[0].ID(), "file:")
 	written := time.Date(2027, 1, 1, 0, 0, 1, 0, time.Local)
 	if err := os.Chtimes(path, written, written); err != nil {
@@ -158,8 +162,9 @@ func TestYearsEnd(t *testing.T) {
 	}
 }
 
-// TestUnread: a log that cannot be opened is named. Else its silence would look like "no mail came".
-func TestUnread(t *testing.T) {
+// TestSearchReportsUnreadableLogs checks that a log that cannot be opened is reported. Otherwise the empty result would
+// suggest that no mail arrived.
+func TestSearchReportsUnreadableLogs(t *testing.T) {
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone.log")} {
 		got := Search(t.Context(), []tail.Input{tail.NewFile(path, tail.FileOptions{})}, Query{Domain: "partner.example"})

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestParseServices(t *testing.T) {
+func TestParseServicesFindsProcessLimit(t *testing.T) {
 	const submission = "submission inet n - y - 7 smtpd\n    -o smtpd_tls_security_level=encrypt\nsubmissions inet n - y - - smtpd\n"
 	mx, users := []uint16{25}, []uint16{587, 465}
 	for _, c := range []struct {
@@ -19,7 +19,7 @@ func TestParseServices(t *testing.T) {
 		{submission + "smtp inet n - y - - smtpd", mx, Room{Server: "Postfix", Limit: 100}},
 		{"smtp       inet  n       -       y       -       30      smtpd -o x=y\n", mx, Room{Server: "Postfix", Limit: 30}},
 		{"192.0.2.25:25 inet n - y - 20 smtpd\n[::]:smtp inet n - y - 30 smtpd", mx, Room{Server: "Postfix", Limit: 20}},
-		{"[::]:smtp inet n - y - 0 smtpd\n", mx, Room{Server: "Postfix"}}, // no limit
+		{"[::]:smtp inet n - y - 0 smtpd\n", mx, Room{Server: "Postfix"}}, // maxproc 0 means unlimited
 		{submission, mx, Room{}},
 		{submission, users, Room{Server: "Postfix", Limit: 7}},
 		{"2525 inet n - y - 9 smtpd\n", []uint16{2525}, Room{Server: "Postfix", Limit: 9}},
@@ -32,14 +32,14 @@ func TestParseServices(t *testing.T) {
 	}
 }
 
-func TestRoomAt(t *testing.T) {
+func TestQueryProcessLimitForEachMTA(t *testing.T) {
 	postfix := func(services, limits string) string {
 		return fmt.Sprintf("case \"$*\" in -M) echo '%s';; %s esac", services, limits)
 	}
 	const screened = "smtp inet n - y - 1 postscreen\nsmtpd pass - - y - - smtpd"
 	for _, c := range []struct {
 		name                       string
-		postconf, exim             string // scripts; empty: not installed
+		postconf, exim             string // scripts for the fake commands; empty if not installed
 		eximConfig, sendmailConfig string
 		want                       Room
 	}{
@@ -58,15 +58,15 @@ func TestRoomAt(t *testing.T) {
 		none := filepath.Join(t.TempDir(), "none")
 		opts := DiscoverOptions{Root: t.TempDir(), Postconf: none, Exim: []string{none}}
 		if c.postconf != "" {
-			opts.Postconf = fake(t, c.postconf)
+			opts.Postconf = fakeCommand(t, c.postconf)
 		}
 		if c.exim != "" {
-			opts.Exim = append(opts.Exim, fake(t, c.exim))
+			opts.Exim = append(opts.Exim, fakeCommand(t, c.exim))
 		}
 		for path, text := range map[string]string{"/etc/exim4/exim4.conf": c.eximConfig, "/etc/mail/sendmail.cf": c.sendmailConfig} {
 			if text != "" {
-				must(t, os.MkdirAll(filepath.Dir(opts.at(path)), 0o755))
-				must(t, os.WriteFile(opts.at(path), []byte(text+"\n"), 0o644))
+				must(t, os.MkdirAll(filepath.Dir(opts.underRoot(path)), 0o755))
+				must(t, os.WriteFile(opts.underRoot(path), []byte(text+"\n"), 0o644))
 			}
 		}
 		if got, err := RoomAt(t.Context(), []uint16{25}, opts); err != nil || got != c.want {

@@ -5,24 +5,24 @@ import (
 	"testing"
 )
 
-// TestOpenRelay: only settings with which strangers can relay are named.
-func TestOpenRelay(t *testing.T) {
-	const usual, local = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination", "127.0.0.0/8 [::1]/128 192.0.2.0/24"
+// TestOpenRelayDetection checks that only settings that let untrusted clients relay are reported.
+func TestOpenRelayDetection(t *testing.T) {
+	const defaultValue, local = "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination", "127.0.0.0/8 [::1]/128 192.0.2.0/24"
 	for _, c := range []struct{ networks, relay, recipient, want string }{
-		{local, usual, "", ""},
-		{"0.0.0.0/0", usual, "", "has 0.0.0.0/0"},
-		{"127.0.0.0/8, [::]/0", usual, "", "has ::/0"},
+		{local, defaultValue, "", ""},
+		{"0.0.0.0/0", defaultValue, "", "has 0.0.0.0/0"},
+		{"127.0.0.0/8, [::]/0", defaultValue, "", "has ::/0"},
 		{"0.0.0.0/0", "permit_sasl_authenticated, reject", "", ""},
-		{"0.0.0.0/0", usual, "permit_sasl_authenticated, reject_unauth_destination", ""},
+		{"0.0.0.0/0", defaultValue, "permit_sasl_authenticated, reject_unauth_destination", ""},
 		{local, "", "permit_mynetworks, reject_unauth_destination, permit", ""},
 		{local, "permit", "", "reject_unauth_destination into"},
 		{local, "permit", "reject_unauth_destination", ""},
 		{local, "warn_if_reject reject_unauth_destination permit", "", "reject_unauth_destination into"},
 		{local, "insiders_only, permit", "", ""},
-		{"0.0.0.0/0", "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + usual, "", "has 0.0.0.0/0"},
+		{"0.0.0.0/0", "reject_rbl_client zen.example.org=127.0.0.[2..11] sleep 1 " + defaultValue, "", "has 0.0.0.0/0"},
 		{local, "check_client_access hash:/x permit_mynetworks\n reject_unauth_destination", "", ""},
 	} {
-		if got := openPostfix(c.networks, c.relay, c.recipient); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+		if got := checkPostfixRelay(c.networks, c.relay, c.recipient); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}
@@ -30,7 +30,7 @@ func TestOpenRelay(t *testing.T) {
 		"hostlist relay_from_hosts = 127.0.0.1 : ::::1": false, "hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0": true, "hostlist relay_from_hosts = *": true,
 		"hostlist relay_from_hosts = ": false, "": false, "hostlist relay_from_hosts = <; ::/0": true,
 	} {
-		if got := openHosts(value); (got != "") != open {
+		if got := checkRelayFromHosts(value); (got != "") != open {
 			t.Errorf("%s: %q", value, got)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// fixedInput is an input with the status that the test wants.
+// fixedInput is a fake input that reports a fixed status.
 type fixedInput tail.Status
 
 func (s fixedInput) Run(context.Context, []byte, chan<- tail.Batch) error { return nil }
@@ -22,16 +22,16 @@ func (s fixedInput) Status() tail.Status { return tail.Status(s) }
 
 func (s fixedInput) ID() string { return s.Input }
 
-// TestStatusReportsLag: while there are more lines to read, the age of the newest event is how far behind an input is, in seconds.
+// TestStatusReportsLag checks that an input with unread lines reports the age of its newest event as its lag.
 func TestStatusReportsLag(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
 	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))
 	now := time.Now()
 	for _, c := range []struct {
-		s       tail.Status
-		reached time.Duration // before now; 0: no event was read yet
-		want    float64
+		s           tail.Status
+		newestEvent time.Duration // age of the newest event; 0 if none has been read
+		want        float64
 	}{
 		{tail.Status{Input: "file:/reading", State: tail.Reading}, 90 * time.Second, 90},
 		{tail.Status{Input: "file:/behind", State: tail.Following, Lag: 5}, 1500 * time.Millisecond, 1.5},
@@ -40,8 +40,8 @@ func TestStatusReportsLag(t *testing.T) {
 		{tail.Status{Input: "file:/future", State: tail.Reading, Lag: 5}, -time.Hour, 0},
 	} {
 		r.All = []tail.Input{fixedInput(c.s)}
-		if c.reached != 0 {
-			r.Read(&tail.Batch{Input: c.s.Input, Mark: []byte("{}")}, now.Add(-c.reached))
+		if c.newestEvent != 0 {
+			r.Read(&tail.Batch{Input: c.s.Input, Mark: []byte("{}")}, now.Add(-c.newestEvent))
 		}
 		s := control.Status{Now: now}
 		r.Status(&s, map[string]string{})
@@ -51,8 +51,7 @@ func TestStatusReportsLag(t *testing.T) {
 	}
 }
 
-// TestStatusWarnsOfLostLines: status says for a day that lines may be missing.
-func TestStatusWarnsOfLostLines(t *testing.T) {
+func TestStatusWarnsOfLostLinesForOneDay(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
 	r := inputs.New(config.Default(), nil, log, health.NewWarnings(log))

@@ -7,10 +7,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 )
 
-// inputTrouble returns what keeps an input or some of its files from being read, and what to do about it. It returns "" if all
-// is well.
-func inputTrouble(t *tail.Status) string {
-	const cure = ": name the mail server's log under `logs` (`mxshield-agent check` shows what there is)"
+// describeProblem returns why an input or some of its files cannot be read, and how to fix that. It returns "" if there
+// is no problem.
+func describeProblem(t *tail.Status) string {
+	const advice = ": name the mail server's log under `logs` (`mxshield-agent check` shows what there is)"
 	switch {
 	case t.State == tail.Failed:
 		return t.Input + ": " + t.LastError
@@ -18,10 +18,10 @@ func inputTrouble(t *tail.Status) string {
 		return fmt.Sprintf("%s: %s than can be followed, and some are not read: narrow the pattern, or name several", t.Input, hint.Count(t.LeftOut, "more file matches", "more files match"))
 	case t.Hidden:
 		return t.Input + ": " + t.Detail
-	case t.Missing && t.LastError != "": // of a container, with what is missing
+	case t.Missing && t.LastError != "": // for a container, LastError describes what is missing
 		return t.Input + ": " + t.LastError
 	case t.Missing:
-		return t.Input + ": nothing is read, " + t.Detail + cure
+		return t.Input + ": nothing is read, " + t.Detail + advice
 	}
 	return ""
 }

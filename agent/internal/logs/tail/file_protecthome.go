@@ -7,19 +7,20 @@ import (
 	"strings"
 )
 
-// homes are the folders that are empty for a unit with ProtectHome=yes, such as the agent's (systemd.exec(5)).
-var homes = []string{"/home", "/root", "/run/user"}
+// protectedHomeDirs lists the directories that appear empty to a unit with ProtectHome=yes, such as the agent's (see
+// systemd.exec(5)).
+var protectedHomeDirs = []string{"/home", "/root", "/run/user"}
 
-// HomeOf returns the one of /home, /root and /run/user in which a path or pattern is, also by a symbolic link. It is empty if
-// there is none.
+// ProtectedHomeDir returns /home, /root or /run/user if a path or pattern lies in that directory, directly or through a
+// symbolic link. Otherwise it returns "".
 func HomeOf(path string) string {
 	for dir := path; ; dir = filepath.Dir(dir) {
 		real, err := filepath.EvalSymlinks(dir)
 		if err != nil && dir != "/" {
-			continue // there is no such file yet: its folder tells
+			continue // the path does not exist yet, so try its parent
 		}
 		for _, p := range []string{path, real} {
-			for _, h := range homes {
+			for _, h := range protectedHomeDirs {
 				if p == h || strings.HasPrefix(p, h+"/") {
 					return h
 				}
@@ -29,13 +30,13 @@ func HomeOf(path string) string {
 	}
 }
 
-// HomeHint says how to let the service see such a folder.
+// ProtectHomeHint explains how to give the service access to a directory that ProtectHome hides.
 func HomeHint(home string) string {
 	return fmt.Sprintf("the service finds %s empty (ProtectHome=yes in its unit): let the log be written elsewhere, or say `systemctl edit mxshield-agent` and write [Service] and ProtectHome=read-only",
 		home)
 }
 
-// hiddenHome returns HomeOf(path) if that folder is empty for this process.
+// hiddenHome returns ProtectedHomeDir(path) if that directory appears empty to this process, and "" otherwise.
 func hiddenHome(path string) string {
 	home := HomeOf(path)
 	if home == "" {

@@ -1,0 +1,343 @@
+package logsearch
+
+import (
+	"bytes"
+	"context"
+	"iter"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A Message identifies an email that was reportedly accepted by this host.
+type Letter struct {
+	// IDs lists candidate queue IDs, one of which must match. If it is empty, any message from Client matches.
+	IDs []string
+	// MessageID is the Message-ID header without angle brackets. For outbound mail it can be used instead of IDs.
+	MessageID string
+	// Client is the required sending address. If it is invalid, the message is outbound and the search is for the user
+	// that sent it.
+	Client netip.Addr
+	// From and To bound the arrival time; a zero value means unknown. The bounds are needed because Postfix reuses
+	// short queue IDs.
+	From, To time.Time
+}
+
+// inTimeRange reports whether at lies between From and To.
+func (l *Letter) inTimeRange(at time.Time) bool {
+	return !at.Before(l.From) && (l.To.IsZero() || !at.After(l.To))
+}
+
+// MessageEvidence is what the logs record about a Message.
+type Proof struct {
+	Found   bool
+	ID      string
+	Time    time.Time
+	Source  netip.Addr
+	Sender  string // MAIL FROM address as logged; empty if not logged
+	Own     bool   // the message was sent by a local user, program or machine
+	Login   string // sender's login name, program UID or machine address; empty if not logged
+	Program bool   // the sender is a program on this host
+}
+
+// MessageResults is the result of FindMessages.
+type Letters struct {
+	Proofs []Proof   // one element per message, in the order requested
+	Since  time.Time // all lines from this time on were searched; zero if unknown
+	Whole  bool      // the search reached the start of the logs
+	Unread []string  // IDs of the inputs that cannot be searched
+}
+
+const (
+	messageSearchTimeout = time.Minute // time limit for one call of FindMessages
+)
+
+// FindMessages searches the logs of the inputs for all given messages in a single pass. It stops when every message is
+// found or when the logs are older than the oldest message.
+func FindLetters(ctx context.Context, inputs []tail.Input, messages []Letter) Letters {
+	ctx, stop := context.WithTimeout(ctx, messageSearchTimeout)
+	defer stop()
+	s := messageSearch{
+		search:   search{oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})},
+		messages: messages, evidence: make([]Proof, len(messages)), byID: map[string][]int{}, byClient: map[netip.Addr][]int{}, byMessageID: map[string][]int{}, resolved: map[resolvedID]bool{}, oldestWanted: time.Now(),
+	}
+	for i, l := range messages {
+		if len(l.IDs) == 0 && l.Client.IsValid() {
+			s.byClient[l.Client] = append(s.byClient[l.Client], i)
+			s.byID[l.Client.String()] = nil // makes blocks that contain the address relevant
+		}
+		for _, id := range l.IDs {
+			s.byID[id] = append(s.byID[id], i)
+		}
+		if word := longestWord(l.MessageID); len(word) >= 5 {
+			s.byMessageID[word] = append(s.byMessageID[word], i)
+			if _, ok := s.byID[word]; !ok {
+				s.byID[word] = nil // makes blocks that contain the word relevant
+			}
+		}
+		if l.From.Before(s.oldestWanted) {
+			s.oldestWanted = l.From
+		}
+	}
+	for id := range s.byID {
+		if len(id) >= 5 {
+			s.idSuffixes[suffixHash([]byte(id))] = true
+		}
+	}
+	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant)
+	whole := true
+	for b := range blocks {
+		if !s.searchBlock(&b) {
+			whole = false
+			break
+		}
+	}
+	s.result.Whole = whole && ctx.Err() == nil
+	return Letters{s.evidence, s.searchedSince(), s.result.Whole, unread}
+}
+
+// resolvedID is a queue ID that was found through the Message-ID of a wanted message. It is valid only for outbound
+// mail, because any sender can copy a Message-ID.
+type resolvedID struct {
+	id           string
+	messageIndex int
+}
+
+type messageSearch struct {
+	search
+	messages     []Letter
+	evidence     []Proof
+	byID         map[string][]int
+	byClient     map[netip.Addr][]int // indexes of the messages that have no queue ID
+	byMessageID  map[string][]int     // message indexes by the longest word of the Message-ID
+	resolved     map[resolvedID]bool
+	idSuffixes   [1 << 16]bool // set of the suffixHash of all IDs; rules out most words quickly
+	oldestWanted time.Time
+}
+
+// isRelevant reports whether a raw block contains one of the wanted IDs.
+func (s *messageSearch) isRelevant(raw []byte) bool {
+	if len(s.byID) <= 4 { // substring search is faster for a few IDs
+		for id := range s.byID {
+			if bytes.Contains(raw, []byte(id)) {
+				return true
+			}
+		}
+		return false
+	}
+	for range s.idsIn(raw) {
+		return true
+	}
+	return false
+}
+
+// idsIn yields the offset and value of each wanted ID that occurs in text as a whole word.
+func (s *messageSearch) idsIn(text []byte) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		from := 0
+		for i := 0; i <= len(text); i++ {
+			if i < len(text) && idBytes[text[i]] {
+				continue
+			}
+			word := text[from:i]
+			for len(word) > 0 && (word[len(word)-1] == ':' || word[len(word)-1] == '.') {
+				word = word[:len(word)-1]
+			}
+			if len(word) >= 5 && s.idSuffixes[suffixHash(word)] {
+				if _, ok := s.byID[string(word)]; ok && !yield(from, string(word)) {
+					return
+				}
+			}
+			from = i + 1
+		}
+	}
+}
+
+// isQueueIDField reports whether the word at the given offset is in a position where an MTA logs the queue ID. Without
+// this check, a forged report could use a word that occurs in many lines, such as the date, as its ID.
+func isQueueIDField(line []byte, at int, word string) bool {
+	before, after := line[:at], line[at+len(word):]
+	for _, s := range []string{"id=", "queued as "} { // OpenSMTPD, Courier, and Postfix with a before-queue filter
+		if bytes.HasSuffix(before, []byte(s)) {
+			return true
+		}
+	}
+	for _, s := range []string{" <= ", " => ", " -> ", " >> "} { // Exim's message log flags
+		if bytes.HasPrefix(after, []byte(s)) {
+			return true
+		}
+	}
+	// This is the format of Postfix and Sendmail.
+	return bytes.HasPrefix(after, []byte(": ")) && bytes.HasSuffix(before, []byte(" ")) && strings.ContainsAny(word, "0123456789")
+}
+
+// suffixHash hashes the last three bytes of a word.
+func suffixHash(word []byte) uint16 {
+	n := len(word)
+	return uint16((uint32(word[n-1]) | uint32(word[n-2])<<8 | uint32(word[n-3])<<16) * 0x9e3779b1 >> 16)
+}
+
+// idBytes is the set of bytes that can occur in queue IDs and IP addresses.
+var idBytes = func() (set [256]bool) {
+	for _, c := range "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-.:" {
+		set[c] = true
+	}
+	return set
+}()
+
+// searchBlock searches one block and reports whether the search should continue.
+func (s *messageSearch) searchBlock(b *tail.Block) bool {
+	s.result.Bytes += int64(b.Size)
+	s.recordProgress(b)
+	if b.Relevant {
+		s.resolveMessageIDs(b.Preceding)
+		s.resolveMessageIDs(b.Text)
+		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true, Outgoing: true})
+		s.parseLines(b, b.Preceding)
+		s.parseLines(b, b.Text)
+	}
+	since := s.searchedSince()
+	return !s.allFound() && s.result.Bytes < maxSearchBytes && (since.IsZero() || since.After(s.oldestWanted))
+}
+
+func (s *messageSearch) allFound() bool {
+	for i := range s.evidence {
+		if p := &s.evidence[i]; !p.Found || !s.messages[i].Client.IsValid() && p.Own && p.Login == "" {
+			return false
+		}
+	}
+	return true
+}
+
+func (s *messageSearch) parseLines(b *tail.Block, text []byte) {
+	var e maillog.Event
+	var o maillog.Outgoing
+	for line := range bytes.Lines(text) {
+		line = bytes.TrimRight(line, "\r\n")
+		parsed := s.parser.Parse(line, b.RefTime, &e)
+		if s.parser.Outgoing(&o) {
+			s.recordOutgoing(&o)
+		}
+		if !parsed {
+			continue
+		}
+		switch e.Kind {
+		case maillog.Delivered, maillog.Recipient, maillog.Trap, maillog.AuthSuccess:
+			for at, id := range s.idsIn(line) {
+				if !isQueueIDField(line, at, id) {
+					continue
+				}
+				for _, i := range s.byID[id] {
+					if s.resolved[resolvedID{id, i}] && !isOutbound(&e) {
+						continue
+					}
+					s.evidence[i].addLine(&s.messages[i], id, &e, line)
+				}
+			}
+			if e.Kind == maillog.Delivered && !e.Submission {
+				for _, i := range s.byClient[e.Source] {
+					s.evidence[i].addLine(&s.messages[i], "", &e, line)
+				}
+			}
+		}
+	}
+}
+
+// resolveMessageIDs finds the queue IDs of the messages that have a wanted Message-ID, from lines such as these:
+//
+//	postfix/cleanup[7]: ID: message-id=<M>
+//	sendmail[7]: ID: from=<S>, size=1, ..., msgid=<M>, ...
+//	2026-12-23 10:00:00 ID <= S H=... id=M                      Exim
+func (s *messageSearch) resolveMessageIDs(text []byte) {
+	if len(s.byMessageID) == 0 {
+		return
+	}
+	for line := range bytes.Lines(text) {
+		for at, word := range s.idsIn(line) {
+			for _, i := range s.byMessageID[word] {
+				if id := queueIDForMessageID(line, at, s.messages[i].MessageID); id != "" && !slices.Contains(s.byID[id], i) {
+					s.byID[id] = append(s.byID[id], i)
+					s.idSuffixes[suffixHash([]byte(id))], s.resolved[resolvedID{id, i}] = true, true
+				}
+			}
+		}
+	}
+}
+
+// queueIDForMessageID returns the queue ID of a line in which the longest word of the given Message-ID occurs at offset
+// at. It returns "" if that word is not part of the line's Message-ID field.
+func queueIDForMessageID(line []byte, at int, message string) string {
+	start := at - strings.Index(message, longestWord(message))
+	if start < 0 || !bytes.HasPrefix(line[start:], []byte(message)) {
+		return ""
+	}
+	if after := line[start+len(message):]; len(after) > 0 && bytes.IndexByte([]byte("> \r\n"), after[0]) < 0 {
+		return "" // the line has a longer Message-ID with the same prefix
+	}
+	before := line[:start]
+	var id []byte
+	switch {
+	case bytes.HasSuffix(before, []byte(": message-id=<")), bytes.HasSuffix(before, []byte(", msgid=<")):
+		_, id, _ = bytes.Cut(before, []byte("]: "))
+		id, _, _ = bytes.Cut(id, []byte(": "))
+	case bytes.HasSuffix(before, []byte(" id=")):
+		id, _, _ = bytes.Cut(before, []byte(" <= "))
+		id = id[bytes.LastIndexByte(id, ' ')+1:]
+	}
+	if len(id) < 5 || bytes.ContainsAny(id, " <>=") {
+		return ""
+	}
+	return string(id)
+}
+
+// longestWord returns the longest word that idsIn can find in the part of a Message-ID before the "@". The part after
+// the "@" is shared by many messages.
+func longestWord(message string) (longest string) {
+	left, _, _ := strings.Cut(message, "@")
+	for word := range strings.FieldsFuncSeq(left, func(c rune) bool { return c >= 0x80 || !idBytes[c] }) {
+		if word = strings.TrimRight(word, ":."); len(word) > len(longest) {
+			longest = word
+		}
+	}
+	return longest
+}
+
+// isOutbound reports whether the event belongs to a message that was submitted or sent by an authenticated user.
+func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillog.AuthSuccess }
+
+// recordOutgoing records the sender of an outbound message as evidence for the wanted messages with the same queue ID.
+func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
+	for _, i := range s.byID[string(o.Queue)] {
+		p := &s.evidence[i]
+		if s.messages[i].Client.IsValid() || p.Login != "" || !s.messages[i].inTimeRange(o.Time) {
+			continue
+		}
+		*p = Proof{Found: true, ID: string(o.Queue), Time: o.Time, Source: o.Client, Own: true, Login: string(o.Name), Program: o.Writer == maillog.ByProgram}
+		if o.Writer == maillog.ByAddress {
+			p.Login = o.Client.String()
+		}
+	}
+}
+
+// addLine adds a log line that contains one of the message's IDs to the evidence. A client can inject an ID into a line
+// about its own session, so lines about other clients than the required one are ignored.
+func (p *Proof) addLine(l *Letter, id string, e *maillog.Event, line []byte) {
+	outbound := isOutbound(e)
+	if l.Client.IsValid() && l.Client != e.Source || !l.inTimeRange(e.Time) {
+		return
+	}
+	if !p.Found {
+		*p = Proof{Found: true, ID: id, Time: e.Time, Source: e.Source}
+	}
+	if p.Sender == "" {
+		p.Sender = string(envelopeSender(line))
+	}
+	p.Own = p.Own || outbound
+	if outbound && p.Login == "" {
+		p.Login = string(e.Login)
+	}
+}

@@ -1,0 +1,233 @@
+// Package logsearch searches the mail logs backwards, either for a sender or for specific messages. For a sender, it
+// finds the last accepted message, the last rejection, and the hosts that used the sender's domain. It keeps no state
+// between searches.
+//
+// Logs can be many gigabytes long, so a block of a log is parsed only if it contains the sender's domain or address,
+// and every search has a time limit. The Result reports how far back the search got.
+package logsearch
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// These constants limit a search.
+const (
+	searchTimeout           = 8 * time.Second         // applies while no accepted message has been found
+	searchTimeoutAfterMatch = 1500 * time.Millisecond // applies once an accepted message has been found
+	maxSearchBytes          = 16 << 30
+	maxSources              = 50
+	maxUnauthorizedSources  = 10
+)
+
+// Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
+type Query struct {
+	// Mailbox is the MAIL FROM address; empty matches any address in Domain. Newsletters use a different MAIL FROM
+	// address from the one that recipients see.
+	Mailbox string
+	Domain  string // the MAIL FROM domain or one of its parent domains
+	Clients []netip.Prefix
+	// Allowed reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from unauthorized
+	// hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
+	Allowed func(netip.Addr) bool
+}
+
+// Match is a log line about the sender.
+type Find struct {
+	Time   time.Time
+	Source netip.Addr
+	Kind   maillog.Kind // Delivered, or the reason for the rejection
+	Line   string       // the log line, redacted for display
+	Log    string
+	Node   string // peer that logged the line; if set, Line and Log are empty
+}
+
+// Source is a host that used the sender's domain.
+type Source struct {
+	Addr         netip.Addr
+	Last         time.Time
+	Accepted     bool // at least one message from the host was accepted
+	Unauthorized bool // the host is not authorized to use the domain
+}
+
+// Result is the result of a search for a sender.
+type Found struct {
+	Accepted *Find // the most recently accepted message
+	Refused  *Find // the most recent rejection
+	// FromOtherMailbox is set if nothing matched Query.Mailbox, so that Accepted and Rejected refer to other addresses
+	// in the domain.
+	Others  bool
+	Sources []Source  // newest first; at most 50 authorized and 10 unauthorized hosts
+	Since   time.Time // all lines from this time on were searched; zero if unknown
+	Bytes   int64
+	Whole   bool     // the search reached the start of the logs
+	Unread  []string // IDs of the inputs that cannot be searched
+
+	events map[eventKey]peerEvent // the last acceptance and the last rejection of each of the Sources
+}
+
+// Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
+func Search(ctx context.Context, inputs []tail.Input, q Query) Found {
+	ctx, stop := context.WithTimeout(ctx, searchTimeout)
+	defer stop()
+	s := search{query: q, startedAt: time.Now(), oldestSeen: map[string]time.Time{}, parser: maillog.New(maillog.Options{})}
+	if q.Domain != "" {
+		s.needles = append(s.needles, []byte(q.Domain))
+	}
+	for _, p := range q.Clients {
+		s.needles = append(s.needles, addressNeedle(p))
+	}
+	blocks, unread := tail.ReadBackward(ctx, inputs, s.isRelevant)
+	s.result.Unread, s.result.Whole = unread, true
+	for b := range blocks {
+		if !s.searchBlock(&b) {
+			s.result.Whole = false
+			break
+		}
+	}
+	if ctx.Err() != nil {
+		s.result.Whole = false
+	}
+	if s.result.Accepted == nil && s.result.Refused == nil {
+		s.result.Accepted, s.result.Refused = s.otherMailboxes.accepted, s.otherMailboxes.rejected
+		s.result.Others = s.otherMailboxes != latestMatches{}
+	}
+	s.result.Since = s.searchedSince()
+	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.Last.Compare(a.Last) })
+	return s.result
+}
+
+type search struct {
+	query          Query
+	needles        [][]byte // every relevant block contains one of these substrings
+	startedAt      time.Time
+	lowerBuf       []byte
+	parser         *maillog.Parser
+	oldestSeen     map[string]time.Time // oldest timestamp reached, by input ID
+	result         Found
+	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
+}
+
+type latestMatches struct{ accepted, rejected *Find }
+
+// isRelevant reports whether a raw block contains the sender's domain or address.
+func (s *search) isRelevant(raw []byte) bool {
+	low := s.toLower(raw)
+	return slices.ContainsFunc(s.needles, func(n []byte) bool { return bytes.Contains(low, n) })
+}
+
+// searchBlock searches one block and reports whether the search should continue.
+func (s *search) searchBlock(b *tail.Block) bool {
+	s.result.Bytes += int64(b.Size)
+	s.recordProgress(b)
+	if b.Relevant {
+		s.parser = maillog.New(maillog.Options{MaxPending: 1 << 14, Recipients: true})
+		s.parseLines(b, b.Preceding, false)
+		s.parseLines(b, b.Text, true)
+	}
+	spent := time.Since(s.startedAt)
+	return s.result.Bytes < maxSearchBytes && (s.result.Accepted == nil && s.otherMailboxes.accepted == nil || spent < searchTimeoutAfterMatch)
+}
+
+// recordProgress records how far back the block's log has been read.
+func (s *search) recordProgress(b *tail.Block) {
+	for line := range bytes.Lines(b.Text[:min(len(b.Text), 64<<10)]) {
+		if at, ok := s.parser.Stamp(bytes.TrimRight(line, "\r\n"), b.RefTime); ok {
+			if was, known := s.oldestSeen[b.InputID]; !known || at.Before(was) {
+				s.oldestSeen[b.InputID] = at
+			}
+			return
+		}
+	}
+}
+
+// searchedSince returns the time from which all logs have been searched.
+func (s *search) searchedSince() (at time.Time) {
+	times := slices.SortedFunc(maps.Values(s.oldestSeen), time.Time.Compare)
+	switch {
+	case len(times) == 0:
+		return at
+	case s.result.Whole:
+		return times[0]
+	}
+	return times[len(times)-1]
+}
+
+// parseLines parses the lines of text. If count is false, the lines only prime the parser with the clients of open
+// sessions.
+func (s *search) parseLines(b *tail.Block, text []byte, count bool) {
+	var e maillog.Event
+	for line := range bytes.Lines(text) {
+		line = bytes.TrimRight(line, "\r\n")
+		if !s.parser.Parse(line, b.RefTime, &e) || !count {
+			continue
+		}
+		if yes, others := s.matchesSender(line, &e); yes {
+			s.addEvent(b, line, &e, others)
+		}
+	}
+}
+
+// addEvent adds an event about the sender to the result.
+func (s *search) addEvent(b *tail.Block, line []byte, e *maillog.Event, others bool) {
+	// OpenSMTPD logs the sender only together with the recipient.
+	accepted := e.Kind == maillog.Delivered || e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
+	if !accepted && !isRejection(e, line) {
+		return
+	}
+	unauthorized := !s.isAuthorized(e.Source)
+	if s.recordSource(e, accepted, unauthorized) {
+		s.result.recordPeerEvent(e, accepted)
+	}
+	if unauthorized {
+		return
+	}
+	to := &s.result.Refused
+	switch {
+	case accepted && others:
+		to = &s.otherMailboxes.accepted
+	case others:
+		to = &s.otherMailboxes.rejected
+	case accepted:
+		to = &s.result.Accepted
+	}
+	if *to == nil || e.Time.After((*to).Time) {
+		*to = &Find{Time: e.Time, Source: e.Source, Kind: e.Kind, Line: maillog.Redact(line), Log: b.InputID}
+	}
+}
+
+func (s *search) isAuthorized(a netip.Addr) bool {
+	return s.query.Allowed == nil || s.isQueriedClient(a) || s.query.Allowed(a)
+}
+
+// recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized
+// hosts have a separate limit, so that they cannot displace authorized ones.
+func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) bool {
+	list, limit := s.result.Sources, maxSources
+	if unauthorized {
+		limit = maxUnauthorizedSources
+	}
+	same := 0
+	for i := range list {
+		if o := &list[i]; o.Addr == e.Source {
+			o.Accepted = o.Accepted || accepted
+			if e.Time.After(o.Last) {
+				o.Last = e.Time
+			}
+			return true
+		} else if o.Unauthorized == unauthorized {
+			same++
+		}
+	}
+	if same < limit {
+		s.result.Sources = append(list, Source{e.Source, e.Time, accepted, unauthorized})
+	}
+	return same < limit
+}

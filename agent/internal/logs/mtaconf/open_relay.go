@@ -1,0 +1,106 @@
+package mtaconf
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// IsOverbroadNetwork reports whether p is too large to belong to one organization. With 0.0.0.0/0 in mynetworks, for
+// example, Postfix trusts every client.
+func WideNetwork(p netip.Prefix) bool {
+	if p.Addr().Is4() {
+		return p.Bits() < 8
+	}
+	return p.Bits() < 16
+}
+
+// CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
+// relay. It returns "" if it finds no such setting.
+func OpenRelay(ctx context.Context, opts DiscoverOptions) string {
+	opts.setDefaults()
+	var values [3]string
+	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
+		v, err := privsep.Output(ctx, opts.Postconf, "-x", "-h", name)
+		if err != nil {
+			return checkEximRelay(ctx, opts.Exim)
+		}
+		values[i] = v
+	}
+	return checkPostfixRelay(values[0], values[1], values[2])
+}
+
+const openRelayWarning = "strangers can send mail to others through this mail server, and spammers will: "
+
+// checkPostfixRelay evaluates the relay and recipient restrictions as Postfix does (see smtpd_relay_restrictions in
+// postconf(5)). A message must pass both lists.
+func checkPostfixRelay(networks, relay, recipient string) string {
+	nets, _ := parseNetworks(networks)
+	i := slices.IndexFunc(nets, WideNetwork)
+	for _, list := range []string{relay, recipient} {
+		words := splitList(strings.ToLower(list))
+		for n, word := range words {
+			if n > 0 && words[n-1] == "warn_if_reject" {
+				continue
+			}
+			if word == "permit" || word == "permit_mynetworks" && i >= 0 {
+				break
+			}
+			switch word {
+			case "reject_unauth_destination", "defer_unauth_destination", "reject", "defer", "check_relay_domains":
+				return ""
+			}
+			if isRestrictionClass(word) {
+				return "" // the restriction class may reject untrusted clients
+			}
+		}
+	}
+	if i >= 0 {
+		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf has %s. Name only your own networks there", nets[i])
+	}
+	return openRelayWarning + "write reject_unauth_destination into smtpd_relay_restrictions in Postfix's main.cf, in front of permit"
+}
+
+// isRestrictionClass reports whether a word in a restriction list may name a restriction class
+// (smtpd_restriction_classes). That is the case unless it is a built-in restriction or the argument of one: a table, a
+// DNSBL zone or a number.
+func isRestrictionClass(word string) bool {
+	for _, own := range []string{"permit", "reject", "defer", "check_", "warn_if_reject", "sleep"} {
+		if strings.HasPrefix(word, own) {
+			return false
+		}
+	}
+	return !strings.ContainsAny(word, ":/.=[{}") && strings.Trim(word, "0123456789") != ""
+}
+
+// checkEximRelay checks relay_from_hosts, the host list that permits relaying in Exim's example config and in Debian's
+// config. `exim -bP +NAME` prints a named list.
+func checkEximRelay(ctx context.Context, programs []string) string {
+	for _, program := range programs {
+		if v, err := privsep.Output(ctx, program, "-bP", "+relay_from_hosts"); err == nil {
+			return checkRelayFromHosts(v)
+		}
+	}
+	return ""
+}
+
+// checkRelayFromHosts checks a line such as "hostlist relay_from_hosts = 127.0.0.1 : 192.0.2.0/24". A leading "<"
+// selects another list separator (Exim's spec.txt, section 6.21).
+func checkRelayFromHosts(value string) string {
+	_, list, _ := strings.Cut(value, "=")
+	list, separator := strings.TrimSpace(list), ":"
+	if len(list) > 1 && list[0] == '<' {
+		list, separator = list[2:], list[1:2]
+	}
+	for word := range strings.SplitSeq(list, separator) {
+		word = strings.TrimSpace(word)
+		if p, ok := parseNetwork(word); word == "*" || ok && WideNetwork(p) {
+			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in Exim's config has %s. Name only your own networks there", word)
+		}
+	}
+	return ""
+}

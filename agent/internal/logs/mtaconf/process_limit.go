@@ -1,0 +1,189 @@
+package mtaconf
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// ProcessLimit describes how many clients a mail server serves concurrently, and what happens to further clients.
+type Room struct {
+	Server string // name of the mail server; empty if none reports a limit
+	Limit  int    // maximum number of clients; 0 if unlimited or unknown
+	// RejectsExcess is set if the mail server rejects clients above the limit. Otherwise they wait in the kernel's
+	// accept queue until a process is free.
+	Refuses bool
+	Shared  bool // the limit applies to all ports combined
+}
+
+// QueryProcessLimit returns how many clients the local mail server serves concurrently on the given ports. It returns
+// the zero value if no mail server reports a limit. That is correct for OpenSMTPD, which leaves clients in the kernel's
+// accept queue when it runs out of file descriptors (smtp_accept in its smtp.c).
+func RoomAt(ctx context.Context, ports []uint16, opts DiscoverOptions) (Room, error) {
+	opts.setDefaults()
+	r, err := postfixProcessLimit(ctx, ports, opts.Postconf)
+	if r.Server != "" || err != nil && !IsNotInstalled(err) {
+		return r, err
+	}
+	if r := eximProcessLimit(ctx, opts.Exim, opts.Root); r.Server != "" {
+		return r, nil
+	}
+	return sendmailProcessLimit(opts.underRoot("/etc/mail/sendmail.cf")), nil
+}
+
+// postfixProcessLimit reads Postfix's limits (see postconf(5) and master(5)). Server is empty in the result if no
+// Postfix service listens on any of the ports.
+func postfixProcessLimit(ctx context.Context, ports []uint16, postconf string) (Room, error) {
+	services, err := privsep.Output(ctx, postconf, "-M") // postconf -M requires Postfix 2.9
+	if err != nil {
+		return Room{}, err
+	}
+	defaultValue, err := parseIntOutput(privsep.Output(ctx, postconf, "-h", "default_process_limit"))
+	if err != nil {
+		return Room{}, err
+	}
+	r, screened := parseServices(services, ports, defaultValue)
+	if !screened {
+		return r, nil
+	}
+	// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get a
+	// 421 reply. As long as there are fewer clients than both this limit and the smtpd process limit, no client waits
+	// for an smtpd, so postscreen_post_queue_limit is irrelevant.
+	// postconf -x requires Postfix 2.10.
+	n, err := parseIntOutput(privsep.Output(ctx, postconf, "-x", "-h", "postscreen_pre_queue_limit"))
+	r.Limit = lowerLimit(r.Limit, n)
+	return r, err
+}
+
+func parseIntOutput(text string, err error) (int, error) {
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(strings.TrimSpace(text))
+}
+
+// lowerLimit returns the lower of two limits, where 0 means unlimited.
+func lowerLimit(a, b int) int {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+// portNames maps the mail service names in /etc/services to their ports.
+var portNames = map[string]uint16{"smtp": 25, "submission": 587, "smtps": 465, "submissions": 465, "urd": 465}
+
+// servicePort returns the port of an inet service, whose name has the form [ADDRESS:]PORT.
+func servicePort(service string) (port uint16, ok bool) {
+	name := service[strings.LastIndex(service, ":")+1:]
+	if p, err := strconv.ParseUint(name, 10, 16); err == nil {
+		return uint16(p), true
+	}
+	port, ok = portNames[name]
+	return port, ok
+}
+
+// parseServices parses master.cf, whose columns are service, type, private, unprivileged, chroot, wakeup, maxproc and
+// command (see master(5)). If several services listen on the ports, the lowest process limit applies. screened reports
+// whether postscreen listens on one of the ports. postscreen accepts all clients at once and hands them to the smtpd
+// service of type "pass".
+func parseServices(services string, ports []uint16, defaultValue int) (r Room, screened bool) {
+	limits := map[string]int{}
+	for line := range strings.Lines(services) {
+		f := strings.Fields(line)
+		if len(f) < 8 || f[7] != "smtpd" && f[7] != "postscreen" {
+			continue
+		}
+		n, err := strconv.Atoi(f[6])
+		if err != nil {
+			n = defaultValue
+		}
+		kind := f[1]
+		if kind == "inet" {
+			if port, ok := servicePort(f[0]); !ok || !slices.Contains(ports, port) {
+				continue
+			}
+			r.Server = "Postfix"
+			if f[7] == "postscreen" {
+				screened = true
+				continue
+			}
+		}
+		limits[kind] = lowerLimit(limits[kind], max(n, 0))
+	}
+	r.Limit = limits["inet"]
+	if screened {
+		r.Server, r.Refuses = "postscreen", true
+		r.Limit = lowerLimit(r.Limit, limits["pass"])
+	}
+	return r, screened
+}
+
+const eximDefaultLimit = 20 // Exim's default for smtp_accept_max
+
+// eximLimitPattern matches a connection limit in Exim's config or in the output of exim -bP.
+var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_accept_reserve)[ \t]*=[ \t]*(\S+)`)
+
+// eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
+// limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max). If running Exim fails, for example because
+// of the agent's systemd sandbox, its config file is read instead.
+func eximProcessLimit(ctx context.Context, programs []string, root string) Room {
+	text, installed := "", false
+	for _, program := range programs {
+		output, err := privsep.Output(ctx, program, "-bP", "smtp_accept_max", "smtp_accept_reserve")
+		if installed = installed || !IsNotInstalled(err); err == nil {
+			text = output
+			break
+		}
+	}
+	if !installed {
+		return Room{}
+	}
+	for _, path := range EximConfigs {
+		if text != "" {
+			break
+		}
+		b, _ := os.ReadFile(filepath.Join(root, path))
+		text = string(b)
+	}
+	r := Room{Server: "Exim", Limit: eximDefaultLimit, Refuses: true, Shared: true}
+	reserved := 0
+	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
+		n, err := strconv.Atoi(m[2])
+		switch {
+		case err != nil: // the value is a macro, which only Exim can expand
+		case m[1] == "smtp_accept_max":
+			r.Limit = n
+		default:
+			reserved = n
+		}
+	}
+	if r.Limit > reserved {
+		r.Limit -= reserved
+	}
+	return r
+}
+
+// sendmailLimitPattern matches the MaxDaemonChildren option in sendmail.cf.
+var sendmailLimitPattern = regexp.MustCompile(`(?m)^O[ \t]+MaxDaemonChildren[ \t]*=[ \t]*(\d+)`)
+
+// sendmailProcessLimit returns Sendmail's limit, which is unlimited by default. At the limit, Sendmail closes its ports
+// and connections are refused (see MaxDaemonChildren in the Sendmail Installation and Operation Guide).
+func sendmailProcessLimit(path string) Room {
+	b, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return Room{}
+	}
+	r := Room{Server: "Sendmail", Refuses: true, Shared: true}
+	if m := sendmailLimitPattern.FindSubmatch(b); m != nil {
+		r.Limit, _ = strconv.Atoi(string(m[1]))
+	}
+	return r
+}

@@ -1,0 +1,278 @@
+package tail
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// openFile is an open log file and its read position. It is used only by the goroutine that executes Run.
+type openFile struct {
+	f            *os.File
+	dev, ino     uint64
+	pos          int64       // offset of a line start; all earlier lines are delivered or in the pending batch
+	format       *lineFormat // envelope around each line; nil until detected
+	partial      []byte      // start of the incomplete line at pos, at most maxLine bytes
+	skippedBytes int64       // bytes of the incomplete line that were dropped after partial
+	pendingBytes int64       // bytes of records after pos that are fragments of an incomplete line
+	size         int64       // file size at the time of the last batch
+	head         []byte      // first bytes of the file, at most maxHeadSize, as of the last read
+
+	unreadSince time.Time // all unread data was written after this time; zero if unknown
+	rotatedAt   time.Time // time at which the rotation was noticed; zero for the current file
+	lastGrowth  time.Time // time at which the file last grew after its rotation
+	drained     bool      // the file has been read to the end since its rotation
+}
+
+// openRegular opens a regular file, following symbolic links. For other file types it returns an error with a hint.
+func openRegular(path string) (*os.File, *syscall.Stat_t, error) {
+	// Opening a device can have side effects, so check the file type first.
+	fi, err := os.Stat(path)
+	if err == nil {
+		err = checkRegular(path, fi)
+	}
+	if err != nil {
+		return nil, nil, permissionHint(path, err)
+	}
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, nil, permissionHint(path, err)
+	}
+	if fi, err = f.Stat(); err == nil {
+		err = checkRegular(path, fi)
+	}
+	if err != nil {
+		f.Close()
+		return nil, nil, err
+	}
+	return f, fi.Sys().(*syscall.Stat_t), nil
+}
+
+// errNotRegular is wrapped by errors about a path that is not a regular file.
+var errNotRegular = errors.New("not a regular file")
+
+func checkRegular(path string, fi fs.FileInfo) error {
+	switch mode := fi.Mode(); {
+	case mode.IsRegular():
+		return nil
+	case mode.IsDir():
+		return hint.New("name the file in it, for example "+filepath.Join(path, "mail.log"), "follow %s: is a directory, %w", path, errNotRegular)
+	case mode&fs.ModeNamedPipe != 0:
+		return hint.New("what was read from a pipe cannot be read again after a crash: let the syslog daemon write a file, or follow the journal",
+			"follow %s: is a named pipe, %w", path, errNotRegular)
+	default:
+		return hint.New("name a log file, or follow the journal", "follow %s: is a device or socket, %w", path, errNotRegular)
+	}
+}
+
+// permissionHint adds a hint to a permission error that names the group with read access to the file.
+func permissionHint(path string, err error) error {
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	return hint.New(fmt.Sprintf("let the agent's user read %s: make it a member of group %s, or run the agent as root", path, cmp.Or(GroupOf(path), "adm")),
+		"follow %s: %w", path, err)
+}
+
+// FileGroup returns the name or ID of the group that owns a file, or "" if that is the root group.
+func GroupOf(path string) string {
+	fi, err := os.Stat(path)
+	if err != nil {
+		return ""
+	}
+	st, ok := fi.Sys().(*syscall.Stat_t)
+	if !ok || st.Gid == 0 {
+		return ""
+	}
+	gid := strconv.FormatUint(uint64(st.Gid), 10)
+	if g, err := user.LookupGroupId(gid); err == nil {
+		return g.Name
+	}
+	return gid
+}
+
+// newOpenFile opens path for reading from the start.
+func newOpenFile(path string) (*openFile, error) {
+	f, st, err := openRegular(path)
+	if err != nil {
+		return nil, err
+	}
+	s := &openFile{f: f, dev: uint64(st.Dev), ino: st.Ino}
+	if s.head, err = readHead(f); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func readHead(f *os.File) ([]byte, error) {
+	head := make([]byte, maxHeadSize)
+	n, err := f.ReadAt(head, 0)
+	if err != nil && err != io.EOF {
+		return nil, err
+	}
+	return head[:n], nil
+}
+
+// readOffset returns the offset at which the next read starts.
+func (s *openFile) readOffset() int64 {
+	return s.pos + s.pendingBytes + int64(len(s.partial)) + s.skippedBytes
+}
+
+func (s *openFile) position() position {
+	return position{Dev: s.dev, Ino: s.ino, Offset: s.pos, N: len(s.head), Head: headHash(s.head)}
+}
+
+// hasPosition reports whether p is a position in this file: the inode and the first bytes match, and the file extends
+// at least to p. The device number is not compared, because on btrfs, NFS and overlayfs it changes with every boot.
+func (s *openFile) hasPosition(p position) bool { return s.ino == p.Ino && s.matchesContent(p) }
+
+// matchesContent reports whether s starts with the same bytes as the file of p and extends at least to p.
+func (s *openFile) matchesContent(p position) bool {
+	fi, err := s.f.Stat()
+	return err == nil && fi.Size() >= p.Offset && len(s.head) >= p.N && headHash(s.head[:p.N]) == p.Head
+}
+
+// readValidity is the result of validateRead. A file can be truncated at any moment, and even refilled beyond the read
+// position.
+type readValidity int
+
+const (
+	readValid         readValidity = iota // the bytes continue the previously read data
+	readThenTruncated                     // the bytes are valid, but the file has since been truncated
+	readReplaced                          // the bytes belong to new content and must be dropped
+)
+
+// validateRead checks for truncation and returns the file size. It must be called after n bytes were read at readOffset
+// and before they are used.
+func (s *openFile) validateRead(n int) (readValidity, int64, error) {
+	fi, err := s.f.Stat()
+	if err != nil {
+		return readValid, 0, err
+	}
+	if fi.Size() < s.readOffset()+int64(n) {
+		return readThenTruncated, fi.Size(), nil
+	}
+	head, err := readHead(s.f)
+	if err != nil {
+		return readValid, 0, err
+	}
+	if !bytes.HasPrefix(head, s.head) {
+		return readReplaced, fi.Size(), nil
+	}
+	s.head = head
+	return readValid, fi.Size(), nil
+}
+
+// skipNULs drops NUL bytes at the start of a line. They come from the hole that a writer without O_APPEND leaves after
+// its file is truncated. Large holes are skipped without being read.
+func (s *openFile) skipNULs(b []byte) []byte {
+	if len(s.partial) > 0 || s.skippedBytes > 0 || s.pendingBytes > 0 || len(b) == 0 || b[0] != 0 {
+		return b
+	}
+	rest := bytes.TrimLeft(b, "\x00")
+	s.pos += int64(len(b) - len(rest))
+	if len(rest) == 0 && len(b) >= 4096 {
+		if data, err := unix.Seek(int(s.f.Fd()), s.pos, unix.SEEK_DATA); err == nil && data > s.pos {
+			s.pos = data
+		}
+	}
+	return rest
+}
+
+// appendPartial appends b to the incomplete line.
+func (s *openFile) appendPartial(b []byte) {
+	free := maxLine - len(s.partial)
+	if len(b) > free {
+		s.skippedBytes += int64(len(b) - free)
+		b = b[:free]
+	}
+	s.partial = append(s.partial, b...)
+}
+
+// nextLine splits the first line off b, which was read at readOffset. size is the line's length in the file, including
+// the newline, and is to be passed to advance. If b has no newline, ok is false and b is buffered.
+func (s *openFile) nextLine(b []byte) (line, rest []byte, size int64, ok bool) {
+	i := bytes.IndexByte(b, '\n')
+	if i < 0 {
+		s.appendPartial(b)
+		return nil, nil, 0, false
+	}
+	if len(s.partial) == 0 && i <= maxLine {
+		return b[:i], b[i+1:], int64(i) + 1, true
+	}
+	s.appendPartial(b[:i])
+	return s.partial, b[i+1:], int64(len(s.partial)) + s.skippedBytes + 1, true
+}
+
+// advance moves pos past a line of size bytes and reports whether the line was truncated.
+func (s *openFile) advance(size int64) (cut bool) {
+	cut = s.skippedBytes > 0
+	s.pos, s.pendingBytes = s.pos+s.pendingBytes+size, 0
+	s.partial, s.skippedBytes = s.partial[:0], 0
+	return cut
+}
+
+// lineFormat returns the envelope format of the file, which must contain at least one line.
+func (s *openFile) lineFormat() lineFormat {
+	if s.format == nil {
+		w := detectLineFormat(s.head)
+		s.format = &w
+	}
+	return *s.format
+}
+
+// advancePending moves the read offset past a record of size bytes but leaves pos, and thus the checkpoint, before it.
+func (s *openFile) advancePending(size int64) {
+	s.pendingBytes += size
+	s.partial, s.skippedBytes = s.partial[:0], 0
+}
+
+func (s *openFile) close() { s.f.Close() }
+
+// seekToLastLineEnd moves to the end of the last complete line before offset size.
+func (s *openFile) seekToLastLineEnd(size int64) error {
+	tail := make([]byte, min(size, maxLine))
+	n, err := s.f.ReadAt(tail, size-int64(len(tail)))
+	if err != nil && err != io.EOF {
+		return err
+	}
+	s.pos = size - int64(len(tail)) + int64(bytes.LastIndexByte(tail[:n], '\n')) + 1
+	return nil
+}
+
+// seekToLastBytes moves to the first line that starts within the last n bytes.
+func (s *openFile) seekToLastBytes(n int64) error {
+	fi, err := s.f.Stat()
+	if err != nil || fi.Size() <= n {
+		return err
+	}
+	start := fi.Size() - n - 1 // start one byte early: a newline there means that a line starts at size-n
+	buf := make([]byte, 64<<10)
+	for start < fi.Size() {
+		k, err := s.f.ReadAt(buf, start)
+		if i := strings.IndexByte(string(buf[:k]), '\n'); i >= 0 {
+			s.pos = start + int64(i) + 1
+			return nil
+		}
+		if start += int64(k); err != nil {
+			break
+		}
+	}
+	s.pos = fi.Size() - n // the last n bytes contain no newline
+	return nil
+}

@@ -1,0 +1,83 @@
+package tail
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// Synchronizer keeps several files in step during backfill, because two logs on a host may record the same event.
+// Measured by line timestamps, no file gets more than about twice maxSyncSkew ahead of another. A file participates
+// until its end is first reached or it cannot be read.
+type Synchronizer struct {
+	parseTimestamp TimestampFunc
+
+	mu              sync.Mutex
+	progress        map[string]time.Time // log time reached by each file, by input ID; zero if not started
+	progressChanged chan struct{}        // closed when the progress of any file changes
+}
+
+// maxSyncSkew is how far a file may start a batch ahead of the other files. It also limits the time span of one batch.
+const maxSyncSkew = 30 * time.Second
+
+// NewSynchronizer returns a Synchronizer that parses line timestamps with the given function. NewFile registers each
+// file that has the Synchronizer in its options. Every registered file must be run, or the others block forever.
+func NewSynchronizer(parseTimestamp TimestampFunc) *Synchronizer {
+	return &Synchronizer{parseTimestamp: parseTimestamp, progress: map[string]time.Time{}, progressChanged: make(chan struct{})}
+}
+
+func (p *Synchronizer) join(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.progress[id] = time.Time{}
+}
+
+func (p *Synchronizer) leave(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, ok := p.progress[id]; ok {
+		delete(p.progress, id)
+		p.notifyLocked()
+	}
+}
+
+func (p *Synchronizer) notifyLocked() {
+	close(p.progressChanged)
+	p.progressChanged = make(chan struct{})
+}
+
+// lineTime returns the timestamp of a line, using zone if the timestamp has none. It returns false if the line has no
+// timestamp or there is no other file to wait for.
+func (p *Synchronizer) lineTime(line []byte, zone *time.Location) (time.Time, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.progress) < 2 {
+		return time.Time{}, false
+	}
+	return p.parseTimestamp(line, time.Now().In(zone))
+}
+
+// wait blocks until no other file is more than maxSyncSkew behind t.
+func (p *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
+	for {
+		p.mu.Lock()
+		if t.After(p.progress[id]) {
+			p.progress[id] = t
+			p.notifyLocked()
+		}
+		behind := false
+		for other, at := range p.progress {
+			behind = behind || other != id && t.Sub(at) > maxSyncSkew
+		}
+		moved := p.progressChanged
+		p.mu.Unlock()
+		if !behind {
+			return nil
+		}
+		select {
+		case <-moved:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
