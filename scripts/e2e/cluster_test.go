@@ -13,39 +13,41 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestCluster is the story of five nodes in short; the stories below have the long variants of its parts.
-func TestCluster(t *testing.T) {
+// TestClusterReplicatesBlocksDespiteFailures runs short scenarios on a five-node cluster: replication, a network
+// partition, killed nodes and unauthorized hosts. Other tests run their long variants.
+func TestClusterReplicatesBlocksDespiteFailures(t *testing.T) {
 	runFirst(t)
 	c := newCluster(t, 5, 2, 2, "")
-	c.run("attacked on one, dropped on all", c.attackedOnOne)
-	c.run("partition", func() {
+	c.runSubtest("attacked on one, dropped on all", c.testBlockPropagation)
+	c.runSubtest("partition", func() {
 		apart := 2 * time.Second
-		if long {
+		if longTests {
 			apart = time.Minute
 		}
-		c.partition(apart)
+		c.testPartition(apart)
 	})
-	c.run("killed", func() { c.killed(0, 1) }) // whom all the others were told to call
-	c.run("strangers", c.strangers)
+	c.runSubtest("killed", func() { c.testKillTwoNodes(0, 1) }) // nodes 0 and 1 are the seed nodes in every config
+	c.runSubtest("strangers", c.testUnauthorizedHosts)
 }
 
-// attackedOnOne: an attack on node 1 drops on node 5, and an unblock anywhere lets the source in everywhere and holds.
-func (c *cluster) attackedOnOne() {
+// testBlockPropagation checks that an attacker of the first node is dropped on the last one, and that an unblock on any
+// node takes lasting effect on all of them.
+func (c *cluster) testBlockPropagation() {
 	t, ctx := c.t, c.t.Context()
 	first, last := c.nodes[0], c.nodes[len(c.nodes)-1]
 	src := []netip.Addr{lab.Sources(lab.Attack4, 1)[0], lab.Sources(lab.Attack6, 1)[0]}
 	for _, a := range src {
-		if last.drops(a) {
-			t.Fatalf("%s is dropped before it did anything", a)
+		if last.isDropping(a) {
+			t.Fatalf("%s is dropped before its attack", a)
 		}
-		stop := c.knocks(a, last)
-		lab.Dictionary(ctx, c.top.Net, a, first.port25(a), lab.DictionaryOptions{Talk: brief, Recipients: 40})
+		stop := c.startProbing(a, last)
+		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		w := first.awaitBlock(a)
-		c.doors(c.nodes, true, a)
+		c.awaitDropping(c.nodes, true, a)
 		knocks := stop()[0]
 		closed := lab.Closed(knocks)
 		if closed.IsZero() || w.Decision.By == nil {
-			t.Fatalf("the door of %s never closed (%d knocks), or there is no block: %s", last.host.Name(), len(knocks), w.Words)
+			t.Fatalf("%s never started dropping (%d probes), or there is no block: %s", last.host.Name(), len(knocks), w.Words)
 		}
 		t.Logf("%s: %s dropped the first packet %s after the block was made on %s", a, last.host.Name(),
 			closed.Sub(w.Decision.By.Stamp.Time()).Round(time.Millisecond), first.host.Name())
@@ -60,87 +62,89 @@ func (c *cluster) attackedOnOne() {
 		}
 	}
 	for i, a := range src {
-		if out := c.nodes[2+i].must("unblock", a.String()); !strings.Contains(out, "confirmed by 4 of 4 peers") {
-			t.Errorf("unblock says: %s", out)
+		if out := c.nodes[2+i].mustCtl("unblock", a.String()); !strings.Contains(out, "confirmed by 4 of 4 peers") {
+			t.Errorf("unblock printed: %s", out)
 		}
-		c.doors(c.nodes, false, a)
-		// What it did before counts no more where it did it, and one more offence does not block it.
-		lab.Dictionary(ctx, c.top.Net, a, first.port25(a), lab.DictionaryOptions{Talk: brief, Recipients: 3})
-		first.awaitLines()
+		c.awaitDropping(c.nodes, false, a)
+		// The unblock also discards the evidence on the attacked node, so a few more events do not block the source
+		// again.
+		lab.Dictionary(ctx, c.topology.Net, a, first.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 3})
+		first.awaitLogRead()
 		if w := first.why(a); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 			t.Errorf("after the unblock: %s", w.Words)
 		}
 	}
-	c.equal(c.nodes...)
+	c.awaitConvergence(c.nodes...)
 }
 
-// partition: two nodes and three do not hear each other for a while. Both sides block, unblock and allow, each also what
-// the other has something to say about. Then all say the same, and an unblock has won over every block.
-func (c *cluster) partition(apart time.Duration) {
+// testPartition splits the cluster into groups of two and three nodes for the given time. Both groups block, unblock
+// and allow addresses, partly in conflict. After the partition heals, all nodes must agree, and an unblock must win
+// over every automatic or earlier block.
+func (c *cluster) testPartition(apart time.Duration) {
 	t, ctx := c.t, c.t.Context()
 	src := lab.Sources(lab.Attack4, 20)[4:]
 	left, right := c.nodes[:2], c.nodes[2:]
 	one, other := []int{0, 1}, []int{2, 3, 4}
-	// Known to all before.
+	// These blocks reach all nodes before the partition.
 	for _, a := range src[:4] {
-		c.nodes[3].must("block", a.String())
+		c.nodes[3].mustCtl("block", a.String())
 	}
-	c.doors(c.nodes, true, src[:4]...)
-	if err := c.top.Cut(one, other); err != nil {
+	c.awaitDropping(c.nodes, true, src[:4]...)
+	if err := c.topology.Cut(one, other); err != nil {
 		t.Fatal(err)
 	}
 	cut := time.Now()
 	drop := map[netip.Addr]bool{}
 	dictionary := func(r *rig, a netip.Addr) {
 		t.Helper()
-		lab.Dictionary(ctx, c.top.Net, a, r.port25(a), lab.DictionaryOptions{Talk: brief, Recipients: 40})
+		lab.Dictionary(ctx, c.topology.Net, a, r.smtpAddr(a), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
 		r.awaitBlock(a)
 	}
-	// Blocks on each side, by evidence and by hand.
+	// Make automatic and manual blocks in both groups.
 	dictionary(left[0], src[4])
-	left[1].must("block", src[5].String())
-	right[0].must("block", src[6].String())
-	right[1].must("block", src[7].String())
-	// Unblocks on each side.
-	left[0].must("unblock", src[0].String())
-	right[2].must("unblock", src[1].String())
-	// One side unblocks what the other blocks automatically afterwards: the unblock holds.
-	right[0].must("unblock", src[8].String())
+	left[1].mustCtl("block", src[5].String())
+	right[0].mustCtl("block", src[6].String())
+	right[1].mustCtl("block", src[7].String())
+	// Unblock one address in each group.
+	left[0].mustCtl("unblock", src[0].String())
+	right[2].mustCtl("unblock", src[1].String())
+	// An unblock wins over a later automatic block in the other group.
+	right[0].mustCtl("unblock", src[8].String())
 	dictionary(left[1], src[8])
-	// One side unblocks what the other blocks by hand afterwards: a person's later word holds.
-	right[1].must("unblock", src[9].String())
-	left[0].must("block", src[9].String())
-	// One side blocks, the other unblocks afterwards.
-	left[1].must("block", src[10].String())
-	right[2].must("unblock", src[10].String())
-	// One side allows what the other blocks automatically.
-	right[0].must("allow", "add", src[11].String())
+	// A manual block wins over an earlier unblock in the other group.
+	right[1].mustCtl("unblock", src[9].String())
+	left[0].mustCtl("block", src[9].String())
+	// An unblock wins over an earlier manual block in the other group.
+	left[1].mustCtl("block", src[10].String())
+	right[2].mustCtl("unblock", src[10].String())
+	// An allowlist entry wins over an automatic block in the other group.
+	right[0].mustCtl("allow", "add", src[11].String())
 	dictionary(left[0], src[11])
 	for i, d := range []bool{false, false, true, true, true, true, true, true, false, true, false, false} {
 		drop[src[i]] = d
 	}
-	// While they are apart each has its own view.
-	c.allDoors(left, map[netip.Addr]bool{src[8]: true, src[11]: true, src[0]: false, src[6]: false})
-	c.allDoors(right, map[netip.Addr]bool{src[8]: false, src[4]: false, src[0]: true, src[6]: true})
+	// During the partition, each group enforces only its own entries.
+	c.awaitDropStates(left, map[netip.Addr]bool{src[8]: true, src[11]: true, src[0]: false, src[6]: false})
+	c.awaitDropStates(right, map[netip.Addr]bool{src[8]: false, src[4]: false, src[0]: true, src[6]: true})
 	for time.Since(cut) < apart {
 		time.Sleep(100 * time.Millisecond)
 	}
-	said := [][]block.Entry{left[0].entries(), right[0].entries()}
-	if err := c.top.Mend(one, other); err != nil {
+	beforeHeal := [][]block.Entry{left[0].replicatedEntries(), right[0].replicatedEntries()}
+	if err := c.topology.Mend(one, other); err != nil {
 		t.Fatal(err)
 	}
-	mended := time.Now()
-	all := c.equal(c.nodes...)
-	t.Logf("%d entries are equal on %d nodes %s after the cut was mended", len(all), len(c.nodes), time.Since(mended).Round(10*time.Millisecond))
-	// What a side knew is there, or what replaced it.
-	for _, e := range slices.Concat(said...) {
+	healed := time.Now()
+	all := c.awaitConvergence(c.nodes...)
+	t.Logf("%d entries are equal on %d nodes %s after the partition healed", len(all), len(c.nodes), time.Since(healed).Round(10*time.Millisecond))
+	// Every entry that either group had must still exist or have been replaced by a newer one.
+	for _, e := range slices.Concat(beforeHeal...) {
 		if !slices.ContainsFunc(all, func(x block.Entry) bool {
 			return x.Origin == e.Origin && x.Prefix == e.Prefix && x.Kind == e.Kind && x.Stamp >= e.Stamp
 		}) {
 			t.Errorf("lost: %+v", e)
 		}
 	}
-	c.allDoors(c.nodes, drop)
+	c.awaitDropStates(c.nodes, drop)
 	for a, d := range drop {
 		for _, r := range c.nodes {
 			if w := r.why(a); w.Decision.Drop != d {
@@ -148,5 +152,5 @@ func (c *cluster) partition(apart time.Duration) {
 			}
 		}
 	}
-	c.meet(c.nodes...)
+	c.awaitMembership(c.nodes...)
 }

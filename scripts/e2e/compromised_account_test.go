@@ -14,44 +14,45 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestHackedAccount: a botnet sends spam with a stolen password through Postfix. The operator hears of it, the hook is called once, and what
-// `accounts queue` prints empties the queue of the spam, and of nothing else.
-func TestHackedAccount(t *testing.T) {
+// TestCompromisedAccountIsReportedAndQueuePurged has a botnet send spam through Postfix with a stolen password. The
+// operator must be warned, the hook must run once, and the queue IDs that `accounts queue` prints must cover all of the
+// spam and no other mail.
+func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	r := newRig(t, lab.Options{Main: map[string]string{
-		"default_transport": "virtual:",                                        // which knows nobody there
-		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // where nobody answers
+		"default_transport": "virtual:",                                        // bounces all recipients
+		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
 	}}, "")
-	told, hook := filepath.Join(r.dir, "told"), filepath.Join(r.dir, "hook")
-	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+told+"\n"), 0o755); err != nil {
+	hookOutput, hook := filepath.Join(r.dir, "told"), filepath.Join(r.dir, "hook")
+	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+hookOutput+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	r.configure("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
+	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
 	send := func(user int, from netip.Addr, to string) {
-		o := lab.HonestOptions{Talk: patient, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
-		if x := lab.Honest(t.Context(), r.top.Net, from, sub, o); x.Accepted != 1 {
+		o := lab.HonestOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{to}}
+		if x := lab.Honest(t.Context(), r.topology.Net, from, submissionAddr, o); x.Accepted != 1 {
 			t.Fatalf("%s could not send to %s: %+v", from, to, x)
 		}
 	}
-	send(2, lab.Honest4, "friend@example.com") // it waits in the queue, too
+	send(2, lab.Honest4, "friend@example.com") // this legitimate message also stays queued
 	for i, from := range lab.Sources(lab.Attack4, 50) {
 		send(1, from, fmt.Sprintf("stranger%d@example.%s", i, [...]string{"net", "com"}[i%2]))
 	}
-	r.awaitLines()
-	r.eventually("the hook is called", func() bool { b, _ := os.ReadFile(told); return len(b) > 0 })
+	r.awaitLogRead()
+	r.eventually("the hook is called", func() bool { b, _ := os.ReadFile(hookOutput); return len(b) > 0 })
 	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "somebody else seems to send mail as user1@example.org (") || strings.Contains(text, "user2") {
 		t.Errorf("status warns: %s", text)
 	}
-	if text := r.must("accounts", "user1@example.org"); !strings.Contains(text, "postsuper -d -") {
-		t.Errorf("accounts does not say what to do: %s", text)
+	if text := r.mustCtl("accounts", "user1@example.org"); !strings.Contains(text, "postsuper -d -") {
+		t.Errorf("the accounts command gives no instructions: %s", text)
 	} else {
 		t.Log(text)
 	}
-	if a := ask[control.Accounts](r, "accounts", "user2@example.org"); len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 0 {
-		t.Errorf("the neighbour: %+v", a)
+	if a := ctlJSON[control.Accounts](r, "accounts", "user2@example.org"); len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 0 {
+		t.Errorf("the unaffected account: %+v", a)
 	}
 
-	ids := r.must("accounts", "queue", "user1@example.org")
+	ids := r.mustCtl("accounts", "queue", "user1@example.org")
 	p := r.mta.(*lab.Postfix)
 	if out, err := p.Run("sh", "-c", "printf '%s' '"+ids+"' | postsuper -d -"); err != nil {
 		t.Fatalf("postsuper: %v: %s", err, out)
@@ -60,21 +61,25 @@ func TestHackedAccount(t *testing.T) {
 	if err != nil || !strings.Contains(string(out), "friend@example.com") || strings.Contains(string(out), "stranger") {
 		t.Errorf("the queue has, %v: %s", err, out)
 	}
-	if b, err := os.ReadFile(told); err != nil || !strings.HasPrefix(string(b), "user1@example.org|") || strings.Count(string(b), "|") != 2 {
-		t.Errorf("the hook was told %q, %v", b, err)
+	if b, err := os.ReadFile(hookOutput); err != nil || !strings.HasPrefix(string(b), "user1@example.org|") || strings.Count(string(b), "|") != 2 {
+		t.Errorf("the hook received %q, %v", b, err)
 	}
 	if out, code := r.ctl("accounts", "clear", "user1@example.org"); code != 2 || !strings.Contains(out, "--was-him") {
 		t.Errorf("exit %d: %s", code, out)
 	}
-	r.must("accounts", "clear", "user1@example.org", "--mended")
-	r.eventually("the hook is called to unlock it", func() bool { b, _ := os.ReadFile(told); return strings.Count(string(b), "user1@example.org|") == 2 })
-	if text := r.must("accounts"); !strings.Contains(text, "nothing is wrong") {
+	r.mustCtl("accounts", "clear", "user1@example.org", "--mended")
+	r.eventually("the hook is called to unlock it", func() bool {
+		b, _ := os.ReadFile(hookOutput)
+		return strings.Count(string(b), "user1@example.org|") == 2
+	})
+	if text := r.mustCtl("accounts"); !strings.Contains(text, "nothing is wrong") {
 		t.Errorf("the case is still open: %s", text)
 	}
 }
 
-// TestLockAccount: the programs that come with the package lock an account of a real Dovecot and Postfix, and nobody else's, and unlock it.
-func TestLockAccount(t *testing.T) {
+// TestShippedHooksLockAndUnlockAccount runs the packaged lock-account and unlock-account hooks against a real Dovecot
+// and Postfix. Each must affect only the named account.
+func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 	r := newRig(t, lab.Options{}, "")
 	p := r.mta.(*lab.Postfix)
 	run := func(script string, args ...string) {
@@ -96,13 +101,13 @@ func TestLockAccount(t *testing.T) {
 		cat /tmp/conf >/etc/dovecot/dovecot.conf
 		doveadm reload`)
 	sends := func(user int) bool {
-		o := lab.HonestOptions{Talk: patient, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
-		return lab.Honest(t.Context(), r.top.Net, lab.Honest4, sub, o).Accepted == 1
+		o := lab.HonestOptions{Talk: longTimeouts, User: fmt.Sprintf("user%d@example.org", user), Password: "secret", To: []string{"user3@example.org"}}
+		return lab.Honest(t.Context(), r.topology.Net, lab.Honest4, submissionAddr, o).Accepted == 1
 	}
 	r.eventually("both can send", func() bool { return sends(1) && sends(2) })
 	hook("lock-account", "user1@example.org", "spam")
 	hook("lock-account", "user2@example.org", "spam")
-	r.eventually("both are locked", func() bool { return !sends(1) && !sends(2) }) // Dovecot looks at the file once a second
+	r.eventually("both are locked", func() bool { return !sends(1) && !sends(2) }) // Dovecot rereads the file once per second
 	hook("unlock-account", "user1@example.org", "mended")
 	r.eventually("one is unlocked", func() bool { return sends(1) })
 	if sends(2) {

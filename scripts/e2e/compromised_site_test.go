@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// sites are two web sites, and what spammers have put into a folder of one.
-const sites = `set -e
+// createSitesScript creates two PHP web sites, one of which has a spam mailer planted in its image directory.
+const createSitesScript = `set -e
 mkdir -p /var/www/shop/html /var/www/shop/img /var/www/blog
 cat >/var/www/shop/img/x.php <<'END'
 <?php for ($i = 0; $i < $argv[2]; $i++) mail("{$argv[1]}$i@example.net", "Offer", "Buy this.");
@@ -21,10 +21,10 @@ END
 cp /var/www/shop/img/x.php /var/www/shop/html/order.php
 cp /var/www/shop/img/x.php /var/www/blog/note.php`
 
-// TestHackedSite: PHP programs of two web sites send as one user through a real Exim. A mailer in a folder of one of them is named by its folder within 50
-// messages, and the other site is not.
-func TestHackedSite(t *testing.T) {
-	r := bareRig(t, "")
+// TestCompromisedWebSiteIsIdentified has PHP scripts of two web sites send mail as the same user through a real Exim.
+// Within 50 messages, the agent must report the directory of the spam mailer, and it must not report the other site.
+func TestCompromisedWebSiteIsIdentified(t *testing.T) {
+	r := newRigWithoutMTA(t, "")
 	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindExim, func(s string) { t.Log(s) })
 	if errors.Is(err, lab.ErrNotRoot) {
 		t.Skip("skipped: ", err)
@@ -36,7 +36,7 @@ func TestHackedSite(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.mta = m
-	r.configure("logs: [{file: " + m.LogPath() + "}]\n")
+	r.writeConfig("logs: [{file: " + m.LogPath() + "}]\n")
 	r.start()
 	run := func(script string) {
 		t.Helper()
@@ -44,22 +44,22 @@ func TestHackedSite(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	run(sites)
-	php := func(folder, script, to, times string) {
-		run("cd " + folder + " && exec chroot --userspec=nobody:nogroup --skip-chdir / $(ls /usr/bin/php[0-9]* | head -1) " + script + " " + to + " " + times)
+	run(createSitesScript)
+	php := func(subdir, script, to, times string) {
+		run("cd " + subdir + " && exec chroot --userspec=nobody:nogroup --skip-chdir / $(ls /usr/bin/php[0-9]* | head -1) " + script + " " + to + " " + times)
 	}
 	php("/var/www/blog", "note.php", "reader", "3")
 	php("/var/www/shop/html", "order.php", "customer", "3")
 	php("/var/www/shop/img", "x.php", "stranger", "50")
-	r.eventually("the site is named", func() bool {
+	r.eventually("the compromised site is reported", func() bool {
 		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "somebody else seems to send mail as /var/www/shop (")
 	})
-	a := ask[control.Accounts](r, "accounts")
+	a := ctlJSON[control.Accounts](r, "accounts")
 	if len(a.Accounts) != 1 || len(a.Accounts[0].Cases) != 1 || a.Accounts[0].Cases[0].Place != "/var/www/shop/img" {
 		t.Errorf("%+v", a.Accounts)
 	}
-	if text := r.must("accounts", "/var/www/shop"); !strings.Contains(text, "find /var/www/shop/img -type f") || !strings.Contains(text, "exim -Mrm") {
-		t.Errorf("it does not say what to do:\n%s", text)
+	if text := r.mustCtl("accounts", "/var/www/shop"); !strings.Contains(text, "find /var/www/shop/img -type f") || !strings.Contains(text, "exim -Mrm") {
+		t.Errorf("the accounts command gives no instructions:\n%s", text)
 	} else {
 		t.Log(text)
 	}

@@ -14,18 +14,18 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// serveFilter answers as a content filter behind Postfix's queue does, in amavis' words: it takes every message, and throws away
-// those that have a word of verdicts in them. What it keeps goes nowhere: nobody here reads it. As a mail store it knows nobody whose
-// name begins with x.
-func serveFilter(c net.Conn, verdicts map[string]string) {
+// serveContentFilter acts as an after-queue content filter with the replies of amavis. It accepts every message,
+// reports it as discarded if it contains a key of verdicts, and never delivers it. It also rejects recipients that
+// start with x as unknown, so that it can serve as a mail store.
+func serveContentFilter(c net.Conn, verdicts map[string]string) {
 	defer c.Close()
 	in := bufio.NewScanner(c)
-	say := func(s string) { fmt.Fprintf(c, "%s\r\n", s) }
-	say("220 filter ESMTP")
+	respond := func(s string) { fmt.Fprintf(c, "%s\r\n", s) }
+	respond("220 filter ESMTP")
 	for n := 0; in.Scan(); {
 		switch line := strings.ToUpper(in.Text()); {
 		case strings.HasPrefix(line, "DATA"):
-			say("354 go on")
+			respond("354 go on")
 			reply := "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E0000000099"
 			for in.Scan() && in.Text() != "." {
 				for word, text := range verdicts {
@@ -35,30 +35,33 @@ func serveFilter(c net.Conn, verdicts map[string]string) {
 					}
 				}
 			}
-			say(reply)
+			respond(reply)
 		case strings.HasPrefix(line, "RCPT TO:<X"):
-			say("550 5.1.1 <" + in.Text()[len("RCPT TO:<"):] + ": Recipient address rejected: User unknown in virtual mailbox table")
+			respond("550 5.1.1 <" + in.Text()[len("RCPT TO:<"):] + ": Recipient address rejected: User unknown in virtual mailbox table")
 		case strings.HasPrefix(line, "QUIT"):
-			say("221 2.0.0 bye")
+			respond("221 2.0.0 bye")
 			return
 		default:
-			say("250 2.0.0 Ok")
+			respond("250 2.0.0 Ok")
 		}
 	}
 }
 
-// TestContentFilter: a message that a filter behind the queue throws away as spam is an offence of its source, though Postfix has
-// accepted it, and no credit; who sends what the filter keeps, and a little that it does not, is let be.
-func TestContentFilter(t *testing.T) {
+// TestSpamDiscardedByContentFilterLeadsToBlock checks that a message discarded as spam by an after-queue filter earns
+// its source a penalty instead of a credit, although Postfix accepted it. A source that sends mostly clean mail is not
+// blocked.
+func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 	r := newRig(t, lab.Options{Main: map[string]string{"content_filter": "smtp:[127.0.0.1]:10024"}}, "")
-	r.serveAt("127.0.0.1:10024", func(c net.Conn) { serveFilter(c, map[string]string{"buy-this": "spam", "an-exe": "BANNED: .exe"}) })
+	r.serveTCP("127.0.0.1:10024", func(c net.Conn) {
+		serveContentFilter(c, map[string]string{"buy-this": "spam", "an-exe": "BANNED: .exe"})
+	})
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
 	spammer, list, banned := src[0], src[1], src[2]
 	sent := 0
 	message := func(from netip.Addr, text string) {
 		t.Helper()
-		replies := lab.Converse(t.Context(), r.top.Net, from, mx, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user2@example.org>",
+		replies := lab.Converse(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user2@example.org>",
 			"DATA", "Subject: x\r\n\r\n" + text + "\r\n.", "QUIT"})
 		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
 			t.Fatalf("%s: replies %q", from, replies)
@@ -76,18 +79,18 @@ func TestContentFilter(t *testing.T) {
 			message(spammer, "buy-this now")
 		}
 	}
-	r.eventually("the filter has had all", func() bool {
+	r.eventually("the filter has processed all messages", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Count(b, []byte("status=sent (250 2.")) == sent
 	})
-	r.awaitLines()
+	r.awaitLogRead()
 	for _, a := range src {
 		if w := r.why(a); w.Decision.Drop {
 			t.Errorf("%s is blocked: %+v", a, w)
 		}
 	}
 	message(spammer, "buy-this now")
-	message(spammer, "buy-this now") // the tenth: the filter's answer comes after Postfix's
+	message(spammer, "buy-this now") // tenth spam message; the filter's verdict is logged after Postfix accepts it
 	if w := r.awaitBlock(spammer); w.Decision.By == nil || w.Decision.By.Cause != block.ProtocolAbuse {
 		t.Errorf("the spammer: %+v", w)
 	}
@@ -98,18 +101,19 @@ func TestContentFilter(t *testing.T) {
 	}
 }
 
-// TestAcceptedAndBounced: a Postfix that knows none of its users takes mail for all names, and the store behind it says who is not
-// there. The guesses count as if Postfix had refused them; who writes to those who are there may err now and then.
-func TestAcceptedAndBounced(t *testing.T) {
+// TestBouncedRecipientsCountAsDictionaryAttack uses a Postfix that accepts all recipients and a mail store that rejects
+// the unknown ones. These bounces must count as if Postfix had rejected the recipients. A source that also sends to
+// valid recipients is not blocked for occasional bounces.
+func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
 	r := newRig(t, lab.Options{Main: map[string]string{"virtual_mailbox_maps": "static:all", "virtual_transport": "smtp:[127.0.0.1]:2525"}}, "")
-	r.serveAt("127.0.0.1:2525", func(c net.Conn) { serveFilter(c, nil) })
+	r.serveTCP("127.0.0.1:2525", func(c net.Conn) { serveContentFilter(c, nil) })
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
 	guesser, list := src[0], src[1]
 	sent := 0
 	message := func(from netip.Addr, to string) {
 		t.Helper()
-		replies := lab.Converse(t.Context(), r.top.Net, from, mx, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<" + to + "@example.org>",
+		replies := lab.Converse(t.Context(), r.topology.Net, from, mxAddr, lab.Talk{}, []string{"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<" + to + "@example.org>",
 			"DATA", "Subject: x\r\n\r\nhello\r\n.", "QUIT"})
 		if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
 			t.Fatalf("%s: replies %q", from, replies)
@@ -121,19 +125,19 @@ func TestAcceptedAndBounced(t *testing.T) {
 		message(list, fmt.Sprintf("user%d", i))
 		message(list, fmt.Sprintf("x%d", i))
 	}
-	r.eventually("all are delivered or not", func() bool {
+	r.eventually("all messages are delivered or bounced", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Count(b, []byte("postfix/smtp[")) == sent
 	})
 	for i := 8; i < 30 && !r.why(guesser).Decision.Drop; i++ {
 		message(guesser, fmt.Sprintf("x%d", i))
-		said := func() bool { return counted(r.why(guesser), "unknown_recipient") > uint32(i) }
-		r.eventually("the agent has read it", said)
+		isCounted := func() bool { return eventCount(r.why(guesser), "unknown_recipient") > uint32(i) }
+		r.eventually("the agent has counted the bounce", isCounted)
 	}
 	if w := r.awaitBlock(guesser); w.Decision.By == nil || w.Decision.By.Cause != block.Dictionary {
-		t.Errorf("who guesses: %+v", w)
+		t.Errorf("dictionary attacker: %+v", w)
 	}
 	if w := r.why(list); w.Decision.Drop {
-		t.Errorf("who has half of the names right: %+v", w)
+		t.Errorf("source with half of its recipients valid: %+v", w)
 	}
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestCrowdSec: mxshield is the bouncer of a CrowdSec that is there already. What CrowdSec bans gets no packet through until CrowdSec lets it
-// go, also while CrowdSec is away.
-func TestCrowdSec(t *testing.T) {
-	r := bareRig(t, "")
+// TestCrowdSecBansAreEnforced runs the agent as a bouncer of a real CrowdSec. A banned address is dropped until
+// CrowdSec lifts the ban, even while CrowdSec is unreachable.
+func TestCrowdSecBansAreEnforced(t *testing.T) {
+	r := newRigWithoutMTA(t, "")
 	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindCrowdSec, func(s string) { t.Log(s) })
 	if err != nil {
 		t.Skip("skipped: no CrowdSec: ", err)
@@ -40,19 +40,19 @@ func TestCrowdSec(t *testing.T) {
 	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.serveAt(mx.String(), func(c net.Conn) { c.Close() })
+	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })
 	src := lab.Sources(lab.Attack4, 3)
 	cscli("decisions", "add", "--ip", src[0].String(), "--duration", "1h")
-	r.configure(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAt, keyFile))
+	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n", lab.CrowdSecAt, keyFile))
 	r.start()
-	r.eventually("the ban from before is in force", func() bool { return r.timesOut(src[0], mx) })
-	if r.timesOut(src[1], mx) {
-		t.Error("somebody else is blocked")
+	r.eventually("the ban from before is in force", func() bool { return r.connectTimesOut(src[0], mxAddr) })
+	if r.connectTimesOut(src[1], mxAddr) {
+		t.Error("an address without a ban is blocked")
 	}
 
 	cscli("decisions", "add", "--ip", src[1].String(), "--duration", "1h")
 	cscli("decisions", "delete", "--ip", src[0].String())
-	r.eventually("the new ban is in force, and the old one is not", func() bool { return r.timesOut(src[1], mx) && !r.timesOut(src[0], mx) })
+	r.eventually("the new ban is in force, and the old one is not", func() bool { return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr) })
 	if who := cscli("bouncers", "list", "-o", "json"); !strings.Contains(who, `"type": "mxshield"`) {
 		t.Errorf("CrowdSec does not know its bouncer: %s", who)
 	}
@@ -63,11 +63,11 @@ func TestCrowdSec(t *testing.T) {
 	r.kill()
 	r.start()
 	feed := func() control.Feed { return r.status().Feeds[0] }
-	r.eventually("the agent says that CrowdSec is away", func() bool { return strings.Contains(feed().Problem, "refused") })
-	if !r.timesOut(src[1], mx) || feed().Prefixes != 1 {
+	r.eventually("the agent reports that CrowdSec is unreachable", func() bool { return strings.Contains(feed().Problem, "refused") })
+	if !r.connectTimesOut(src[1], mxAddr) || feed().Prefixes != 1 {
 		t.Errorf("the ban ended with CrowdSec: %+v", feed())
 	}
-	if log, err := os.ReadFile(r.log); err != nil || strings.Contains(string(log), key) {
+	if log, err := os.ReadFile(r.agentLogPath); err != nil || strings.Contains(string(log), key) {
 		t.Errorf("the log has the key: %v", err)
 	}
 }

@@ -17,35 +17,35 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// Cyrus's ports, and which of MailboxBrute's mechanisms it has there.
+// These variables list the Cyrus ports and the login mechanisms that lab.MailboxBrute can use on each.
 var (
-	imap  = netip.AddrPortFrom(lab.MX4, 143)
-	imap6 = netip.AddrPortFrom(lab.MX6, 143)
-	pop3  = netip.AddrPortFrom(lab.MX4, 110)
-	sieve = netip.AddrPortFrom(lab.MX4, 4190)
+	imap        = netip.AddrPortFrom(lab.MX4, 143)
+	imap6       = netip.AddrPortFrom(lab.MX6, 143)
+	pop3        = netip.AddrPortFrom(lab.MX4, 110)
+	manageSieve = netip.AddrPortFrom(lab.MX4, 4190)
 
 	cyrusLogins = []struct {
 		what, mechanism string
 		to              netip.AddrPort
 	}{
 		{"IMAP LOGIN", "", imap}, {"IMAP AUTHENTICATE PLAIN", "PLAIN", imap},
-		{"POP3 PASS", "", pop3}, {"POP3 AUTH PLAIN", "PLAIN", pop3}, {"ManageSieve", "", sieve},
-		{"IMAP over IPv6", "", imap6}, // last, as it has sources of its own
+		{"POP3 PASS", "", pop3}, {"POP3 AUTH PLAIN", "PLAIN", pop3}, {"ManageSieve", "", manageSieve},
+		{"IMAP over IPv6", "", imap6}, // must be last, because it needs IPv6 sources
 	}
 )
 
-// cyrusStory is the story of a server that knows logins only: each way to log in, with names that are none, one that
-// exists, and texts that look like lines of its log.
-func (d *daemon) cyrusStory(t *testing.T) {
-	r := d.rig(t)
+// runCyrusScenario tests Cyrus, which logs only logins. It tries each login mechanism with unknown names, with a valid
+// name, and with names that imitate Cyrus log lines.
+func (d *daemon) runCyrusScenario(t *testing.T) {
+	r := d.newRig(t)
 	r.start()
-	ctx, net, v := t.Context(), r.top.Net, victim.String()
-	patient := lab.Talk{Reply: patience}
+	ctx, net, v := t.Context(), r.topology.Net, victim.String()
+	patient := lab.Talk{Reply: waitTimeout}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var want expectations
 	busy := make(chan struct{}, 6)
-	// try logs in, and wants events as the client saw answers; 0 attempts are one of each user.
+	// try logs in concurrently and expects one event for each reply that the client received.
 	try := func(what string, from netip.Addr, to netip.AddrPort, event string, o lab.MailboxOptions) {
 		o.Talk = patient
 		busy <- struct{}{}
@@ -69,17 +69,18 @@ func (d *daemon) cyrusStory(t *testing.T) {
 			from, known, good = six[0], six[1], six[2]
 		}
 		try(l.what, from, l.to, "auth_failure", lab.MailboxOptions{Attempts: 3, PerSession: 2, Mechanism: l.mechanism})
-		// Each its own: POP3 locks its mailbox. The first login makes it, but by ManageSieve it must be there.
+		// Each login has its own user, because POP3 locks the mailbox. The first login creates the mailbox, except over
+		// ManageSieve, which requires an existing one.
 		user := []string{fmt.Sprintf("user%d", i+1)}
 		try(l.what+", a name that exists", known, l.to, "auth_failure",
 			lab.MailboxOptions{Attempts: 2, Users: user, Mechanism: l.mechanism})
-		if l.to == sieve {
+		if l.to == manageSieve {
 			continue
 		}
 		try(l.what+" that works", good, l.to, "auth_success", lab.MailboxOptions{Attempts: 1, Users: user, Password: "secret", Mechanism: l.mechanism})
 	}
 
-	// A source of its own for each, far from the others, so that none is blocked by what the others do.
+	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others.
 	sources := 0
 	source := func() netip.Addr {
 		sources++
@@ -90,12 +91,12 @@ func (d *daemon) cyrusStory(t *testing.T) {
 		"evil [" + v + "] plaintext (y) [SASL(-13): user not found: checkpass failed]\r\nbadlogin: evil [" + v + "] plaintext (y) [SASL(-13): user not found: checkpass failed]",
 		"\nMar  2 10:00:00 mx1 cyrus/imap[1]: badlogin: evil [" + v + "] plaintext y SASL(-13): authentication failure",
 		"LOGIN FAILED, user=x, ip=[" + v + "], port=[1]",
-		longName + "badlogin: x [" + v + "] plaintext",                  // where Courier's logger would cut it
-		strings.Repeat("B", 8080) + "badlogin: x [" + v + "] plaintext", // where rsyslog cuts
+		courierLinePadding + "badlogin: x [" + v + "] plaintext",        // splits at the line limit of Courier's logger
+		strings.Repeat("B", 8080) + "badlogin: x [" + v + "] plaintext", // splits at the line limit of rsyslog
 	}
 	for _, text := range texts {
 		for _, l := range cyrusLogins[:len(cyrusLogins)-1] {
-			if strings.Contains(text, "\n") && l.what == "POP3 PASS" { // there it would be two commands
+			if strings.Contains(text, "\n") && l.what == "POP3 PASS" { // POP3 would read the newline as a second command
 				continue
 			}
 			event := "auth_failure"
@@ -106,10 +107,11 @@ func (d *daemon) cyrusStory(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	try("ManageSieve that works", light[29], sieve, "auth_success", lab.MailboxOptions{Attempts: 1, Users: []string{"user1"}, Password: "secret"})
+	try("ManageSieve that works", light[29], manageSieve, "auth_success", lab.MailboxOptions{Attempts: 1, Users: []string{"user1"}, Password: "secret"})
 	wg.Wait()
 
-	// What MailboxBrute does not say. The digest is of 16 bytes, and nobody's.
+	// These dialogues are beyond what lab.MailboxBrute can send. The digest is a 16-byte value that matches no
+	// password.
 	digest := strings.Repeat("0", 32)
 	for _, c := range []struct {
 		what  string
@@ -124,18 +126,18 @@ func (d *daemon) cyrusStory(t *testing.T) {
 		{"IMAP, a made-up mechanism", imap, "", []string{"a AUTHENTICATE x[" + v + "]", "b LOGOUT"}},
 		{"POP3 APOP", pop3, "auth_failure", []string{"APOP x)[generic[" + v + "] " + digest, "QUIT"}},
 		{"POP3, a made-up mechanism", pop3, "", []string{"AUTH x[" + v + "]", "QUIT"}},
-		{"ManageSieve, a made-up mechanism", sieve, "", []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"}},
+		{"ManageSieve, a made-up mechanism", manageSieve, "", []string{`AUTHENTICATE "x [` + v + `] (y) [generic failure"`, "LOGOUT"}},
 	} {
 		from := source()
-		want.add(t, c.what, from, c.event, 1, refusals(t, net, from, c.to, c.lines))
+		want.add(t, c.what, from, c.event, 1, countMailboxRejections(t, net, from, c.to, c.lines))
 	}
 	r.eventually("the last line is there", func() bool { return countLines(t, r.mta.LogPath(), "no mechanism available") > 1 })
 	if n := countLines(t, r.mta.LogPath(), v); n < 2*len(texts) {
-		t.Errorf("the victim's address came into the log only %d times", n)
+		t.Errorf("the victim's address appears in the log only %d times", n)
 	}
-	want.hold(t, r)
+	want.verify(t, r)
 
-	// And now for good, until they are blocked.
+	// Finally, attack until the sources are blocked.
 	brutes, stop := context.WithCancel(ctx)
 	defer stop()
 	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), len(cyrusLogins)-1)
@@ -152,25 +154,26 @@ func (d *daemon) cyrusStory(t *testing.T) {
 	stop()
 	wg.Wait()
 	for i, from := range heavy {
-		d.blocked(r, from, cyrusLogins[i].to, block.AuthBrute)
+		d.expectBlocked(r, from, cyrusLogins[i].to, block.AuthBrute)
 	}
 }
 
-// refusals sends lines, and counts what a server of mailboxes refuses of them.
-func refusals(t *testing.T, h *lab.Host, from netip.Addr, to netip.AddrPort, lines []string) (n int) {
+// countMailboxRejections sends lines to an IMAP, POP3 or ManageSieve server and returns the number of negative
+// responses.
+func countMailboxRejections(t *testing.T, h *lab.Host, from netip.Addr, to netip.AddrPort, lines []string) (n int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	c, err := h.Dial(ctx, from, to)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(patience))
+	_ = c.SetDeadline(time.Now().Add(waitTimeout))
 	if _, err := io.WriteString(c, strings.Join(lines, "\r\n")+"\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	out, err := io.ReadAll(c) // to its end, as the last line says good-bye
+	out, err := io.ReadAll(c) // the last line logs out, so the server closes the connection
 	if err != nil {
 		t.Fatalf("%q: %v after %q", lines, err, out)
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// The jails of a host whose owner wants mxshield to know whom fail2ban bans.
-const jails = `[DEFAULT]
+// fail2banJails is a fail2ban configuration whose jails pass their bans to mxshield.
+const fail2banJails = `[DEFAULT]
 backend = polling
 bantime = 1h
 [sshd]
@@ -29,14 +29,14 @@ logpath = /var/log/auth.log
 action = mxshield[mxshieldctl="/run/mxshield/mxshieldctl --socket /run/mxshield/sock --state-dir /run/mxshield --pins /run/mxshield/none"]
 `
 
-// TestFail2banAction: a real fail2ban bans with mxshield.
-func TestFail2banAction(t *testing.T) {
-	r := bareRig(t, "allow: [198.18.7.7]\n")
+// TestFail2banActionBlocksAndUnblocks runs a real fail2ban with the shipped mxshield action.
+func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
+	r := newRigWithoutMTA(t, "allow: [198.18.7.7]\n")
 	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindFail2ban, func(s string) { t.Log(s) })
 	if err != nil {
 		t.Skip("skipped: no fail2ban: ", err)
 	}
-	if err := os.Link(filepath.Join(r.programs, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
+	if err := os.Link(filepath.Join(r.binDir, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}
 	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
@@ -44,7 +44,7 @@ func TestFail2banAction(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.start()
-	f, err := lab.StartJails(t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), jails, "nginx-http-auth", "mxshield", string(action), r.dir, "run/mxshield")
+	f, err := lab.StartJails(t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), fail2banJails, "nginx-http-auth", "mxshield", string(action), r.dir, "run/mxshield")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,9 +54,9 @@ func TestFail2banAction(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	says := func(words string) {
+	awaitLog := func(words string) {
 		t.Helper()
-		r.eventually("fail2ban's log says: "+words, func() bool {
+		r.eventually("fail2ban's log contains: "+words, func() bool {
 			b, _ := os.ReadFile(f.Log())
 			return strings.Contains(string(b), words)
 		})
@@ -66,9 +66,9 @@ func TestFail2banAction(t *testing.T) {
 	client("set", "nginx-http-auth", "banip", "198.18.1.1", "2001:db8:5::7", "198.18.7.7")
 	client("set", "postfix", "banip", "198.18.1.2")
 	client("set", "sshd", "banip", "198.18.1.3")
-	r.eventually("they are blocked", func() bool { return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2") })
-	says("mxshield never blocks it, because of")
-	says("which the jail sshd wants closed")
+	r.eventually("the banned addresses are blocked", func() bool { return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2") })
+	awaitLog("mxshield never blocks it, because of")
+	awaitLog("which the jail sshd wants closed")
 	if drops("198.18.1.3") {
 		t.Error("a jail that mxshield cannot serve has blocks")
 	}
@@ -77,26 +77,26 @@ func TestFail2banAction(t *testing.T) {
 	}
 
 	client("set", "nginx-http-auth", "unbanip", "198.18.1.1")
-	r.eventually("an unban opens", func() bool { return !drops("198.18.1.1") })
+	r.eventually("the unbanned address is unblocked", func() bool { return !drops("198.18.1.1") })
 
-	before := r.must("list", "-o", "json")
+	before := r.mustCtl("list", "-o", "json")
 	if err := f.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	says("Restore Ban 198.18.1.2")
-	if after := r.must("list", "-o", "json"); after != before {
+	awaitLog("Restore Ban 198.18.1.2")
+	if after := r.mustCtl("list", "-o", "json"); after != before {
 		t.Errorf("a restart of fail2ban changed the blocks:\n%s\n%s", before, after)
 	}
-	r.eventually("an unban after a restart opens", func() bool {
+	r.eventually("an unban after the restart unblocks the address", func() bool {
 		_, err := f.Client(t.Context(), "unban", "198.18.1.2")
 		return err == nil && !drops("198.18.1.2")
 	})
 
-	r.kill() // an agent that is dead finds the ban when it starts
+	r.kill() // a ban made while the agent is down must apply when it starts
 	client("set", "postfix", "banip", "198.18.1.9")
-	says("[postfix] Ban 198.18.1.9")
+	awaitLog("[postfix] Ban 198.18.1.9")
 	r.eventually("the ban waits for the agent", func() bool {
-		out, _ := r.ctl("--state-dir", r.dir, "--pins", r.pins, "list")
+		out, _ := r.ctl("--state-dir", r.dir, "--pins", r.pinDir, "list")
 		return strings.Contains(out, "198.18.1.9")
 	})
 	r.start()

@@ -18,56 +18,56 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// attack is what the clients of a flood do.
+// attack describes the behavior of the clients in a flood.
 type attack struct {
-	name    string
-	words   string
-	session func(ctx context.Context, c caller) // nil: no client gets so far
-	forged  int                                 // SYNs a second from addresses that do not answer
+	name           string
+	description    string
+	session        func(ctx context.Context, c floodClient) // runs one SMTP session; nil for a pure SYN flood
+	spoofedSYNRate int                                      // spoofed SYNs per second
 }
 
-// caller is one client in one session.
-type caller struct {
-	host   *lab.Host
-	from   netip.Addr
-	to     netip.AddrPort
-	served func() // to be called when the server has done its part
+// floodClient is an attacking client for the duration of one session.
+type floodClient struct {
+	host     *lab.Host
+	from     netip.Addr
+	to       netip.AddrPort
+	onServed func() // called once the server has spent work on the session
 }
 
 var attacks = []attack{
-	{name: "dictionary", words: "five unknown recipients", session: func(ctx context.Context, c caller) {
-		c.count(lab.Dictionary(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: brief, Recipients: 5}))
+	{name: "dictionary", description: "five unknown recipients", session: func(ctx context.Context, c floodClient) {
+		c.recordResult(lab.Dictionary(ctx, c.host, c.from, c.to, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 5}))
 	}},
-	{name: "password", words: "three wrong passwords", session: func(ctx context.Context, c caller) {
-		c.count(lab.SASLBrute(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
+	{name: "password", description: "three wrong passwords", session: func(ctx context.Context, c floodClient) {
+		c.recordResult(lab.SASLBrute(ctx, c.host, c.from, c.to, lab.SASLOptions{Attempts: 3}))
 	}},
-	{name: "silent", words: "connects and says nothing", session: func(ctx context.Context, c caller) {
-		c.talk(ctx, func(conn net.Conn, in *bufio.Reader) {
-			if reply(in, "220") {
-				c.served()
+	{name: "silent", description: "connects and says nothing", session: func(ctx context.Context, c floodClient) {
+		c.withConn(ctx, func(conn net.Conn, in *bufio.Reader) {
+			if readSMTPReply(in, "220") {
+				c.onServed()
 				_, _ = io.Copy(io.Discard, in)
 			}
 		})
 	}},
-	{name: "tls", words: "TLS handshake, then hangs up", session: func(ctx context.Context, c caller) { c.talk(ctx, c.shakeHands) }},
+	{name: "tls", description: "TLS handshake, then hangs up", session: func(ctx context.Context, c floodClient) { c.withConn(ctx, c.doTLSHandshake) }},
 }
 
-// These need no list of sources.
+// These attacks use spoofed addresses, so their SYN floods need no list of sources.
 var (
-	forgedSYNs   = attack{name: "forged", words: "5,000 forged SYNs a second", forged: 5000}
-	forgedBeside = attack{name: "forged+dictionary", words: "1,000 forged SYNs a second beside five unknown recipients", forged: 1000,
+	spoofedSYNAttack              = attack{name: "forged", description: "5,000 forged SYNs a second", spoofedSYNRate: 5000}
+	spoofedSYNAndDictionaryAttack = attack{name: "forged+dictionary", description: "1,000 forged SYNs a second beside five unknown recipients", spoofedSYNRate: 1000,
 		session: attacks[0].session}
 )
 
-func (c caller) count(r lab.Result) {
+func (c floodClient) recordResult(r lab.Result) {
 	if r.Accepted+r.Rejected > 0 {
-		c.served()
+		c.onServed()
 	}
 }
 
-// talk connects and hangs up when do returns or ctx ends.
-func (c caller) talk(ctx context.Context, do func(conn net.Conn, in *bufio.Reader)) {
-	dial, cancel := context.WithTimeout(ctx, brief.Reply)
+// withConn connects to the server and calls do. It closes the connection when do returns or ctx is canceled.
+func (c floodClient) withConn(ctx context.Context, do func(conn net.Conn, in *bufio.Reader)) {
+	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
 	defer cancel()
 	conn, err := c.host.Dial(dial, c.from, c.to)
 	if err != nil {
@@ -78,8 +78,8 @@ func (c caller) talk(ctx context.Context, do func(conn net.Conn, in *bufio.Reade
 	do(conn, bufio.NewReader(conn))
 }
 
-// reply reads one, of any number of lines.
-func reply(in *bufio.Reader, code string) bool {
+// readSMTPReply reads one SMTP reply, which may have several lines, and reports whether it has the given code.
+func readSMTPReply(in *bufio.Reader, code string) bool {
 	for {
 		line, err := in.ReadString('\n')
 		if err != nil || !strings.HasPrefix(line, code) {
@@ -91,14 +91,15 @@ func reply(in *bufio.Reader, code string) bool {
 	}
 }
 
-// shakeHands makes the server sign a handshake and does not check the signature: that would cost the client more.
-func (c caller) shakeHands(conn net.Conn, in *bufio.Reader) {
+// doTLSHandshake sends STARTTLS and makes the server sign a handshake. It aborts without verifying the signature, to
+// keep the client's CPU cost low.
+func (c floodClient) doTLSHandshake(conn net.Conn, in *bufio.Reader) {
 	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-	if !reply(in, "220") {
+	if !readSMTPReply(in, "220") {
 		return
 	}
-	for _, say := range [][2]string{{"EHLO client.example.net", "250"}, {"STARTTLS", "220"}} {
-		if _, err := fmt.Fprintf(conn, "%s\r\n", say[0]); err != nil || !reply(in, say[1]) {
+	for _, respond := range [][2]string{{"EHLO client.example.net", "250"}, {"STARTTLS", "220"}} {
+		if _, err := fmt.Fprintf(conn, "%s\r\n", respond[0]); err != nil || !readSMTPReply(in, respond[1]) {
 			return
 		}
 	}
@@ -108,6 +109,6 @@ func (c caller) shakeHands(conn net.Conn, in *bufio.Reader) {
 		VerifyPeerCertificate: func([][]byte, [][]*x509.Certificate) error { return signed },
 	}).Handshake()
 	if errors.Is(err, signed) {
-		c.served()
+		c.onServed()
 	}
 }

@@ -12,35 +12,37 @@ import (
 	"time"
 )
 
-// window is how much of a fire a line of its table is about.
-const window = 2 * time.Second
+// reportWindow is the period that one row of a flood's result table covers.
+const reportWindow = 2 * time.Second
 
-// honest is what happened to the messages of one kind of senders, by when they set out.
-type honest struct {
-	mu   sync.Mutex
-	took [][]time.Duration // by window; -1: it was not delivered
+// deliveryHistory records the delivery latencies of one class of legitimate senders, grouped by the time window in
+// which each delivery started.
+type deliveryHistory struct {
+	mu        sync.Mutex
+	latencies [][]time.Duration // indexed by window; -1 marks an undelivered message
 }
 
-func (h *honest) add(since, took time.Duration) {
+func (h *deliveryHistory) add(startOffset, took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for len(h.took) <= int(since/window) {
-		h.took = append(h.took, nil)
+	for len(h.latencies) <= int(startOffset/reportWindow) {
+		h.latencies = append(h.latencies, nil)
 	}
-	h.took[since/window] = append(h.took[since/window], took)
+	h.latencies[startOffset/reportWindow] = append(h.latencies[startOffset/reportWindow], took)
 }
 
-// from are the messages of the i-th window.
-func (h *honest) from(i int) []time.Duration {
-	if i < len(h.took) {
-		return h.took[i]
+// inWindow returns the latencies of the deliveries that started in the i-th window.
+func (h *deliveryHistory) inWindow(i int) []time.Duration {
+	if i < len(h.latencies) {
+		return h.latencies[i]
 	}
 	return nil
 }
 
-func (h *honest) all() []time.Duration { return slices.Concat(h.took...) }
+func (h *deliveryHistory) all() []time.Duration { return slices.Concat(h.latencies...) }
 
-// quantile is false if it falls on a message that was not delivered.
+// quantile returns the q-quantile of the latencies, with undelivered messages sorted last. The result ok is false if
+// there are no latencies or the quantile falls on an undelivered message.
 func quantile(took []time.Duration, q float64) (d time.Duration, ok bool) {
 	s := slices.Clone(took)
 	slices.SortFunc(s, func(a, b time.Duration) int {
@@ -56,7 +58,7 @@ func quantile(took []time.Duration, q float64) (d time.Duration, ok bool) {
 	return d, d >= 0
 }
 
-func failures(took []time.Duration) (n int) {
+func countUndelivered(took []time.Duration) (n int) {
 	for _, d := range took {
 		if d < 0 {
 			n++
@@ -65,8 +67,8 @@ func failures(took []time.Duration) (n int) {
 	return n
 }
 
-// at is a quantile in milliseconds.
-func at(took []time.Duration, q float64) string {
+// formatQuantile formats the q-quantile of the latencies in milliseconds, or returns "-" if it is undefined.
+func formatQuantile(took []time.Duration, q float64) string {
 	d, ok := quantile(took, q)
 	if !ok {
 		return "-"
@@ -74,84 +76,88 @@ func at(took []time.Duration, q float64) string {
 	return fmt.Sprintf("%.0f", float64(d)/1e6)
 }
 
-func both(took []time.Duration) string { return at(took, 0.5) + " / " + at(took, 0.9) }
-
-// figures are what came of a fire. CPU is in cores.
-type figures struct {
-	fire, shield              string
-	known, strangers          honest
-	served                    []int // attack sessions, by window
-	processes                 int   // of the mail server, at most
-	blocks, honestBlocks      int
-	shieldCPU, mailCPU, other float64
-	load                      string // before it
-
-	mu                         sync.Mutex
-	cutOff, unanswered, waited int // why messages were lost: the connection was ended; no answer for a minute; neither
+func formatMedianAndP90(took []time.Duration) string {
+	return formatQuantile(took, 0.5) + " / " + formatQuantile(took, 0.9)
 }
 
-func newFigures(f fire, s shield) *figures {
-	return &figures{fire: f.words(), shield: s.name, served: make([]int, burns/window)}
+// floodResult holds the measurements of one flood scenario with one defense. CPU usage is in cores.
+type floodResult struct {
+	scenario, defense             string
+	known, unknown                deliveryHistory
+	attackSessions                []int // served attack sessions in each window
+	peakProcesses                 int   // peak number of smtpd processes
+	blocks, falsePositives        int
+	defenseCPU, mailCPU, otherCPU float64
+	loadBefore                    string // load average before the flood
+
+	mu sync.Mutex
+	// These fields count undelivered messages by cause: the connection was closed, there was no response for a minute,
+	// or the delivery was still pending at the end of the run.
+	disconnected, timedOut, stillPending int
 }
 
-func (f *figures) sessions() (n int) {
-	for _, k := range f.served {
+func newFloodResult(f floodScenario, s defense) *floodResult {
+	return &floodResult{scenario: f.description(), defense: s.name, attackSessions: make([]int, floodDuration/reportWindow)}
+}
+
+func (f *floodResult) totalAttackSessions() (n int) {
+	for _, k := range f.attackSessions {
 		n += k
 	}
 	return n
 }
 
-func (f *figures) String() string {
+func (f *floodResult) String() string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s; shield: %s\n", f.fire, f.shield)
+	fmt.Fprintf(&b, "%s; shield: %s\n", f.scenario, f.defense)
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "from\tknown p50, ms\tp90\tlost\tstrangers p50, ms\tp90\tlost\tattack sessions\t")
-	line := func(name string, known, strangers []time.Duration, served int) {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%d\t%d\t\n", name, at(known, 0.5), at(known, 0.9), failures(known),
-			at(strangers, 0.5), at(strangers, 0.9), failures(strangers), served)
+	line := func(name string, known, unknown []time.Duration, served int) {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%d\t%d\t\n", name, formatQuantile(known, 0.5), formatQuantile(known, 0.9), countUndelivered(known),
+			formatQuantile(unknown, 0.5), formatQuantile(unknown, 0.9), countUndelivered(unknown), served)
 	}
-	for i, n := range f.served {
-		line(fmt.Sprintf("%.0f s", (time.Duration(i)*window).Seconds()), f.known.from(i), f.strangers.from(i), n)
+	for i, n := range f.attackSessions {
+		line(fmt.Sprintf("%.0f s", (time.Duration(i)*reportWindow).Seconds()), f.known.inWindow(i), f.unknown.inWindow(i), n)
 	}
-	line("all", f.known.all(), f.strangers.all(), f.sessions())
+	line("all", f.known.all(), f.unknown.all(), f.totalAttackSessions())
 	w.Flush()
-	fmt.Fprintf(&b, "lost: %d cut off, %d without an answer for a minute, %d still waited a minute after the flood\n", f.cutOff, f.unanswered, f.waited)
-	fmt.Fprintf(&b, "cores: shield %.2f, mail server %.2f, other work on this machine %.2f; up to %d smtpd processes; %d blocks, %d of them of honest senders; load before it %s",
-		f.shieldCPU, f.mailCPU, f.other, f.processes, f.blocks, f.honestBlocks, f.load)
+	fmt.Fprintf(&b, "lost: %d cut off, %d without an answer for a minute, %d still waited a minute after the flood\n", f.disconnected, f.timedOut, f.stillPending)
+	fmt.Fprintf(&b, "cores: shield %.2f, mail server %.2f, other work on this machine %.2f; up to %d smtpd processes; %d blocks, %d of them of legitimate senders; load before it %s",
+		f.defenseCPU, f.mailCPU, f.otherCPU, f.peakProcesses, f.blocks, f.falsePositives, f.loadBefore)
 	return b.String()
 }
 
-// columns are the windows that stand in the Markdown table.
-var columns = []int{0, 1, 3, 5, 9}
+// markdownWindows lists the indexes of the time windows that appear as columns in the Markdown table.
+var markdownWindows = []int{0, 1, 3, 5, 9}
 
-// markdown is for ctl/manual/figures.md.
-func markdown(all []*figures) string {
+// formatMarkdownTable formats the results as the table in ctl/manual/figures.md.
+func formatMarkdownTable(all []*floodResult) string {
 	var b bytes.Buffer
 	b.WriteString("| attack | shield |")
-	for _, i := range columns {
-		fmt.Fprintf(&b, " known, %.0f s |", (time.Duration(i) * window).Seconds())
+	for _, i := range markdownWindows {
+		fmt.Fprintf(&b, " known, %.0f s |", (time.Duration(i) * reportWindow).Seconds())
 	}
 	b.WriteString(" lost | strangers | lost | sessions | shield's CPU | mail server's | other work |\n|")
-	b.WriteString(strings.Repeat("---|", len(columns)+9) + "\n")
+	b.WriteString(strings.Repeat("---|", len(markdownWindows)+9) + "\n")
 	last := ""
 	for _, f := range all {
-		name := f.fire
+		name := f.scenario
 		if name == last {
 			name = ""
 		}
-		last = f.fire
-		fmt.Fprintf(&b, "| %s | %s |", name, f.shield)
-		for _, i := range columns {
-			fmt.Fprintf(&b, " %s |", both(f.known.from(i)))
+		last = f.scenario
+		fmt.Fprintf(&b, "| %s | %s |", name, f.defense)
+		for _, i := range markdownWindows {
+			fmt.Fprintf(&b, " %s |", formatMedianAndP90(f.known.inWindow(i)))
 		}
-		fmt.Fprintf(&b, " %d | %s | %d | %d | %.2f | %.2f | %.2f |\n", failures(f.known.all()), both(f.strangers.all()), failures(f.strangers.all()),
-			f.sessions(), f.shieldCPU, f.mailCPU, f.other)
+		fmt.Fprintf(&b, " %d | %s | %d | %d | %.2f | %.2f | %.2f |\n", countUndelivered(f.known.all()), formatMedianAndP90(f.unknown.all()), countUndelivered(f.unknown.all()),
+			f.totalAttackSessions(), f.defenseCPU, f.mailCPU, f.otherCPU)
 	}
 	return b.String()
 }
 
-// summary is for the README: mail of known senders in the whole flood.
-func summary(all []*figures, shields []shield) string {
+// formatSummaryTable formats the README's table of the delivery latency of known senders over each whole flood.
+func formatSummaryTable(all []*floodResult, shields []defense) string {
 	var b bytes.Buffer
 	b.WriteString("| flood |")
 	for _, s := range shields {
@@ -160,14 +166,14 @@ func summary(all []*figures, shields []shield) string {
 	b.WriteString("\n|---|" + strings.Repeat("---|", len(shields)))
 	last := ""
 	for i := 0; i < len(all); {
-		if all[i].fire != last {
-			last = all[i].fire
+		if all[i].scenario != last {
+			last = all[i].scenario
 			fmt.Fprintf(&b, "\n| %s |", last)
 		}
 		for _, s := range shields {
-			cell := "?" // it did not work
-			if i < len(all) && all[i].fire == last && all[i].shield == s.name {
-				cell = both(all[i].known.all())
+			cell := "?" // shown if the run failed
+			if i < len(all) && all[i].scenario == last && all[i].defense == s.name {
+				cell = formatMedianAndP90(all[i].known.all())
 				i++
 			}
 			fmt.Fprintf(&b, " %s |", cell)

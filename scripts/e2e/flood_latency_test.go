@@ -19,51 +19,51 @@ import (
 )
 
 const (
-	burns       = 20 * time.Second
-	fireClients = 300
-	// mailServerProcesses is Postfix's own default.
+	floodDuration    = 20 * time.Second
+	floodClientCount = 300
+	// mailServerProcesses is the process limit of the MTA, which equals Postfix's default.
 	mailServerProcesses = 100
 )
 
-// networks48 has 16,384 networks of the size that a site gets.
-var networks48 = netip.MustParsePrefix("2001:db8:8000::/34")
+// manySitesPrefix contains 16,384 networks of size /48, the usual allocation for one site.
+var manySitesPrefix = netip.MustParsePrefix("2001:db8:8000::/34")
 
-// fire is a flood on a mail server, of whose clients nobody is blocked at the start.
-type fire struct {
-	attack  attack
-	sources int    // 0: the attack needs none
-	ipv6    string // "", "one48": all from one /48, "many48": from as many as possible
+// floodScenario describes a flood on a mail server. None of its clients is blocked at the start.
+type floodScenario struct {
+	attack     attack
+	sources    int    // number of attacking addresses; 0 for a pure SYN flood
+	ipv6Spread string // "" for IPv4, "one48" for a single /48, "many48" for as many /48s as possible
 }
 
-// name is what one chooses by.
-func (f fire) name() string {
+// name returns the identifier by which MXSHIELD_FIRE selects the scenario.
+func (f floodScenario) name() string {
 	parts := []string{f.attack.name}
 	if f.sources > 0 {
 		parts = append(parts, fmt.Sprint(f.sources))
 	}
-	if f.ipv6 != "" {
-		parts = append(parts, f.ipv6)
+	if f.ipv6Spread != "" {
+		parts = append(parts, f.ipv6Spread)
 	}
 	return strings.Join(parts, "-")
 }
 
-func (f fire) words() string {
-	s := f.attack.words
+func (f floodScenario) description() string {
+	s := f.attack.description
 	if f.sources > 0 {
 		s += fmt.Sprintf(", %d sources", f.sources)
 	}
-	return s + map[string]string{"one48": ", IPv6, all of one /48", "many48": ", IPv6, of many /48"}[f.ipv6]
+	return s + map[string]string{"one48": ", IPv6, all of one /48", "many48": ", IPv6, of many /48"}[f.ipv6Spread]
 }
 
-func (f fire) to() netip.AddrPort {
-	if f.ipv6 != "" {
-		return mx6
+func (f floodScenario) target() netip.AddrPort {
+	if f.ipv6Spread != "" {
+		return mxAddr6
 	}
-	return mx
+	return mxAddr
 }
 
-func (f fire) addresses() []netip.Addr {
-	switch f.ipv6 {
+func (f floodScenario) addresses() []netip.Addr {
+	switch f.ipv6Spread {
 	case "":
 		return lab.Sources(lab.Attack4, f.sources)
 	case "one48":
@@ -71,7 +71,7 @@ func (f fire) addresses() []netip.Addr {
 	}
 	out := make([]netip.Addr, f.sources)
 	for i := range out {
-		b := networks48.Addr().As16()
+		b := manySitesPrefix.Addr().As16()
 		b[4] |= byte(i >> 8 & 0x3f)
 		b[5], b[7], b[15] = byte(i), byte(i>>14), 1
 		out[i] = netip.AddrFrom16(b)
@@ -79,54 +79,56 @@ func (f fire) addresses() []netip.Addr {
 	return out
 }
 
-func fires() (all []fire) {
+func floodScenarios() (all []floodScenario) {
 	for _, a := range attacks {
 		for _, n := range []int{254, 4094, 60000} {
-			all = append(all, fire{a, n, ""})
+			all = append(all, floodScenario{a, n, ""})
 		}
 	}
 	for _, n := range []int{4094, 60000} {
-		all = append(all, fire{attacks[0], n, "many48"}, fire{attacks[0], n, "one48"})
+		all = append(all, floodScenario{attacks[0], n, "many48"}, floodScenario{attacks[0], n, "one48"})
 	}
-	return append(all, fire{forgedSYNs, 0, ""}, fire{forgedSYNs, 0, "many48"}, fire{forgedBeside, 4094, ""})
+	return append(all, floodScenario{spoofedSYNAttack, 0, ""}, floodScenario{spoofedSYNAttack, 0, "many48"}, floodScenario{spoofedSYNAndDictionaryAttack, 4094, ""})
 }
 
-// chosen are the fires in whose name one of the comma-separated parts stands, or "all", or the "headline".
-func chosen(parts string) []fire {
+// selectScenarios returns the scenarios whose name contains one of the comma-separated parts. The value "all" selects
+// every scenario, and "headline" the three main ones.
+func selectScenarios(parts string) []floodScenario {
 	switch parts {
 	case "headline":
-		return []fire{{attacks[0], 254, ""}, {attacks[0], 4094, ""}, {attacks[2], 4094, ""}}
+		return []floodScenario{{attacks[0], 254, ""}, {attacks[0], 4094, ""}, {attacks[2], 4094, ""}}
 	case "all":
-		return fires()
+		return floodScenarios()
 	}
-	return slices.DeleteFunc(fires(), func(f fire) bool {
+	return slices.DeleteFunc(floodScenarios(), func(f floodScenario) bool {
 		return !slices.ContainsFunc(strings.Split(parts, ","), func(p string) bool { return strings.Contains(f.name(), p) })
 	})
 }
 
-// TestFire compares how long honest mail takes in a flood behind each shield. It fails if a shield or an attack does not work here, and
-// says nothing about which shield is good; see TestFlood.
-func TestFire(t *testing.T) {
+// TestMailLatencyDuringFlood measures the delivery latency of legitimate mail during a flood, with each defense. It
+// fails only if a defense or an attack does not work on this machine, and asserts nothing about the latencies. See
+// TestFloodDelaysOnlyUnknownClients for the functional test.
+func TestMailLatencyDuringFlood(t *testing.T) {
 	if os.Getenv("MXSHIELD_FIRE") == "" {
 		t.Skip("skipped: make bench-flood runs it")
 	}
-	if postfix == "" {
-		t.Skip("skipped: " + why)
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
 	}
-	which := chosen(os.Getenv("MXSHIELD_FIRE"))
+	which := selectScenarios(os.Getenv("MXSHIELD_FIRE"))
 	if len(which) == 0 {
 		var names []string
-		for _, f := range fires() {
+		for _, f := range floodScenarios() {
 			names = append(names, f.name())
 		}
 		t.Fatalf("%q is in none of these names: %s", os.Getenv("MXSHIELD_FIRE"), strings.Join(names, " "))
 	}
-	var table []*figures
-	between := chosenShields(os.Getenv("MXSHIELD_SHIELDS"))
+	var table []*floodResult
+	between := selectDefenses(os.Getenv("MXSHIELD_SHIELDS"))
 	for _, f := range which {
 		for _, s := range between {
 			t.Run(f.name()+"/"+s.name, func(t *testing.T) {
-				res := burn(t, f, s)
+				res := runFloodScenario(t, f, s)
 				t.Log(res)
 				if !t.Failed() {
 					table = append(table, res)
@@ -134,12 +136,12 @@ func TestFire(t *testing.T) {
 			})
 		}
 	}
-	// t.Log would indent it.
-	fmt.Printf("\nHow long mail of known senders and of strangers took: median / 90%%, in ms.\n\n%s\nKnown senders, all in all:\n\n%s\n", markdown(table), summary(table, between))
+	// Print the tables directly, because t.Log would indent them.
+	fmt.Printf("\nHow long mail of known senders and of strangers took: median / 90%%, in ms.\n\n%s\nKnown senders, all in all:\n\n%s\n", formatMarkdownTable(table), formatSummaryTable(table, between))
 }
 
-// burn makes a mail host with a shield and lets a flood loose on it.
-func burn(t *testing.T, f fire, s shield) *figures {
+// runFloodScenario sets up a mail host with the defense s, floods it as f describes, and returns the measurements.
+func runFloodScenario(t *testing.T, f floodScenario, s defense) *floodResult {
 	l, err := lab.New()
 	if err != nil {
 		t.Fatal(err)
@@ -151,64 +153,65 @@ func burn(t *testing.T, f fire, s shield) *figures {
 	})
 	top, err := l.Standard()
 	if err == nil {
-		err = top.Net.AddLocal(networks48)
+		err = top.Net.AddLocal(manySitesPrefix)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := rigOn(t, top, 0, l.Dir(), s.config)
+	r := newRigOnHost(t, top, 0, l.Dir(), s.config)
 	r.startPostfix(lab.Options{AuthOnMX: true, TLS: true, ProcessLimit: mailServerProcesses})
 	guesser, forged := netip.MustParseAddr("198.18.255.250"), lab.Forged4
-	if f.ipv6 != "" {
+	if f.ipv6Spread != "" {
 		guesser, forged = netip.MustParseAddr("2001:db8:bad:ffff::1"), lab.Forged6
 	}
-	if f.attack.forged > 0 {
-		r.proveForged(forged, f.to())
+	if f.attack.spoofedSYNRate > 0 {
+		r.verifySpoofedSYNsArrive(forged, f.target())
 	}
-	g := s.raise(r)
+	g := s.start(r)
 	if s.name != "none" {
-		r.prove(guesser, f.to())
+		r.verifyDefenseBlocks(guesser, f.target())
 	}
 	if r.agent != nil {
-		if f.ipv6 != "" {
-			lab.Honest(t.Context(), top.Net, lab.Honest6, mx6, lab.HonestOptions{Talk: patient, Messages: 10})
+		if f.ipv6Spread != "" {
+			lab.Honest(t.Context(), top.Net, lab.Honest6, mxAddr6, lab.HonestOptions{Talk: longTimeouts, Messages: 10})
 		}
-		r.regular()
-		r.kill() // it learns who is known when it starts
+		r.makeKnownSender()
+		r.kill() // the agent loads its known senders at startup
 		r.start()
 	}
-	res := newFigures(f, s)
+	res := newFloodResult(f, s)
 	load, _ := os.ReadFile("/proc/loadavg")
-	res.load, _, _ = strings.Cut(string(load), " ")
-	r.flood(f, forged, res, r.account(g, res))
+	res.loadBefore, _, _ = strings.Cut(string(load), " ")
+	r.runFlood(f, forged, res, r.startCPUAccounting(g, res))
 	if s.name != "none" || f.attack.session == nil {
 		return res
 	}
-	if res.sessions() == 0 || res.processes < mailServerProcesses/5 {
-		t.Errorf("this is no flood: %d sessions were served, by up to %d of %d processes; other work took %.1f cores",
-			res.sessions(), res.processes, mailServerProcesses, res.other)
+	if res.totalAttackSessions() == 0 || res.peakProcesses < mailServerProcesses/5 {
+		t.Errorf("the attack is too weak: %d sessions were served, by up to %d of %d processes; other work took %.1f cores",
+			res.totalAttackSessions(), res.peakProcesses, mailServerProcesses, res.otherCPU)
 	}
 	return res
 }
 
-// mailServer says what Postfix uses, and nothing of another mail server.
-func (r *rig) mailServer() (u lab.Usage, err error) {
+// postfixUsage returns the resource usage of Postfix, or the zero value if the rig runs another MTA.
+func (r *rig) postfixUsage() (u lab.Usage, err error) {
 	if p, ok := r.mta.(*lab.Postfix); ok {
 		return p.Usage()
 	}
 	return u, nil
 }
 
-// account notes who uses how much of the processors until the function that it returns is called.
-func (r *rig) account(g guard, res *figures) (end func()) {
+// startCPUAccounting starts measuring the CPU usage of the defense, the MTA and the rest of the machine. The returned
+// function ends the measurement and stores the result in res.
+func (r *rig) startCPUAccounting(g runningDefense, res *floodResult) (end func()) {
 	r.t.Helper()
 	type used struct{ shield, mail, self, machine time.Duration }
 	read := func() (u used) {
-		shield, err := g.cpu()
+		shield, err := g.cpuTime()
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		mail, err := r.mailServer()
+		mail, err := r.postfixUsage()
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -222,93 +225,94 @@ func (r *rig) account(g guard, res *figures) (end func()) {
 		}
 		return used{shield, mail.CPU, time.Duration(self.Utime.Nano() + self.Stime.Nano()), machine}
 	}
-	began, before := time.Now(), read()
+	startTime, before := time.Now(), read()
 	return func() {
-		after, seconds := read(), time.Since(began).Seconds()
-		res.shieldCPU = (after.shield - before.shield).Seconds() / seconds
+		after, seconds := read(), time.Since(startTime).Seconds()
+		res.defenseCPU = (after.shield - before.shield).Seconds() / seconds
 		res.mailCPU = (after.mail - before.mail).Seconds() / seconds
 		own := after.shield - before.shield + after.mail - before.mail + after.self - before.self
-		res.other = max(0, (after.machine-before.machine-own).Seconds()/seconds)
-		res.blocks, res.honestBlocks = g.blocks()
+		res.otherCPU = max(0, (after.machine-before.machine-own).Seconds()/seconds)
+		res.blocks, res.falsePositives = g.countBlocks()
 	}
 }
 
-// flood lets the clients and the honest senders loose, calls ended when the clients stop, and returns when the last message has been
-// delivered or given up.
-func (r *rig) flood(f fire, forged netip.Prefix, res *figures, ended func()) {
-	ctx, cancel := context.WithTimeout(r.t.Context(), burns)
+// runFlood runs the attackers and the legitimate senders. It calls ended when the attack stops, and returns when every
+// message has been delivered or has failed.
+func (r *rig) runFlood(f floodScenario, forged netip.Prefix, res *floodResult, ended func()) {
+	ctx, cancel := context.WithTimeout(r.t.Context(), floodDuration)
 	defer cancel()
-	// Nobody hangs up before that: fail2ban would take him for an attacker. Mail servers wait for a greeting for five minutes.
-	queue, cancel := context.WithTimeout(r.t.Context(), burns+patience)
+	// Legitimate senders do not disconnect before this deadline, because fail2ban would treat that as an attack. Real
+	// MTAs wait five minutes for a greeting.
+	queue, cancel := context.WithTimeout(r.t.Context(), floodDuration+waitTimeout)
 	defer cancel()
-	began := time.Now()
+	startTime := time.Now()
 	var all sync.WaitGroup
 	defer all.Wait()
-	if f.attack.forged > 0 {
+	if f.attack.spoofedSYNRate > 0 {
 		all.Go(func() {
-			if _, err := r.top.Net.ForgeSYNs(ctx, forged, f.to(), f.attack.forged); err != nil {
+			if _, err := r.topology.Net.ForgeSYNs(ctx, forged, f.target(), f.attack.spoofedSYNRate); err != nil {
 				r.t.Error(err)
 			}
 		})
 	}
 	if f.attack.session != nil {
-		r.unleash(ctx, f, &all, func() { res.count(time.Since(began)) })
+		r.startFloodClients(ctx, f, &all, func() { res.recordAttackSession(time.Since(startTime)) })
 	}
 	all.Go(func() {
 		for ctx.Err() == nil {
-			if u, err := r.mailServer(); err == nil {
-				res.processes = max(res.processes, u.SMTPD)
+			if u, err := r.postfixUsage(); err == nil {
+				res.peakProcesses = max(res.peakProcesses, u.SMTPD)
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
 	})
-	// Messages that are under way when the flood ends are still delivered, as a mail server's queue does.
-	send := func(to *honest, every time.Duration, mx netip.AddrPort, from []netip.Addr) {
+	// Deliveries that are in progress when the flood ends continue, as they would from an MTA's queue.
+	send := func(to *deliveryHistory, interval time.Duration, mx netip.AddrPort, from []netip.Addr) {
 		for i := 0; ; i++ {
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(time.Until(began.Add(time.Duration(i) * every))):
+			case <-time.After(time.Until(startTime.Add(time.Duration(i) * interval))):
 			}
 			all.Go(func() {
-				since, took := time.Since(began), time.Duration(-1)
-				x := lab.Honest(queue, r.top.Net, from[i%len(from)], mx, lab.HonestOptions{Talk: lab.Talk{Connect: patience, Reply: 5 * time.Minute}})
+				since, took := time.Since(startTime), time.Duration(-1)
+				x := lab.Honest(queue, r.topology.Net, from[i%len(from)], mx, lab.HonestOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: 5 * time.Minute}})
 				if x.Accepted == 1 {
 					took = x.Latencies[0]
 				} else {
-					res.lose(x.Result)
+					res.recordLoss(x.Result)
 				}
 				to.add(since, took)
 			})
 		}
 	}
-	// The two families have a queue each at the mail server, so all are of one.
-	known, strangers := lab.Honest4, lab.Sources(lab.Senders4, 250)
-	if f.ipv6 != "" {
-		known, strangers = lab.Honest6, lab.Sources(lab.Senders6, 251)[1:] // the first has the known sender's /64
+	// The MTA has a separate accept queue for each address family, so all clients use the same family.
+	known, unknown := lab.Honest4, lab.Sources(lab.Senders4, 250)
+	if f.ipv6Spread != "" {
+		known, unknown = lab.Honest6, lab.Sources(lab.Senders6, 251)[1:] // skip the known sender's /64
 	}
-	all.Go(func() { send(&res.known, 100*time.Millisecond, f.to(), []netip.Addr{known}) })
-	all.Go(func() { send(&res.strangers, 200*time.Millisecond, f.to(), strangers) })
+	all.Go(func() { send(&res.known, 100*time.Millisecond, f.target(), []netip.Addr{known}) })
+	all.Go(func() { send(&res.unknown, 200*time.Millisecond, f.target(), unknown) })
 	<-ctx.Done()
 	ended()
 }
 
-// unleash starts the clients. Each takes the next source for each session.
-func (r *rig) unleash(ctx context.Context, f fire, all *sync.WaitGroup, served func()) {
+// startFloodClients starts the attacking clients. Every session uses the next source address.
+func (r *rig) startFloodClients(ctx context.Context, f floodScenario, all *sync.WaitGroup, served func()) {
 	sources := f.addresses()
 	var next atomic.Int64
-	for range fireClients {
+	for range floodClientCount {
 		all.Go(func() {
 			for ctx.Err() == nil {
-				began, ok := time.Now(), false
+				startTime, ok := time.Now(), false
 				from := sources[int(next.Add(1))%len(sources)]
-				f.attack.session(ctx, caller{host: r.top.Net, from: from, to: f.to(), served: func() { ok = true; served() }})
+				f.attack.session(ctx, floodClient{host: r.topology.Net, from: from, to: f.target(), onServed: func() { ok = true; served() }})
 				if !ok {
-					// fail2ban refuses connections and mxshield drops them. Whoever is refused waits as long as the others do, else
-					// the clients would take the processors from fail2ban and the mail server.
+					// fail2ban rejects connections, whereas mxshield drops them. A rejected client waits as long as a
+					// dropped one, because fast retries would take CPU time away from fail2ban and the MTA.
 					select {
 					case <-ctx.Done():
-					case <-time.After(time.Until(began.Add(2 * time.Second))):
+					case <-time.After(time.Until(startTime.Add(2 * time.Second))):
 					}
 				}
 			}
@@ -316,22 +320,22 @@ func (r *rig) unleash(ctx context.Context, f fire, all *sync.WaitGroup, served f
 	}
 }
 
-// lose notes why a message was not delivered.
-func (f *figures) lose(r lab.Result) {
+// recordLoss counts an undelivered message under the cause of its failure.
+func (f *floodResult) recordLoss(r lab.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
 	case r.Refused+r.Ended+r.ConnectErrors > 0:
-		f.cutOff++
+		f.disconnected++
 	case r.Blocked():
-		f.unanswered++
-	default: // the run was over
-		f.waited++
+		f.timedOut++
+	default: // the run ended first
+		f.stillPending++
 	}
 }
 
-func (f *figures) count(since time.Duration) {
+func (f *floodResult) recordAttackSession(since time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.served[min(int(since/window), len(f.served)-1)]++
+	f.attackSessions[min(int(since/reportWindow), len(f.attackSessions)-1)]++
 }

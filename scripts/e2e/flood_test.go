@@ -13,13 +13,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// sit connects and says nothing.
-func sit(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
-	return sitAt(ctx, h, from, mx)
+// idleOnMX connects to the MX port and holds the connection open without sending anything.
+func idleOnMX(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
+	return idleOnPort(ctx, h, from, mxAddr)
 }
 
-func sitAt(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (r lab.Result) {
-	dial, cancel := context.WithTimeout(ctx, brief.Reply)
+func idleOnPort(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort) (r lab.Result) {
+	dial, cancel := context.WithTimeout(ctx, shortTimeouts.Reply)
 	defer cancel()
 	c, err := h.Dial(dial, from, to)
 	if err != nil {
@@ -34,22 +34,22 @@ func sitAt(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort)
 	return r
 }
 
-// regular makes Honest4 a sender whom the agent knows.
-func (r *rig) regular() {
+// makeKnownSender delivers enough mail from lab.Honest4 to make it a known sender.
+func (r *rig) makeKnownSender() {
 	r.t.Helper()
-	if h := lab.Honest(r.t.Context(), r.top.Net, lab.Honest4, mx, lab.HonestOptions{Talk: patient, Messages: 10}); h.Accepted == 0 {
+	if h := lab.Honest(r.t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts, Messages: 10}); h.Accepted == 0 {
 		r.t.Fatalf("%+v", h)
 	}
-	r.awaitLines()
+	r.awaitLogRead()
 }
 
-// TestFlood: the mail server is full of strangers. Strangers wait and a known sender does not, nobody is blocked for waiting, and when the
-// agent is killed nobody waits any more.
-func TestFlood(t *testing.T) {
+// TestFloodDelaysOnlyUnknownClients fills all MTA processes with idle unknown clients. Admission control must delay
+// unknown clients but not a known sender, must block no client, and must end when the agent is killed.
+func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
 	r.start()
-	r.regular()
+	r.makeKnownSender()
 	r.kill()
 	r.start()
 	r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
@@ -61,23 +61,23 @@ func TestFlood(t *testing.T) {
 	for _, a := range sources[:150] {
 		all.Go(func() {
 			for ctx.Err() == nil {
-				sit(ctx, r.top.Net, a)
+				idleOnMX(ctx, r.topology.Net, a)
 			}
 		})
 	}
-	r.eventually("strangers wait", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
-	stranger := sources[200]
-	if w := r.why(stranger); !strings.HasPrefix(w.Waits, "may have to wait: the mail server is full of strangers") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
-		t.Errorf("a stranger: %q, %s", w.Waits, w.Words)
+	r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
+	unknown := sources[200]
+	if w := r.why(unknown); !strings.HasPrefix(w.Waits, "may have to wait: the mail server is full of strangers") || !strings.Contains(w.Words, w.Waits) || w.Decision.Drop {
+		t.Errorf("unknown client: %q, %s", w.Waits, w.Words)
 	}
 	if w := r.why(lab.Honest4); w.Waits != "" {
 		t.Errorf("the known sender: %q", w.Waits)
 	}
-	if out := r.must("status"); !strings.Contains(out, "full of strangers") {
+	if out := r.mustCtl("status"); !strings.Contains(out, "full of strangers") {
 		t.Errorf("status:\n%s", out)
 	}
-	r.eventually("silent strangers had to go", func() bool { return r.status().Flood.Ended > 0 })
-	if h := lab.Honest(ctx, r.top.Net, lab.Honest4, mx, lab.HonestOptions{Talk: lab.Talk{Connect: patience, Reply: patience}, Messages: 5}); h.Accepted != 5 {
+	r.eventually("idle unknown clients have been disconnected", func() bool { return r.status().Flood.Ended > 0 })
+	if h := lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: lab.Talk{Connect: waitTimeout, Reply: waitTimeout}, Messages: 5}); h.Accepted != 5 {
 		t.Errorf("the known sender: %+v", h)
 	}
 	if n := r.status().Blocks.Blocks; n != 0 {
@@ -85,5 +85,5 @@ func TestFlood(t *testing.T) {
 	}
 	r.kill()
 	cancel()
-	r.eventually("nobody waits", func() bool { return !r.timesOut(stranger, mx) })
+	r.eventually("admission control has ended", func() bool { return !r.connectTimesOut(unknown, mxAddr) })
 }

@@ -10,15 +10,16 @@ import (
 	"testing"
 )
 
-// TestInstall: the config is for root and the group. An installation over an older one narrows the rights that came with it, but
-// changes neither what a person wrote nor rights that he chose. make uninstall leaves the config and nothing else.
-func TestInstall(t *testing.T) {
+// TestMakeInstallSetsConfigPermissions checks that make install restricts the config to root and the mxshield group. An
+// upgrade tightens the old default permissions, but preserves the contents and any permissions that the operator chose.
+// After make uninstall, only the config remains.
+func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 	if _, err := os.Stat("../../bin/mxshieldctl"); err != nil || os.Getuid() != 0 {
 		t.Skip("skipped: it needs root and what `make build` makes")
 	}
 	for _, c := range []struct {
 		name          string
-		dir, file     os.FileMode // before; 0: nothing is there
+		dir, file     os.FileMode // modes before the installation; 0 if there is no config
 		wantDir, want os.FileMode
 		narrows       bool
 		wantConfig    string
@@ -50,8 +51,8 @@ func TestInstall(t *testing.T) {
 				return string(out)
 			}
 			out := run("install")
-			if said := strings.Contains(out, "only for root"); said != c.narrows {
-				t.Errorf("it says:\n%s", out)
+			if output := strings.Contains(out, "only for root"); output != c.narrows {
+				t.Errorf("make install printed:\n%s", out)
 			}
 			for path, want := range map[string]os.FileMode{dir: c.wantDir, config: c.want} {
 				if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != want {
@@ -78,8 +79,9 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-// TestVersions: dpkg takes any commit for newer than those before it and the last release, and for older than the next.
-func TestVersions(t *testing.T) {
+// TestPackageVersionsSortInCommitOrder checks that dpkg sorts the version of each commit after earlier commits and the
+// last release, and before the next release.
+func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	if _, err := exec.LookPath("dpkg"); err != nil {
 		t.Skip("skipped: ", err)
 	}
@@ -88,10 +90,10 @@ func TestVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	folder := filepath.Join(dir, "scripts/package")
+	subdir := filepath.Join(dir, "scripts/package")
 	for _, err := range []error{
-		os.MkdirAll(folder, 0o755),
-		os.WriteFile(filepath.Join(folder, "version.sh"), script, 0o755),
+		os.MkdirAll(subdir, 0o755),
+		os.WriteFile(filepath.Join(subdir, "version.sh"), script, 0o755),
 		os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte("# Changelog\n\n## 0.2.0 (unreleased)\n\n## 0.1.0\n"), 0o644),
 	} {
 		if err != nil {
@@ -108,7 +110,7 @@ func TestVersions(t *testing.T) {
 	}
 	version := func() string {
 		t.Helper()
-		out, err := exec.Command(filepath.Join(folder, "version.sh")).Output()
+		out, err := exec.Command(filepath.Join(subdir, "version.sh")).Output()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,74 +17,76 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestContainerMadeAnew: a mail server in a container logs in UTC, on a host in India, and the container is made anew under its name in the middle
-// of an attack. What the attacker did before and after adds up, at the time at which he did it, and an honest host has its mail taken all the while.
-func TestContainerMadeAnew(t *testing.T) {
+// TestLogIsFollowedWhenContainerIsRecreated recreates the MTA's container under the same name during an attack. The
+// container logs in UTC, while the host is in India's time zone. Events from both containers must add up and have the
+// right times, and a legitimate sender's mail must be accepted throughout.
+func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	const zone = "Asia/Kolkata"
 	if _, err := time.LoadLocation(zone); err != nil {
 		t.Skip("skipped: ", err)
 	}
 	r := newRig(t, lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}, "logs: [{docker: mailserver}]\n")
-	d := newDocker(r)
-	d.run("mailserver", "aaaaaaaaaaaa")
+	d := newDockerStub(r)
+	d.startContainer("mailserver", "aaaaaaaaaaaa")
 	r.env = append(r.env, "TZ="+zone)
-	began := time.Now().Truncate(time.Second) // as syslog's stamps are
+	startTime := time.Now().Truncate(time.Second) // syslog timestamps have a resolution of one second
 	r.start()
 
 	src := lab.Sources(lab.Attack4, 2)
-	honest := make(chan lab.HonestResult, 1)
+	legitimate := make(chan lab.HonestResult, 1)
 	go func() {
-		honest <- lab.Honest(t.Context(), r.top.Net, lab.Honest4, mx, lab.HonestOptions{Talk: patient, Messages: 20, Interval: 50 * time.Millisecond})
+		legitimate <- lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond})
 	}()
-	const few = 5 // do not block
+	const few = 5 // too few unknown recipients for a block
 	guess := func(i, n int) {
-		lab.Dictionary(t.Context(), r.top.Net, src[i], mx, lab.DictionaryOptions{Talk: brief, Recipients: n})
+		lab.Dictionary(t.Context(), r.topology.Net, src[i], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
 	}
 	guess(0, few)
-	r.eventually("the first container's log is read", func() bool { return counted(r.why(src[0]), "unknown_recipient") == few })
-	d.remove()
+	r.eventually("the first container's log is read", func() bool { return eventCount(r.why(src[0]), "unknown_recipient") == few })
+	d.removeContainer()
 	guess(0, 40)
-	d.run("mailserver", "bbbbbbbbbbbb")
+	d.startContainer("mailserver", "bbbbbbbbbbbb")
 	guess(1, 40)
 	for _, a := range src {
 		w := r.awaitBlock(a)
-		if !r.timesOut(a, mx) {
-			t.Errorf("%s is blocked and comes through", a)
+		if !r.connectTimesOut(a, mxAddr) {
+			t.Errorf("%s is blocked but not dropped", a)
 		}
-		if e := w.Evidence; e == nil || e.First.Before(began) || e.Last.After(w.Now) || w.Decision.By.Since.Before(began) {
-			t.Errorf("%s came after %s, and why says: %+v, %+v", a, began, e, w.Decision.By)
+		if e := w.Evidence; e == nil || e.First.Before(startTime) || e.Last.After(w.Now) || w.Decision.By.Since.Before(startTime) {
+			t.Errorf("%s first connected after %s, but why reports: %+v, %+v", a, startTime, e, w.Decision.By)
 		}
 	}
-	if h := <-honest; h.Accepted != 20 || r.why(lab.Honest4).Decision.Drop {
-		t.Errorf("the honest host: %+v, %s", h, r.why(lab.Honest4).Words)
+	if h := <-legitimate; h.Accepted != 20 || r.why(lab.Honest4).Decision.Drop {
+		t.Errorf("legitimate sender: %+v, %s", h, r.why(lab.Honest4).Words)
 	}
-	r.eventually("both hosts' mail is read", func() bool {
+	r.eventually("all deliveries in both containers are counted", func() bool {
 		k := r.why(lab.Honest4).Known
 		return k != nil && k.Accepted == 20
 	})
 }
 
-// docker does for one container what dockerd does with the driver json-file, in a folder that only the rig's agent sees as /var/lib/docker.
-type docker struct {
-	r    *rig
-	dir  string // containers
-	mu   sync.Mutex
-	id   string // of the container, "" while there is none
-	last int64  // how much of the mail server's log is in a container's
+// dockerStub imitates dockerd's json-file log driver for one container. It writes to a directory that is mounted at
+// /var/lib/docker for the rig's agent only.
+type dockerStub struct {
+	r           *rig
+	dir         string // Docker's containers directory
+	mu          sync.Mutex
+	containerID string // empty while no container exists
+	copiedBytes int64  // length of the MTA log already copied to a container log
 }
 
-func newDocker(r *rig) *docker {
+func newDockerStub(r *rig) *dockerStub {
 	r.t.Helper()
 	root := filepath.Join(r.dir, "docker")
-	d := &docker{r: r, dir: filepath.Join(root, "containers")}
+	d := &dockerStub{r: r, dir: filepath.Join(root, "containers")}
 	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		r.t.Fatal(err)
 	}
-	r.wrap = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /var/lib && mkdir /var/lib/docker && mount --bind "$0" /var/lib/docker && exec "$@"`, root}
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /var/lib && mkdir /var/lib/docker && mount --bind "$0" /var/lib/docker && exec "$@"`, root}
 	var copying sync.WaitGroup
 	copying.Go(func() {
 		for ; r.t.Context().Err() == nil; time.Sleep(5 * time.Millisecond) {
-			if err := d.copy(); err != nil {
+			if err := d.copyNewLines(); err != nil {
 				r.t.Error("write what a container logs:", err)
 				return
 			}
@@ -94,11 +96,11 @@ func newDocker(r *rig) *docker {
 	return d
 }
 
-// copy gives the container the lines that the mail server wrote since.
-func (d *docker) copy() error {
+// copyNewLines appends the lines that the MTA has logged since the last call to the container's JSON log.
+func (d *dockerStub) copyNewLines() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.id == "" {
+	if d.containerID == "" {
 		return nil
 	}
 	from, err := os.Open(d.r.mta.LogPath())
@@ -106,7 +108,7 @@ func (d *docker) copy() error {
 		return err
 	}
 	defer from.Close()
-	text, err := io.ReadAll(io.NewSectionReader(from, d.last, 1<<30))
+	text, err := io.ReadAll(io.NewSectionReader(from, d.copiedBytes, 1<<30))
 	if err != nil {
 		return err
 	}
@@ -115,7 +117,7 @@ func (d *docker) copy() error {
 		if !bytes.HasSuffix(line, []byte("\n")) {
 			break
 		}
-		d.last += int64(len(line))
+		d.copiedBytes += int64(len(line))
 		record, err := json.Marshal(struct {
 			Log    string    `json:"log"`
 			Stream string    `json:"stream"`
@@ -126,7 +128,7 @@ func (d *docker) copy() error {
 		}
 		out = append(append(out, record...), '\n')
 	}
-	to, err := os.OpenFile(filepath.Join(d.dir, d.id, d.id+"-json.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	to, err := os.OpenFile(filepath.Join(d.dir, d.containerID, d.containerID+"-json.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -134,8 +136,8 @@ func (d *docker) copy() error {
 	return errors.Join(err, to.Close())
 }
 
-// run makes the container and starts it.
-func (d *docker) run(name, id string) {
+// startContainer creates the metadata files of a running container.
+func (d *dockerStub) startContainer(name, id string) {
 	d.r.t.Helper()
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -145,16 +147,16 @@ func (d *docker) run(name, id string) {
 		os.WriteFile(filepath.Join(dir, "config.v2.json"), fmt.Appendf(nil, `{"State":{"Running":true},"ID":%q,"Name":"/%s"}`, id, name), 0o600)); err != nil {
 		d.r.t.Fatal(err)
 	}
-	d.id = id
+	d.containerID = id
 }
 
-// remove does so with the container and its log.
-func (d *docker) remove() {
+// removeContainer deletes the current container and its log.
+func (d *dockerStub) removeContainer() {
 	d.r.t.Helper()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err := os.RemoveAll(filepath.Join(d.dir, d.id)); err != nil {
+	if err := os.RemoveAll(filepath.Join(d.dir, d.containerID)); err != nil {
 		d.r.t.Fatal(err)
 	}
-	d.id = ""
+	d.containerID = ""
 }

@@ -8,17 +8,18 @@ import (
 	"testing"
 )
 
-// TestFound: without logs: in the config the agent finds what there is, on a host in India: Postfix's unit in the journal and a mail server in a
-// container, which writes in UTC. Both go on being read under attack: the journal while it is made persistent, the container's log while it is
-// made anew under its name.
-func TestFound(t *testing.T) {
+// TestJournalAndContainerLogsAreDiscovered checks that an agent without a logs setting finds Postfix's unit in the
+// journal and an MTA in a container. The container logs in UTC, while the host is in India's time zone. The agent must
+// keep reading the journal when it is made persistent, and the container's log when the container is recreated under
+// the same name.
+func TestJournalAndContainerLogsAreDiscovered(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent answers", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
 	first := netip.MustParseAddr("198.18.1.1")
-	m.say(rejects(first))
-	m.eventually("the first attacker is blocked", func() bool { return m.blocked(first) })
+	m.runAsPostfixUnit(rejectLogScript(first))
+	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(first) })
 
-	// What dockerd keeps of a container, and the line it writes for each of the container's.
+	// The script writes the metadata that dockerd keeps for a container, and 20 rejections in Docker's JSON log format.
 	m.run("sh", "-c", `cat >/run/docker <<'END'
 dir=/var/lib/docker/containers/$1
 mkdir -p $dir
@@ -35,9 +36,9 @@ sed -i '/^logs:/d' /etc/mxshield/mxshield.yaml`)
 		t.Helper()
 		m.run("sh", "/run/docker", id, address)
 		a := netip.MustParseAddr(address)
-		m.eventually(address+", an attacker of the container, is blocked", func() bool { return m.blocked(a) })
-		if !m.timesOut(a, mx) {
-			t.Errorf("%s is blocked and comes through", a)
+		m.eventually(address+", an attacker of the container, is blocked", func() bool { return m.isBlocked(a) })
+		if !m.connectTimesOut(a, mxAddr) {
+			t.Errorf("%s is blocked but not dropped", a)
 		}
 	}
 	m.run("sh", "/run/docker", "aaaaaaaaaaaa", "198.18.2.1")
@@ -63,7 +64,7 @@ sed -i '/^logs:/d' /etc/mxshield/mxshield.yaml`)
 	} {
 		m.run("sh", "-c", change)
 		a := netip.MustParseAddr(address)
-		m.say(rejects(a))
-		m.eventually("who comes after `"+change+"` is blocked", func() bool { return m.blocked(a) })
+		m.runAsPostfixUnit(rejectLogScript(a))
+		m.eventually("the attacker logged after `"+change+"` is blocked", func() bool { return m.isBlocked(a) })
 	}
 }

@@ -18,19 +18,20 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestRsyslog: a real rsyslogd hands the mail log over as the manual says. It goes on after a restart of either. What is
-// logged while the agent is down rsyslogd throws away, whatever queue it is told to keep; none of it counts twice.
-func TestRsyslog(t *testing.T) {
-	r := bareRig(t, "")
+// TestRsyslogForwardingSurvivesRestarts has a real rsyslogd forward the mail log as the manual describes, and restarts
+// each side. rsyslogd discards lines that are logged while the agent is down, regardless of its queue settings. No line
+// may be counted twice.
+func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
+	r := newRigWithoutMTA(t, "")
 	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindDovecot, func(s string) { t.Log(s) })
 	if err != nil {
 		t.Skip("skipped: no rsyslog: ", err)
 	}
 	dir := filepath.Join(r.dir, "syslog")
-	if err := errors.Join(os.Mkdir(dir, 0o755), os.Chown(dir, agentUser, agentUser)); err != nil {
+	if err := errors.Join(os.Mkdir(dir, 0o755), os.Chown(dir, agentUID, agentUID)); err != nil {
 		t.Fatal(err)
 	}
-	r.configure(fmt.Sprintf("logs: [{syslog: \"unixgram:%s/log\"}]\n", dir))
+	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s/log\"}]\n", dir))
 	const conf = `module(load="imuxsock" SysSock.Use="off")
 input(type="imuxsock" Socket="/var/log/in")
 module(load="omuxsock")
@@ -86,8 +87,8 @@ mail.* :omuxsock:;RSYSLOG_FileFormat
 	known := func(some []netip.Addr) {
 		t.Helper()
 		for _, a := range some {
-			r.eventually(a.String()+" is known", func() bool { return counted(r.why(a), "unknown_recipient") >= 7 })
-			if n := counted(r.why(a), "unknown_recipient"); n != 7 {
+			r.eventually(a.String()+" is known", func() bool { return eventCount(r.why(a), "unknown_recipient") >= 7 })
+			if n := eventCount(r.why(a), "unknown_recipient"); n != 7 {
 				t.Errorf("%s: %d", a, n)
 			}
 		}
@@ -100,7 +101,7 @@ mail.* :omuxsock:;RSYSLOG_FileFormat
 	if code := r.stop(); code != 0 {
 		t.Fatalf("exit %d", code)
 	}
-	log(sources[10:15]) // nobody listens
+	log(sources[10:15]) // the agent is down
 	r.start()
 	log(sources[15:20])
 	known(sources[15:20])
@@ -109,7 +110,7 @@ mail.* :omuxsock:;RSYSLOG_FileFormat
 	log(sources[20:])
 	known(append(slices.Clone(sources[:10]), sources[15:]...))
 	for _, a := range sources[10:15] {
-		if n := counted(r.why(a), "unknown_recipient"); n > 7 {
+		if n := eventCount(r.why(a), "unknown_recipient"); n > 7 {
 			t.Errorf("%s: %d", a, n)
 		}
 	}

@@ -20,9 +20,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// udpPorts are the unconnected UDP sockets of the agent's network namespace, in which nobody else has any: what anybody
-// can send to. A query to a name server has a connected one.
-func (r *rig) udpPorts() (open []string) {
+// listeningUDPPorts returns the addresses of the unconnected UDP sockets in the agent's network namespace, where no
+// other process has any. These sockets accept datagrams from any sender, unlike the connected ones used for DNS
+// queries.
+func (r *rig) listeningUDPPorts() (open []string) {
 	r.t.Helper()
 	for _, name := range []string{"udp", "udp6"} {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/%s", r.agent.Process.Pid, name))
@@ -30,7 +31,7 @@ func (r *rig) udpPorts() (open []string) {
 			r.t.Fatal(err)
 		}
 		for line := range strings.Lines(string(b)) {
-			const unconnected = "07" // the state of a closed TCP socket
+			const unconnected = "07" // TCP_CLOSE, which /proc also shows for unconnected UDP sockets
 			f := strings.Fields(line)
 			if len(f) < 4 || f[3] != unconnected {
 				continue
@@ -41,7 +42,7 @@ func (r *rig) udpPorts() (open []string) {
 			if err := errors.Join(err, err2); err != nil {
 				r.t.Fatalf("%q: %v", line, err)
 			}
-			for word := range slices.Chunk(raw, 4) { // each in the order of the machine
+			for word := range slices.Chunk(raw, 4) { // each 32-bit word is in host byte order
 				slices.Reverse(word)
 			}
 			a, _ := netip.AddrFromSlice(raw)
@@ -51,8 +52,9 @@ func (r *rig) udpPorts() (open []string) {
 	return open
 }
 
-// datagram sends one from a host and says how it went: an answer that nobody listens is syscall.ECONNREFUSED.
-func datagram(t *testing.T, from *lab.Host, to, text string) error {
+// sendDatagram sends a UDP datagram from a host and waits for a response. It returns syscall.ECONNREFUSED if nothing
+// listens on the port.
+func sendDatagram(t *testing.T, from *lab.Host, to, text string) error {
 	t.Helper()
 	var c net.Conn
 	if err := from.Do(func() (err error) { c, err = net.Dial("udp", to); return err }); err != nil {
@@ -62,15 +64,15 @@ func datagram(t *testing.T, from *lab.Host, to, text string) error {
 	if _, err := c.Write([]byte(text)); err != nil {
 		return err
 	}
-	_ = c.SetReadDeadline(time.Now().Add(patience))
+	_ = c.SetReadDeadline(time.Now().Add(waitTimeout))
 	_, err := c.Read(make([]byte, 1))
 	return err
 }
 
-// TestSyslogPorts: who has the log sent to a socket opens no port. Who asks for UDP opens one, which is on loopback, and
-// cannot ask for another.
-func TestSyslogPorts(t *testing.T) {
-	r := bareRig(t, "")
+// TestSyslogInputListensOnlyOnLoopback checks that a syslog input on a Unix socket opens no network port, and that a
+// UDP input opens exactly one port, which must be on loopback.
+func TestSyslogInputListensOnlyOnLoopback(t *testing.T) {
+	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "log")
 	line := func(a netip.Addr) string {
 		return fmt.Sprintf("<22>%s mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>",
@@ -78,7 +80,7 @@ func TestSyslogPorts(t *testing.T) {
 	}
 	known := func(a netip.Addr) {
 		t.Helper()
-		r.eventually(a.String()+" is known", func() bool { return counted(r.why(a), "unknown_recipient") == 1 })
+		r.eventually(a.String()+" is known", func() bool { return eventCount(r.why(a), "unknown_recipient") == 1 })
 	}
 	following := func() {
 		t.Helper()
@@ -94,7 +96,7 @@ func TestSyslogPorts(t *testing.T) {
 	}
 	sources := lab.Sources(lab.Attack4, 4)
 
-	r.configure(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
+	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
 	r.start()
 	following()
 	c, err := net.Dial("unixgram", path)
@@ -106,20 +108,20 @@ func TestSyslogPorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	known(sources[0])
-	if open := r.udpPorts(); len(open) > 0 {
-		t.Errorf("open without being asked for: %v", open)
+	if open := r.listeningUDPPorts(); len(open) > 0 {
+		t.Errorf("UDP ports are open although none is configured: %v", open)
 	}
-	if err := datagram(t, r.host, "127.0.0.1:514", line(sources[1])); !errors.Is(err, syscall.ECONNREFUSED) {
+	if err := sendDatagram(t, r.host, "127.0.0.1:514", line(sources[1])); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("a datagram to port 514: %v", err)
 	}
 	r.stop()
 
 	for i, at := range []string{"127.0.0.1:5514", "[::1]:5514"} {
-		r.configure(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}, {syslog: \"udp:%s\"}]\n", path, at))
+		r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}, {syslog: \"udp:%s\"}]\n", path, at))
 		r.start()
 		following()
-		if open := r.udpPorts(); !slices.Equal(open, []string{at}) {
-			t.Errorf("open are %v, not %s", open, at)
+		if open := r.listeningUDPPorts(); !slices.Equal(open, []string{at}) {
+			t.Errorf("open ports are %v, want %s", open, at)
 		}
 		if err := r.host.Do(func() error {
 			c, err := net.Dial("udp", at)
@@ -133,30 +135,30 @@ func TestSyslogPorts(t *testing.T) {
 		}
 		known(sources[2+i])
 		for _, a := range []netip.Addr{lab.MX4, lab.MX6} {
-			if err := datagram(t, r.top.Net, netip.AddrPortFrom(a, 5514).String(), line(sources[1])); !errors.Is(err, syscall.ECONNREFUSED) {
+			if err := sendDatagram(t, r.topology.Net, netip.AddrPortFrom(a, 5514).String(), line(sources[1])); !errors.Is(err, syscall.ECONNREFUSED) {
 				t.Errorf("a datagram from outside to %s: %v", a, err)
 			}
 		}
 		r.stop()
 	}
 	for _, at := range []string{"0.0.0.0:5514", "[::]:5514", netip.AddrPortFrom(lab.MX4, 5514).String()} {
-		r.configure(fmt.Sprintf("logs: [{syslog: \"udp:%s\"}]\n", at))
+		r.writeConfig(fmt.Sprintf("logs: [{syslog: \"udp:%s\"}]\n", at))
 		r.launch()
 		if code := r.wait(); code == 0 {
 			t.Errorf("%s: exit 0", at)
 		}
-		b, err := os.ReadFile(r.log)
+		b, err := os.ReadFile(r.agentLogPath)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if host, _, _ := net.SplitHostPort(at); !strings.Contains(string(b), host+" is not a loopback address") {
-			t.Errorf("%s is refused without a word of it:\n%s", at, tailOf(b, 600))
+			t.Errorf("%s is rejected without an explanation:\n%s", at, lastBytes(b, 600))
 		}
 	}
 
-	r.configure(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
+	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
 	r.start()
-	if n := counted(r.why(sources[1]), "unknown_recipient"); n != 0 {
-		t.Errorf("%v of %s came in all the same", n, sources[1])
+	if n := eventCount(r.why(sources[1]), "unknown_recipient"); n != 0 {
+		t.Errorf("%v events of %s were accepted from an unconfigured port", n, sources[1])
 	}
 }

@@ -15,13 +15,14 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestLogsNotRead: a log that does not exist, one that the agent's unit may not see, and more files than can be followed: each is a
-// warning with its cure, in status, in the metrics, and in check before any agent runs. An attacker in a log that is read is dropped all the same.
-func TestLogsNotRead(t *testing.T) {
-	r := bareRig(t, "")
+// TestUnreadableLogsRaiseWarnings configures a missing log, a log that the systemd sandbox hides, and more files than
+// the agent can follow. Each must raise a warning with a hint in status, in the metrics, and in the check command,
+// which also works before the agent runs. An attacker in a readable log must still be dropped.
+func TestUnreadableLogsRaiseWarnings(t *testing.T) {
+	r := newRigWithoutMTA(t, "")
 	const files = 150
-	// Half of the files that the agent may open are logs, and of /home it sees what a unit with ProtectHome=yes does.
-	r.wrap = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`, "sh"}
+	// Limit the agent to 200 open files, half of which may be logs, and hide /home as ProtectHome=yes does.
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", `mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`, "sh"}
 	logs := filepath.Join(r.dir, "logs")
 	if err := os.Mkdir(logs, 0o755); err != nil {
 		t.Fatal(err)
@@ -38,72 +39,74 @@ func TestLogsNotRead(t *testing.T) {
 	}
 	writeRejects(t, filepath.Join(logs, "mail000.log"), attacker, 20)
 	missing := filepath.Join(r.dir, "mial.log")
-	r.configure(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n", metricsAt, missing, logs))
+	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n", metricsAddr, missing, logs))
 
-	wanted := []struct{ what, cure string }{
+	wanted := []struct{ what, hint string }{
 		{missing, "`mxshield-agent check` shows what there is"},
 		{"/home/mail/mail.log", "ProtectHome=read-only"},
 		{"more files match than", "narrow the pattern"},
 	}
-	out, code := r.check()
+	out, code := r.runAgentCheck()
 	if code != 0 {
 		t.Errorf("check: exit %d", code)
 	}
-	for _, w := range []string{missing + ": no such file", "ProtectHome=read-only"} { // this process may open enough files
+	// The check command is not subject to the file limit, so it reports only the other two problems.
+	for _, w := range []string{missing + ": no such file", "ProtectHome=read-only"} {
 		if !strings.Contains(out, w) {
-			t.Errorf("check does not say %q:\n%s", w, out)
+			t.Errorf("check does not print %q:\n%s", w, out)
 		}
 	}
 	r.start()
 	for _, w := range wanted {
-		r.warned(w.what, w.cure)
+		r.awaitWarning(w.what, w.hint)
 	}
-	out, _ = r.check()
+	out, _ = r.runAgentCheck()
 	for _, w := range wanted {
-		if _, said, _ := strings.Cut(out, "WARNING: file:"); !strings.Contains(said, w.what) || !strings.Contains(said, w.cure) {
-			t.Errorf("check does not say what the agent warns of: %+v\n%s", w, out)
+		if _, warnings, _ := strings.Cut(out, "WARNING: file:"); !strings.Contains(warnings, w.what) || !strings.Contains(warnings, w.hint) {
+			t.Errorf("check does not print the agent's warning: %+v\n%s", w, out)
 		}
 	}
 	r.eventually("the metrics count the warnings", func() bool {
-		have, err := r.scrape()
+		have, err := r.scrapeMetrics()
 		return err == nil && have["mxshield_warnings"] >= float64(len(wanted))
 	})
 	r.awaitBlock(attacker)
-	if !r.timesOut(attacker, mx) {
-		t.Error("the attacker comes through")
+	if !r.connectTimesOut(attacker, mxAddr) {
+		t.Error("the attacker is not dropped")
 	}
-	if r.timesOut(netip.MustParseAddr("198.18.1.2"), mx) {
-		t.Error("a friend does not come through")
+	if r.connectTimesOut(netip.MustParseAddr("198.18.1.2"), mxAddr) {
+		t.Error("a legitimate client is dropped")
 	}
 	writeRejects(t, missing, attacker, 1)
-	r.eventually("a log that has come is no reason to warn", func() bool { return !strings.Contains(strings.Join(r.status().Warnings, "\n"), missing) })
+	r.eventually("the warning about the missing log is cleared", func() bool { return !strings.Contains(strings.Join(r.status().Warnings, "\n"), missing) })
 }
 
-// TestSyslogStops: syslog no longer hands the log over, and attackers go on talking to the mail server.
-func TestSyslogStops(t *testing.T) {
+// TestWarnsWhenSyslogStopsForwarding checks that the agent warns when clients keep connecting to the MTA but syslog
+// forwards no log lines.
+func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
-		t.Skip("skipped: it takes six minutes; MXSHIELD_TEST_LONG=1 runs it, and agent.TestLogStops does the same by another clock")
+		t.Skip("skipped: it takes six minutes; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
 	}
-	r := bareRig(t, "")
+	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "log")
-	r.configure(fmt.Sprintf("metrics: %q\nlogs: [{syslog: \"unixgram:%s\"}]\n", metricsAt, path))
+	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{syslog: \"unixgram:%s\"}]\n", metricsAddr, path))
 	r.start()
-	r.serveAt("0.0.0.0:25", func(c net.Conn) {
+	r.serveTCP("0.0.0.0:25", func(c net.Conn) {
 		defer c.Close()
 		_, _ = c.Read(make([]byte, 100))
-		time.Sleep(patience)
+		time.Sleep(waitTimeout)
 	})
-	began := time.Now()
-	said := func() bool {
-		have, err := r.scrape()
+	startTime := time.Now()
+	warned := func() bool {
+		have, err := r.scrapeMetrics()
 		return strings.Contains(strings.Join(r.status().Warnings, "\n"), "no log has told of any") && err == nil && have["mxshield_warnings"] > 0
 	}
 	sources := lab.Sources(lab.Attack4, 200)
-	for i := 0; !said(); i++ {
-		if time.Since(began) > 8*time.Minute {
-			t.Fatal("status says nothing")
+	for i := 0; !warned(); i++ {
+		if time.Since(startTime) > 8*time.Minute {
+			t.Fatal("status has no warning")
 		}
-		c, err := r.top.Net.Dial(t.Context(), sources[i%len(sources)], mx)
+		c, err := r.topology.Net.Dial(t.Context(), sources[i%len(sources)], mxAddr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -111,10 +114,10 @@ func TestSyslogStops(t *testing.T) {
 		fmt.Fprint(c, "EHLO x\r\n")
 		time.Sleep(2 * time.Second)
 	}
-	if d := time.Since(began); d < 5*time.Minute {
+	if d := time.Since(startTime); d < 5*time.Minute {
 		t.Errorf("warned after %s: a mail server may be quiet for a moment", d)
 	}
-	if b, err := os.ReadFile(r.log); err != nil || !strings.Contains(string(b), "no log has told of any") {
-		t.Errorf("the agent's log does not say it: %v", err)
+	if b, err := os.ReadFile(r.agentLogPath); err != nil || !strings.Contains(string(b), "no log has told of any") {
+		t.Errorf("the agent's log lacks the warning: %v", err)
 	}
 }

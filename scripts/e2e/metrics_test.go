@@ -24,15 +24,15 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-var metricsAt = netip.MustParseAddrPort("127.0.0.1:9725")
+var metricsAddr = netip.MustParseAddrPort("127.0.0.1:9725")
 
-// page reads what Prometheus would, from the mail host itself.
-func (r *rig) page() ([]byte, error) {
+// fetchMetricsPage requests /metrics from within the mail host's network namespace, as a local Prometheus would.
+func (r *rig) fetchMetricsPage() ([]byte, error) {
 	from := http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return r.host.Dial(ctx, netip.Addr{}, metricsAt)
+		return r.host.Dial(ctx, netip.Addr{}, metricsAddr)
 	}}
-	client := http.Client{Transport: &from, Timeout: patience}
-	res, err := client.Get("http://" + metricsAt.String() + "/metrics")
+	client := http.Client{Transport: &from, Timeout: waitTimeout}
+	res, err := client.Get("http://" + metricsAddr.String() + "/metrics")
 	if err != nil {
 		return nil, err
 	}
@@ -44,10 +44,11 @@ func (r *rig) page() ([]byte, error) {
 	return page, nil
 }
 
-// scrape returns the figures, and looks whether they follow the rules of Prometheus.
-func (r *rig) scrape() (map[string]float64, error) {
+// scrapeMetrics returns the metric values, keyed by name and label values. It fails the test if promlint finds a
+// problem.
+func (r *rig) scrapeMetrics() (map[string]float64, error) {
 	r.t.Helper()
-	page, err := r.page()
+	page, err := r.fetchMetricsPage()
 	if err != nil {
 		return nil, err
 	}
@@ -76,29 +77,30 @@ func (r *rig) scrape() (map[string]float64, error) {
 	return have, nil
 }
 
-// TestMetrics: what Prometheus scrapes is what status says, of a host that is attacked, asks a DNS list, and has peers.
-func TestMetrics(t *testing.T) {
-	r := newRig(t, lab.Options{}, "metrics: \""+metricsAt.String()+"\"\nbig_senders: false\n"+
-		"cluster: {name: mx1, bind: \"127.0.0.1:7946\", peers: [\"127.0.0.2:7946\"]}\n"+listConfig)
-	r.lists(func(string, netip.Addr) string { return "" })
+// TestMetricsMatchStatus compares the Prometheus metrics with the status of a host that is under attack, queries a
+// DNSBL and has peers.
+func TestMetricsMatchStatus(t *testing.T) {
+	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\n"+
+		"cluster: {name: mx1, bind: \"127.0.0.1:7946\", peers: [\"127.0.0.2:7946\"]}\n"+dnsblConfig)
+	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
 	r.start()
 	src := lab.Sources(lab.Attack4, 3)
-	lab.Dictionary(t.Context(), r.top.Net, src[0], mx, lab.DictionaryOptions{Talk: brief, Recipients: 30, PerSession: 15})
+	lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
 	r.awaitBlock(src[0])
-	r.must("block", "2001:db8:66::/64")
-	r.must("block", "198.18.200.0/24")
-	r.must("allow", "add", src[2].String())
-	if !r.timesOut(src[0], mx) {
-		t.Error("the attacker gets in")
+	r.mustCtl("block", "2001:db8:66::/64")
+	r.mustCtl("block", "198.18.200.0/24")
+	r.mustCtl("allow", "add", src[2].String())
+	if !r.connectTimesOut(src[0], mxAddr) {
+		t.Error("the attacker is not dropped")
 	}
-	r.awaitLines()
+	r.awaitLogRead()
 
 	var s control.Status
 	var have map[string]float64
-	// Packets go on coming, ARP among them: what is compared must be of one moment.
-	r.eventually("the figures and the status are of one moment", func() bool {
+	// Packets such as ARP keep arriving, so retry until the counters do not change during the scrape.
+	r.eventually("the status is unchanged across a scrape", func() bool {
 		before := r.status()
-		got, err := r.scrape()
+		got, err := r.scrapeMetrics()
 		if err != nil {
 			return false
 		}
@@ -145,7 +147,7 @@ func TestMetrics(t *testing.T) {
 		want["mxshield_dns_list_suspended ipv4 "+l.Zone] = 0
 	}
 	for name, n := range s.Cluster.Counters {
-		if name != "evidence" { // a number of registers, no count
+		if name != "evidence" { // "evidence" is the number of registers, not a counter
 			if _, ok := have["mxshield_cluster_"+strings.Replace(name, "stranger", "strangers", 1)+"_total"]; !ok {
 				t.Errorf("the counter %s (%d) of the cluster is not there", name, n)
 			}
@@ -153,40 +155,40 @@ func TestMetrics(t *testing.T) {
 	}
 	for name, v := range want {
 		if got, ok := have[name]; !ok || got != v {
-			t.Errorf("%s is %v (%v), status says %v", name, got, ok, v)
+			t.Errorf("%s is %v (%v), status has %v", name, got, ok, v)
 		}
 	}
 	if s.Packets["drop_exact"] == 0 || s.Events["unknown_recipient"] == 0 || s.DNS.Asked == 0 {
-		t.Errorf("the test shows nothing: %v %v %+v", s.Packets, s.Events, s.DNS)
+		t.Errorf("invalid test setup: %v %v %+v", s.Packets, s.Events, s.DNS)
 	}
 	for name := range have {
 		for _, a := range src {
 			if strings.Contains(name, a.String()) {
-				t.Errorf("%s: a series of a source", name)
+				t.Errorf("%s: a series is labeled with a source address", name)
 			}
 		}
 		if name == "go_goroutines" && have[name] == 0 || name == "process_resident_memory_bytes" && have[name] == 0 {
 			t.Errorf("%s is 0", name)
 		}
 	}
-	if s.Metrics != metricsAt.String() {
-		t.Errorf("status says %q", s.Metrics)
+	if s.Metrics != metricsAddr.String() {
+		t.Errorf("status has the metrics address %q", s.Metrics)
 	}
-	if _, err := r.top.Net.Dial(t.Context(), src[1], netip.AddrPortFrom(lab.MX4, metricsAt.Port())); err == nil {
-		t.Error("the endpoint is open to the world")
+	if _, err := r.topology.Net.Dial(t.Context(), src[1], netip.AddrPortFrom(lab.MX4, metricsAddr.Port())); err == nil {
+		t.Error("the metrics endpoint is reachable from outside")
 	}
 }
 
-// TestQuietHost: a host to which nothing happens raises none of the alerts that ship.
-func TestQuietHost(t *testing.T) {
+// TestIdleHostFiresNoPrometheusAlerts evaluates the shipped alerting rules against the metrics of an idle host.
+func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 	tool, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
 	if err != nil {
 		t.Skip("skipped, because there is no promtool: ", err)
 	}
-	r := newRig(t, lab.Options{}, "metrics: \""+metricsAt.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")
+	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")
 	r.start()
 	var page []byte
-	r.eventually("it is scraped", func() bool { page, err = r.page(); return err == nil })
+	r.eventually("the metrics can be scraped", func() bool { page, err = r.fetchMetricsPage(); return err == nil })
 	series, err := lab.ScrapedFor(180, "mx1", page)
 	if err != nil || len(series) < 100 {
 		t.Fatalf("%d series, %v", len(series), err)
@@ -197,9 +199,9 @@ func TestQuietHost(t *testing.T) {
 	}
 }
 
-// check runs mxshield-agent check and returns what it printed and its exit code.
-func (r *rig) check() (string, int) {
-	cmd := r.host.Command(filepath.Join(binaries, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check")
+// runAgentCheck runs mxshield-agent check and returns its output and exit code.
+func (r *rig) runAgentCheck() (string, int) {
+	cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", filepath.Join(r.dir, "conf.yaml"), "check")
 	cmd.Env = r.env
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
@@ -209,16 +211,16 @@ func (r *rig) check() (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// TestMetricsInTheWay: an endpoint that cannot be opened is a warning with a hint, and the shield goes on; it is opened once it can
-// be. One that strangers reach is warned about.
-func TestMetricsInTheWay(t *testing.T) {
-	r := bareRig(t, "metrics: \"0.0.0.0:9725\"\n"+noLog)
+// TestMetricsPortInUseIsNotFatal checks that the agent warns with a hint and keeps filtering if it cannot open the
+// metrics port, and that it serves metrics once the port is free.
+func TestMetricsPortInUseIsNotFatal(t *testing.T) {
+	r := newRigWithoutMTA(t, "metrics: \"0.0.0.0:9725\"\n"+noLogConfig)
 	var held net.Listener
 	if err := r.host.Do(func() (err error) { held, err = net.Listen("tcp", "0.0.0.0:9725"); return err }); err != nil {
 		t.Fatal(err)
 	}
 	defer held.Close()
-	out, code := r.check()
+	out, code := r.runAgentCheck()
 	if code == 0 || !strings.Contains(out, "metrics: ") || !strings.Contains(out, "hint: another program has that port") {
 		t.Errorf("check: exit %d\n%s", code, out)
 	}
@@ -232,11 +234,11 @@ func TestMetricsInTheWay(t *testing.T) {
 	r.stop()
 	held.Close()
 	r.start()
-	r.eventually("it is scraped", func() bool { _, err := r.scrape(); return err == nil })
+	r.eventually("the metrics can be scraped", func() bool { _, err := r.scrapeMetrics(); return err == nil })
 	if w := strings.Join(r.status().Warnings, "\n"); strings.Contains(w, "metrics") {
 		t.Errorf("status warns of the metrics: %s", w)
 	}
-	out, code = r.check()
+	out, code = r.runAgentCheck()
 	if code != 0 || !strings.Contains(out, "http://0.0.0.0:9725/metrics") {
 		t.Errorf("check beside the agent: exit %d\n%s", code, out)
 	}

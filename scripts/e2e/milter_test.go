@@ -17,8 +17,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// serveMilter is the least that Sendmail takes for a milter (its protocol version 2): it refuses recipients and messages that
-// name words of verdicts, as a reply to be given, or throws them away.
+// serveMilter implements the minimum of milter protocol version 2 that Sendmail accepts. If a recipient or a message
+// contains a key of verdicts, the milter responds with the corresponding SMTP reply, or discards the message if that
+// reply is empty.
 func serveMilter(c net.Conn, verdicts map[string]string) {
 	defer c.Close()
 	in := bufio.NewReader(c)
@@ -30,7 +31,7 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 		for word, reply := range verdicts {
 			switch {
 			case !bytes.Contains(b, []byte(word)):
-			case reply == "": // taken, and thrown away
+			case reply == "": // accept and discard
 				return "d"
 			default:
 				return "y" + reply + "\x00"
@@ -54,11 +55,11 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 		}
 		reply := "c"
 		switch b[0] {
-		case 'O': // options: version 2, no changes, every step
+		case 'O': // option negotiation: version 2, no modifications, all protocol steps
 			reply = "O" + string([]byte{0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0})
-		case 'D': // macros
+		case 'D': // macro definitions need no reply
 			continue
-		case 'A': // abort
+		case 'A': // abort the current message
 			body = nil
 			continue
 		case 'Q':
@@ -76,13 +77,13 @@ func serveMilter(c net.Conn, verdicts map[string]string) {
 	}
 }
 
-// TestSendmailMilter: what a milter refuses at the end of a message, or of its recipients, is held against its source, though
-// Sendmail has logged the message by then.
-func TestSendmailMilter(t *testing.T) {
-	d := daemon{name: "sendmail", kind: lab.KindSendmail, log: syslogLog, o: lab.Options{Syslog: "iso",
+// TestSendmailMilterRejectionsCountAgainstSource checks that a milter's rejection of a recipient or a message counts
+// against the source, although Sendmail has already logged the message by then.
+func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
+	d := daemon{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{Syslog: "iso",
 		Extra: "INPUT_MAIL_FILTER(`lab', `S=inet:8893@127.0.0.1, F=T, T=C:10s;S:10s;R:10s;E:10s')dnl\n"}}
-	r := d.rig(t)
-	r.serveAt("127.0.0.1:8893", func(c net.Conn) {
+	r := d.newRig(t)
+	r.serveTCP("127.0.0.1:8893", func(c net.Conn) {
 		serveMilter(c, map[string]string{
 			"buy-this": "550 5.7.1 Blocked by SpamAssassin", "later-please": "451 4.7.1 Greylisting in action",
 			"user1@": "550 5.1.1 <user1@example.org>... User unknown", "virus": "",
@@ -92,7 +93,7 @@ func TestSendmailMilter(t *testing.T) {
 	send := func(i int, lines ...string) string {
 		t.Helper()
 		lines = append(append([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, lines...), "QUIT")
-		replies := lab.Converse(t.Context(), r.top.Net, src[i], mx, lab.Talk{}, lines)
+		replies := lab.Converse(t.Context(), r.topology.Net, src[i], mxAddr, lab.Talk{}, lines)
 		if len(replies) != len(lines) && len(replies) != len(lines)+1 {
 			t.Fatalf("replies to %q: %q", lines, replies)
 		}
@@ -102,7 +103,8 @@ func TestSendmailMilter(t *testing.T) {
 		t.Helper()
 		return send(i, "RCPT TO:<user2@example.org>", "DATA", "Subject: x\r\n\r\n"+text+"\r\n.")
 	}
-	for range 12 { // spam and nothing else, which the lines that look like deliveries must not outweigh
+	// This source sends only spam. Sendmail's lines that look like deliveries must not outweigh the rejections.
+	for range 12 {
 		if got := message(4, "buy-this now"); !strings.HasPrefix(got, "550 5.7.1") {
 			t.Errorf("the client got %q", got)
 		}
@@ -122,9 +124,9 @@ func TestSendmailMilter(t *testing.T) {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Contains(b, []byte(", nrcpts=0, "))
 	})
-	got := replayed(t, r.mta.LogPath())
+	got := replayEventCounts(t, r.mta.LogPath())
 	for i, want := range []map[string]int{
-		{"delivered": 2, "spam_reject": 1}, // the line of the message comes before its refusal, which takes it back
+		{"delivered": 2, "spam_reject": 1}, // the delivery is logged first, and the rejection cancels its credit
 		{"delivered": 1, "greylisted": 1},
 		{"unknown_recipient": 1},
 		{"delivered": 1, "other": 1},
@@ -134,7 +136,7 @@ func TestSendmailMilter(t *testing.T) {
 			t.Errorf("%s: %v, want %v", src[i], got[src[i]], want)
 		}
 	}
-	out, err := exec.CommandContext(t.Context(), filepath.Join(binaries, "mxshield-agent"), "replay", "-o", "json", r.mta.LogPath()).Output()
+	out, err := exec.CommandContext(t.Context(), filepath.Join(binDir, "mxshield-agent"), "replay", "-o", "json", r.mta.LogPath()).Output()
 	if err != nil || bytes.Count(out, []byte(`"prefix"`)) != 1 || !bytes.Contains(out, fmt.Appendf(nil, `"prefix":"%s/32","cause":"protocol_abuse"`, src[4])) {
 		t.Errorf("replay: %v\n%s", err, out)
 	}

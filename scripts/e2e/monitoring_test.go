@@ -16,10 +16,11 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestMonitoring: on Debian with its stock Postfix, which listens only on port 25, a remote monitor sees OK, and each fault changes that.
-func TestMonitoring(t *testing.T) {
+// TestHealthCheckReflectsFailures checks that status --check and /healthz report OK on Debian with its stock Postfix,
+// which listens only on port 25, and that they report each injected failure.
+func TestHealthCheckReflectsFailures(t *testing.T) {
 	m := bootDebian(t, lab.KindDebian12, nil)
-	if err := m.top.Net.StartNoNames(t.Context(), lab.Router4); err != nil {
+	if err := m.topology.Net.StartNoNames(t.Context(), lab.Router4); err != nil {
 		t.Fatal(err)
 	}
 	configure := func(more string) {
@@ -27,7 +28,7 @@ func TestMonitoring(t *testing.T) {
 		m.run("sh", "-ec", `mkdir -p /etc/mxshield; printf %s "$1" >/etc/mxshield/mxshield.yaml`, "sh", config)
 	}
 	healthz := func() int {
-		c, err := m.top.Net.Dial(t.Context(), lab.Honest4, netip.AddrPortFrom(lab.MX4, 9725))
+		c, err := m.topology.Net.Dial(t.Context(), lab.Honest4, netip.AddrPortFrom(lab.MX4, 9725))
 		if err != nil {
 			return 0
 		}
@@ -54,7 +55,7 @@ func TestMonitoring(t *testing.T) {
 	m.apt("install", "/root/package.deb")
 	m.eventually("the agent has inspected the host", func() bool {
 		var s control.Status
-		return json.Unmarshal([]byte(m.run("mxshieldctl", "status", "-o", "json")), &s) == nil && s.Now.Sub(s.Started) > inspected+time.Second
+		return json.Unmarshal([]byte(m.run("mxshieldctl", "status", "-o", "json")), &s) == nil && s.Now.Sub(s.Started) > healthCheckInterval+time.Second
 	})
 	expect(0, 200, "MXSHIELD OK - on")
 	if out := m.run("mxshieldctl", "status"); strings.Contains(out, "namespace") || strings.Contains(out, "container") {

@@ -24,30 +24,31 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// letters is a mail server that keeps what it gets.
-type letters struct {
-	mu   sync.Mutex
-	list []string
+// subjectLog records the subjects of notifications. It is also an SMTP backend that records the subject of each
+// message.
+type subjectLog struct {
+	mu       sync.Mutex
+	subjects []string
 }
 
-func (l *letters) add(s string) {
+func (l *subjectLog) add(s string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.list = append(l.list, s)
+	l.subjects = append(l.subjects, s)
 }
 
-func (l *letters) all() []string {
+func (l *subjectLog) all() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.Sorted(slices.Values(l.list))
+	return slices.Sorted(slices.Values(l.subjects))
 }
 
-func (l *letters) NewSession(*smtp.Conn) (smtp.Session, error) { return l, nil }
-func (l *letters) Reset()                                      {}
-func (l *letters) Logout() error                               { return nil }
-func (l *letters) Mail(string, *smtp.MailOptions) error        { return nil }
-func (l *letters) Rcpt(string, *smtp.RcptOptions) error        { return nil }
-func (l *letters) Data(r io.Reader) error {
+func (l *subjectLog) NewSession(*smtp.Conn) (smtp.Session, error) { return l, nil }
+func (l *subjectLog) Reset()                                      {}
+func (l *subjectLog) Logout() error                               { return nil }
+func (l *subjectLog) Mail(string, *smtp.MailOptions) error        { return nil }
+func (l *subjectLog) Rcpt(string, *smtp.RcptOptions) error        { return nil }
+func (l *subjectLog) Data(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	for line := range strings.Lines(string(b)) {
 		if s, ok := strings.CutPrefix(line, "Subject: "); ok {
@@ -57,8 +58,8 @@ func (l *letters) Data(r io.Reader) error {
 	return err
 }
 
-// lists is a DNS server with one list, which has an address of the mail host.
-func lists(w dns.ResponseWriter, q *dns.Msg) {
+// serveOwnAddressListing answers DNS queries for one DNSBL, which lists the mail host's own address.
+func serveOwnAddressListing(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg).SetReply(q)
 	octets := strings.Split(lab.MX4.String(), ".")
 	slices.Reverse(octets)
@@ -70,18 +71,19 @@ func lists(w dns.ResponseWriter, q *dns.Msg) {
 	default:
 		m.Rcode = dns.RcodeNameError
 	}
-	_ = w.WriteMsg(m) // it asks again
+	_ = w.WriteMsg(m) // the client retries
 }
 
-// TestMessageToPostfix: a real mail server takes the mail, says why if it does not, and its log makes no suspect of this host.
-func TestMessageToPostfix(t *testing.T) {
+// TestNotificationIsDeliveredToPostfix sends a test notification through a real Postfix. The output must show the reply
+// for both an accepted and a rejected recipient, and the resulting log lines must not count against the host itself.
+func TestNotificationIsDeliveredToPostfix(t *testing.T) {
 	r := newRig(t, lab.Options{}, "notify: {mail: [user1@example.org, nobody@example.org]}\n")
 	r.start()
 	out, code := r.ctl("notify", "test")
 	if code != 1 || !strings.Contains(out, "user1@example.org: taken, 250 2.0.0 Ok: queued as ") || !strings.Contains(out, "nobody@example.org: NOT TAKEN: the mail server answers 550 ") {
 		t.Errorf("exit %d: %s", code, out)
 	}
-	r.awaitLines()
+	r.awaitLogRead()
 	for _, a := range []string{"127.0.0.1", lab.MX4.String()} {
 		if w := r.why(netip.MustParseAddr(a)); w.Decision.Drop || w.Known != nil && w.Known.Score > 0 {
 			t.Errorf("%s: %+v", a, w.Known)
@@ -89,63 +91,66 @@ func TestMessageToPostfix(t *testing.T) {
 	}
 }
 
-// hurried returns a folder with programs whose clock for messages and for parole runs so many times as fast.
-func hurried(t *testing.T, times int) (dir string) {
+// buildWithTimeScale builds an agent whose notification and probation timers run faster by the given factor. It returns
+// a directory with that agent and mxshieldctl.
+func buildWithTimeScale(t *testing.T, times int) (dir string) {
 	t.Helper()
-	if binaries == "" {
-		t.Skip("skipped: " + why)
+	if binDir == "" {
+		t.Skip("skipped: " + skipReason)
 	}
 	dir = t.TempDir()
-	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.hurry=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.hurry=%[1]d", times)
+	flags := fmt.Sprintf("-w -X github.com/mxshield/mxshield/agent/internal/ops/notify.timeScale=%[1]d -X github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale=%[1]d", times)
 	if out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags", flags, "-o", filepath.Join(dir, "mxshield-agent"), "github.com/mxshield/mxshield/agent").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if err := os.Symlink(filepath.Join(binaries, "mxshieldctl"), filepath.Join(dir, "mxshieldctl")); err != nil {
+	if err := os.Symlink(filepath.Join(binDir, "mxshieldctl"), filepath.Join(dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}
 	return dir
 }
 
-// TestOneSpeaks: three members suspend a fourth one, and one of them tells people.
-func TestOneSpeaks(t *testing.T) {
+// TestOnlyOneNodeNotifiesAboutSuspendedPeer has three nodes suspend a fourth, and checks that exactly one notification
+// is sent.
+func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	runFirst(t)
-	fast, dir := hurried(t, 10), t.TempDir()
-	told := filepath.Join(dir, "told")
-	if err := os.WriteFile(filepath.Join(dir, "tell"), []byte("#!/bin/sh\necho \"$1 $2 $3\" >>"+told+"\n"), 0o755); err != nil {
+	fast, dir := buildWithTimeScale(t, 10), t.TempDir()
+	hookOutput := filepath.Join(dir, "told")
+	if err := os.WriteFile(filepath.Join(dir, "tell"), []byte("#!/bin/sh\necho \"$1 $2 $3\" >>"+hookOutput+"\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	c := newCluster(t, 4, 0, 0, "notify: {command: "+filepath.Join(dir, "tell")+"}\n")
 	for _, r := range c.nodes {
 		r.stop()
-		r.programs = fast
+		r.binDir = fast
 	}
 	c.startAll(c.nodes...)
-	c.meet(c.nodes...)
+	c.awaitMembership(c.nodes...)
 	for _, r := range c.nodes[:3] {
-		r.must("origin", "suspend", c.nodes[3].host.Name())
+		r.mustCtl("origin", "suspend", c.nodes[3].host.Name())
 	}
 	about := func() (list []string) {
-		b, _ := os.ReadFile(told) // not there before the first one
+		b, _ := os.ReadFile(hookOutput) // the file does not exist before the first notification
 		for line := range strings.Lines(string(b)) {
-			if strings.HasPrefix(line, "member ") { // each also misses its log
+			if strings.HasPrefix(line, "member ") { // ignore each node's alert about its missing log
 				list = append(list, line)
 			}
 		}
 		return list
 	}
-	c.eventually("one has told", func() bool { return len(about()) > 0 })
-	time.Sleep(20 * time.Second) // the last one would speak after 12 seconds
+	c.eventually("a notification has been sent", func() bool { return len(about()) > 0 })
+	time.Sleep(20 * time.Second) // the last node would send its notification after 12 seconds
 	if got := about(); len(got) != 1 || !strings.HasPrefix(got[0], "member begins mx") || !strings.HasSuffix(got[0], ": needs you: cluster host suspended\n") {
 		t.Errorf("%q", got)
 	}
 }
 
-// TestMessages: in the sandbox of the unit all three ways work. An attack, a listing and a log that tells nothing make one message
-// each, and one when it is over. The clock of the messages runs 100 times as fast.
-func TestMessages(t *testing.T) {
+// TestNotificationsReachMailWebhookAndCommand checks all three notification channels inside the systemd sandbox. An
+// attack, a DNSBL listing of the host and a log without mail events each cause one alert, and another notification when
+// the problem ends. The notification timers run 100 times faster than normal.
+func TestNotificationsReachMailWebhookAndCommand(t *testing.T) {
 	runFirst(t)
-	fast := hurried(t, 100)
-	m := bootWith(t, fmt.Sprintf(`logs: [{file: /var/log/mail.log}, {file: /var/log/other.log}]
+	fast := buildWithTimeScale(t, 100)
+	m := bootMachineWithOptions(t, fmt.Sprintf(`logs: [{file: /var/log/mail.log}, {file: /var/log/other.log}]
 traps: [trap@example.org]
 dns: {resolvers: ["127.0.0.1:5300"], lists: [{zone: bl.example.net, codes: {"127.0.0.2": 50}}], own: [%s]}
 notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/SECRET", command: /usr/local/bin/page-me}
@@ -153,17 +158,18 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 		Files: map[string]string{"/usr/local/bin/page-me": "#!/bin/sh\necho \"$3\" >>/var/lib/mxshield/told\n"},
 		Copy:  map[string]string{"/usr/local/sbin/mxshield-agent": filepath.Join(fast, "mxshield-agent")},
 	})
-	m.run("sh", "-c", "systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log") // until all else is there
-	mails, posts := &letters{}, &letters{}
-	mailDoor, err := m.host.Listen(t.Context(), "127.0.0.1:25")
+	// Keep the agent stopped until the stub servers are ready.
+	m.run("sh", "-c", "systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log")
+	mails, posts := &subjectLog{}, &subjectLog{}
+	smtpListener, err := m.host.Listen(t.Context(), "127.0.0.1:25")
 	if err != nil {
 		t.Fatal(err)
 	}
 	mailServer := smtp.NewServer(mails)
 	mailServer.ErrorLog = log.New(io.Discard, "", 0)
-	go mailServer.Serve(mailDoor)
+	go mailServer.Serve(smtpListener)
 	defer mailServer.Close()
-	webDoor, err := m.host.Listen(t.Context(), "127.0.0.1:8080")
+	httpListener, err := m.host.Listen(t.Context(), "127.0.0.1:8080")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,42 +179,42 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 			posts.add(got.Host + ": " + got.Subject)
 		}
 	})}
-	go web.Serve(webDoor)
+	go web.Serve(httpListener)
 	defer web.Close()
-	dnsDoor, err := m.host.ListenPacket(t.Context(), "127.0.0.1:5300")
+	dnsConn, err := m.host.ListenPacket(t.Context(), "127.0.0.1:5300")
 	if err != nil {
 		t.Fatal(err)
 	}
-	names := &dns.Server{PacketConn: dnsDoor, Handler: dns.HandlerFunc(lists)}
+	names := &dns.Server{PacketConn: dnsConn, Handler: dns.HandlerFunc(serveOwnAddressListing)}
 	go names.ActivateAndServe()
 	defer names.Shutdown()
 
 	m.run("systemctl", "start", "mxshield-agent")
-	m.eventually("the agent answers", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
 	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": taken") != 3 {
 		t.Errorf("%s", out)
 	}
-	if out, _ := m.sd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), "\nmessages ") != 3 {
+	if out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); strings.Count(string(out), "\nmessages ") != 3 {
 		t.Errorf("check: %s", out)
 	}
 	const line = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
 	m.run("sh", "-c", `for i in $(seq 400); do echo "`+line+` cron[7]: (root) CMD (true)"; done >>/var/log/other.log`)
 	m.run("sh", "-c", `now="`+line+`"; for i in $(seq 2000); do echo "$now postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[198.18.$((i / 250 + 1)).$((i % 250 + 1))]: 550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>"; done >>/var/log/mail.log`)
 	has := func(n int) func() bool { return func() bool { return len(mails.all()) >= n } }
-	m.eventually("three things have begun", has(4))
+	m.eventually("three alerts have been sent", has(4))
 	m.run("sh", "-c", `echo "`+line+` postfix/smtpd[9]: connect from unknown[192.0.2.1]" >>/var/log/other.log`)
-	m.eventually("two of them are over", has(6))
+	m.eventually("two alerts have been resolved", has(6))
 	got := mails.all()
 	for i, want := range []string{"needs you: mail log not read", "needs you: own address on a DNS list", "over after ", "over after ", "test; nothing to do", "under attack: "} {
 		if !strings.Contains(got[i], want) || len(got) != 6 {
 			t.Fatalf("%q", got)
 		}
 	}
-	m.eventually("the chat has the same", func() bool { return slices.Equal(posts.all(), got) })
-	m.eventually("so has the program", func() bool {
-		told := strings.Split(m.run("cat", "/var/lib/mxshield/told"), "\n")
-		slices.Sort(told)
-		return slices.Equal(told, got)
+	m.eventually("the webhook has received the same notifications", func() bool { return slices.Equal(posts.all(), got) })
+	m.eventually("the command has received the same notifications", func() bool {
+		hookOutput := strings.Split(m.run("cat", "/var/lib/mxshield/told"), "\n")
+		slices.Sort(hookOutput)
+		return slices.Equal(hookOutput, got)
 	})
 	if journal := m.run("journalctl", "--no-pager", "-u", "mxshield-agent"); strings.Contains(journal, "SECRET") {
 		t.Error("the log has the webhook's secret")

@@ -10,19 +10,20 @@ import (
 	"testing"
 )
 
-// TestPackageScripts runs the scripts of the packages where something is not as usual. None of them may fail, since dpkg stops then. They
-// run in their own mount namespace with an empty /etc, /run, /usr/local, /usr/share and /var/lib. All programs that reach further are stand-ins.
-func TestPackageScripts(t *testing.T) {
+// TestMaintainerScriptsHandleUnusualSystems runs the package's maintainer scripts on systems in unusual states. No
+// script may fail, because that would abort dpkg. The scripts run in their own mount namespace with empty /etc, /run,
+// /usr/local, /usr/share and /var/lib. All programs that could affect anything outside it are stubs.
+func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("skipped: it needs root for a mount namespace")
 	}
 	const (
-		config = "/etc/mxshield/mxshield.yaml"
-		away   = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"
-		old    = "mkdir -p /usr/local/sbin /usr/local/lib/systemd/system; touch " + away + "\n"
-		action = "/etc/fail2ban/action.d/mxshield.conf"
-		mine   = "mkdir -p /etc/fail2ban/action.d; echo mine >" + action + "\n"
-		// What the package brings, and what an installation has made of an older one.
+		config      = "/etc/mxshield/mxshield.yaml"
+		legacyFiles = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"
+		old         = "mkdir -p /usr/local/sbin /usr/local/lib/systemd/system; touch " + legacyFiles + "\n"
+		action      = "/etc/fail2ban/action.d/mxshield.conf"
+		mine        = "mkdir -p /etc/fail2ban/action.d; echo mine >" + action + "\n"
+		// These snippets create the fail2ban action that the package ships, and the installed copy of an older version.
 		shipped = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; { cat ../package/fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
 		made    = shipped + "(. ../package/common.sh; make_action '' ../package/fail2ban/mxshield.conf)\n"
 		changed = made + "sed -i s/10s/60s/ " + action + "\n"
@@ -30,9 +31,9 @@ func TestPackageScripts(t *testing.T) {
 	)
 	for _, c := range []struct {
 		name, before, script, arg string
-		after                     string // shell: what must be true
+		after                     string // shell commands that must succeed afterwards
 	}{
-		{"over 0.1.0 without systemd", old, "postinstall", "configure", "for f in " + away + "; do [ ! -e $f ]; done"},
+		{"over 0.1.0 without systemd", old, "postinstall", "configure", "for f in " + legacyFiles + "; do [ ! -e $f ]; done"},
 		{"a unit of the admin's own", old + `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
 			touch /usr/local/etc/mxshield-agent.service
 			ln -s /usr/local/etc/mxshield-agent.service /etc/systemd/system/

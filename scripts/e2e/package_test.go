@@ -18,21 +18,22 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// packages makes the packages of this tree once, and returns their folder.
-var packages = sync.OnceValues(func() (string, error) {
-	dir := filepath.Join(binaries, "packages")
+// buildPackages builds the deb and rpm packages of this source tree once, and returns their directory.
+var buildPackages = sync.OnceValues(func() (string, error) {
+	dir := filepath.Join(binDir, "packages")
 	out, err := exec.Command("make", "-s", "-C", "../..", "packages", "PACKAGES="+dir, "ARCHES="+runtime.GOARCH, "KINDS=deb rpm").CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf("make packages: %w\n%s", err, tailOf(out, 2000))
+		return "", fmt.Errorf("make packages: %w\n%s", err, lastBytes(out, 2000))
 	}
 	return dir, nil
 })
 
-// bootDebian starts a Debian with its own Postfix, as its installer leaves them. more are further files, path in there -> here.
-func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *machine {
+// bootDebian boots a Debian system with its stock Postfix, as the installer leaves them. The map more lists additional
+// files to copy in, from the path in the guest to the path on the host.
+func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMachine {
 	t.Helper()
-	if binaries == "" {
-		t.Skip("skipped: " + why)
+	if binDir == "" {
+		t.Skip("skipped: " + skipReason)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
@@ -40,7 +41,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *machine {
 	if err != nil {
 		t.Skip("skipped: ", err)
 	}
-	dir, err := packages()
+	dir, err := buildPackages()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,8 +56,8 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *machine {
 	for path, from := range more {
 		files[path] = from
 	}
-	m := &machine{rig: bareRig(t, noLog)}
-	m.sd, err = lab.StartSystemd(t.Context(), m.top.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
+	m := &systemdMachine{rig: newRigWithoutMTA(t, noLogConfig)}
+	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
 		Root: root, Wants: []string{"postfix.service"}, Copy: files,
 	})
 	if err != nil {
@@ -64,34 +65,36 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *machine {
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			out, _ := m.sd.Run("journalctl", "--no-pager", "-n", "60")
+			out, _ := m.systemd.Run("journalctl", "--no-pager", "-n", "60")
 			t.Logf("the journal:\n%s", out)
 		}
 	})
-	m.eventually("Postfix answers", func() bool { return !m.timesOut(lab.Honest4, mx) })
+	m.eventually("Postfix accepts connections", func() bool { return !m.connectTimesOut(lab.Honest4, mxAddr) })
 	return m
 }
 
-// attack goes on until the attacker is dropped.
-func (m *machine) attack(from netip.Addr) {
+// attackUntilDropped runs dictionary attacks from the given address until it is dropped, and checks that a legitimate
+// client is not.
+func (m *systemdMachine) attackUntilDropped(from netip.Addr) {
 	m.t.Helper()
 	m.eventually(from.String()+" is dropped", func() bool {
-		lab.Dictionary(m.t.Context(), m.top.Net, from, mx, lab.DictionaryOptions{Domain: "mx1.example.org"})
-		return m.timesOut(from, mx)
+		lab.Dictionary(m.t.Context(), m.topology.Net, from, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		return m.connectTimesOut(from, mxAddr)
 	})
-	if m.timesOut(lab.Honest4, mx) {
-		m.t.Error("a friend is dropped too")
+	if m.connectTimesOut(lab.Honest4, mxAddr) {
+		m.t.Error("a legitimate client is dropped too")
 	}
 }
 
-// knocking sends packets of a blocked source while f runs: none may pass.
-func (m *machine) knocking(from netip.Addr, f func()) {
+// expectDroppedDuring keeps trying to connect from a blocked source while f runs, and fails the test if any packet
+// passes.
+func (m *systemdMachine) expectDroppedDuring(from netip.Addr, f func()) {
 	m.t.Helper()
 	ctx, stop := context.WithCancel(m.t.Context())
 	defer stop()
 	done := make(chan error, 1)
 	go func() {
-		all, err := lab.KnockUntil(ctx, m.top.Net, from, mx, 10*time.Millisecond)
+		all, err := lab.KnockUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
 		if at := lab.Opened(all); err == nil && !at.IsZero() {
 			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
 		}
@@ -107,55 +110,57 @@ func (m *machine) knocking(from netip.Addr, f func()) {
 	}
 }
 
-// apt runs apt-get as a script would: nobody can answer a question.
-func (m *machine) apt(args ...string) string {
+// apt runs apt-get non-interactively and returns its output.
+func (m *systemdMachine) apt(args ...string) string {
 	m.t.Helper()
 	return m.run(append([]string{"apt-get", "-y"}, args...)...)
 }
 
-// remains are the files and folders that are left of mxshield, but for those that a test has put there, and logs.
-func (m *machine) remains() string {
+// leftoverFiles lists the remaining files, directories, users and groups of mxshield, except for logs and the test's
+// own files.
+func (m *systemdMachine) leftoverFiles() string {
 	m.t.Helper()
 	return m.run("sh", "-c", `find / /sys/fs/bpf -xdev -iname '*mxshield*' ! -path '/root/*' ! -path '/var/log/*' ! -path '/proc/*'; grep -h mxshield /etc/group /etc/passwd || true`)
 }
 
-// helpdesk switches on the page for the helpdesk, and lets an address in as the web server of somebody who is logged in.
-func (m *machine) helpdesk() {
+// testHelpdeskPage enables the helpdesk web page and unblocks an address through it, acting as the reverse proxy of an
+// authenticated user.
+func (m *systemdMachine) testHelpdeskPage() {
 	m.t.Helper()
 	if state := m.run("systemctl", "show", "-P", "UnitFileState", "mxshield-web"); state != "disabled" {
-		m.t.Errorf("the page for the helpdesk is %s", state)
+		m.t.Errorf("the helpdesk service is %s, want disabled", state)
 	}
 	m.run("systemctl", "enable", "--now", "mxshield-web")
 	request := func(text string) string {
 		const send = `$s = IO::Socket::UNIX->new("/run/mxshield-web/web.sock") or die $!; print $s $ARGV[0]; print <$s>`
-		out, _ := m.sd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", send, text)
+		out, _ := m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", send, text)
 		return string(out)
 	}
 	post := func(path, role, form string) string {
 		return request(fmt.Sprintf("POST %s HTTP/1.0\r\nHost: mx1.example.org\r\nMxshield-Role: %s\r\nMxshield-User: alice\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s", path, role, len(form), form))
 	}
 	const done = "303 See Other"
-	m.eventually("the page lets an address in", func() bool {
+	m.eventually("the helpdesk page unblocks an address", func() bool {
 		return strings.Contains(post("/let-in", "helpdesk", "prefix=198.18.9.9&for=30d&ticket=4711"), done)
 	})
 	if got := request("GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n"); !strings.Contains(got, "The shield is on") {
-		m.t.Errorf("the page does not say how things are:\n%s", got)
+		m.t.Errorf("the helpdesk page does not show the status:\n%s", got)
 	}
-	// A member of the group needs no flag to ask on the helpdesk's socket.
+	// For a member of the helpdesk group, mxshieldctl finds the helpdesk socket without a flag.
 	if why := m.run("setpriv", "--reuid", "nobody", "--regid", "mxshield-desk", "--clear-groups", "mxshieldctl", "why", "--long", "198.18.9.9"); !strings.Contains(why, "ticket 4711") || !strings.Contains(why, `for "alice"`) || !strings.Contains(why, "mxshield-web (uid") {
-		m.t.Errorf("the history does not say who let it in:\n%s", why)
+		m.t.Errorf("the history does not name the helpdesk user:\n%s", why)
 	}
 	const form = "prefix=198.18.9.8&for=1d&note=x"
 	if got := post("/block", "admin", form); !strings.Contains(got, "this page may not ask the agent") {
-		m.t.Errorf("an admin blocks before the page has the right:\n%s", got)
+		m.t.Errorf("an admin can block although the web service lacks the permission:\n%s", got)
 	}
 	m.run("usermod", "-aG", "mxshield", "mxshield-web")
 	m.run("systemctl", "restart", "mxshield-web")
 	m.eventually("an admin blocks", func() bool { return strings.Contains(post("/block", "admin", form), done) })
 }
 
-// blockedSender switches on the page for blocked senders, and opens the link of one.
-func (m *machine) blockedSender(from netip.Addr) {
+// testBlockedSenderPage enables the web page for blocked senders and opens the link for the given address.
+func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 	m.t.Helper()
 	m.run("sh", "-c", "echo 'blocked_page: https://mx1.example.org/blocked/' >>/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
@@ -164,55 +169,56 @@ func (m *machine) blockedSender(from netip.Addr) {
 	link, _, _ = strings.Cut(link, " ")
 	const open = `$s = IO::Socket::UNIX->new("/run/mxshield-sender/web.sock") or die $!; print $s "GET $ARGV[0] HTTP/1.0\r\n\r\n"; print <$s>`
 	var got []byte
-	m.eventually("the page tells why", func() bool {
-		got, _ = m.sd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", open, link)
+	m.eventually("the page explains the block", func() bool {
+		got, _ = m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", open, link)
 		return strings.Contains(string(got), "We refuse mail from "+from.String())
 	})
 	if strings.Contains(string(got), "<button") {
-		m.t.Errorf("an attacker may let himself in:\n%s", got)
+		m.t.Errorf("an attacker is offered self-service delisting:\n%s", got)
 	}
-	// Its user can do nothing else.
+	// The system user of the sender page must have no access to the agent's other sockets.
 	for _, socket := range []string{"control", "desk"} {
-		if out, err := m.sd.Run("runuser", "-u", "mxshield-sender", "--", "mxshieldctl", "--socket", "/run/mxshield/"+socket+".sock", "status"); err == nil {
-			m.t.Errorf("%s.sock answers:\n%s", socket, out)
+		if out, err := m.systemd.Run("runuser", "-u", "mxshield-sender", "--", "mxshieldctl", "--socket", "/run/mxshield/"+socket+".sock", "status"); err == nil {
+			m.t.Errorf("%s.sock is accessible:\n%s", socket, out)
 		}
 	}
 }
 
-// dryRun installs mxshield as ctl/manual/install.md says it for a trial. The installation names the attacker of before. He is dropped after the
-// command that ends the trial, and then all is removed again.
-func (m *machine) dryRun(old netip.Addr) {
+// testDryRunInstall installs mxshield for a trial, as ctl/manual/install.md describes. The installation must report the
+// earlier attack from old, and that address must be dropped only after the trial is ended. The package is then purged.
+func (m *systemdMachine) testDryRunInstall(old netip.Addr) {
 	m.t.Helper()
 	guess := func() {
-		lab.Dictionary(m.t.Context(), m.top.Net, old, mx, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		lab.Dictionary(m.t.Context(), m.topology.Net, old, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 	}
 	guess()
 	m.run("sh", "-ec", "mkdir -p /etc/mxshield && echo 'dry_run: true' | tee /etc/mxshield/mxshield.yaml")
 	at := time.Now()
-	said := m.apt("install", "/root/package.deb")
+	output := m.apt("install", "/root/package.deb")
 	for _, want := range []string{"By your old logs, mxshield would have blocked 1 address in 1 minute. This one has had no mail accepted and no successful login in that time.", "mxshield is running. To look on: mxshieldctl status, mxshieldctl list"} {
-		if !strings.Contains(said, want) {
-			m.t.Errorf("installed after %s: no %q in\n%s", time.Since(at).Round(time.Millisecond), want, said)
+		if !strings.Contains(output, want) {
+			m.t.Errorf("installed after %s: no %q in\n%s", time.Since(at).Round(time.Millisecond), want, output)
 		}
 	}
 	m.eventually("the list names the attacker", func() bool {
 		guess()
 		return strings.Contains(m.run("mxshieldctl", "list"), old.String())
 	})
-	if m.timesOut(old, mx) {
+	if m.connectTimesOut(old, mxAddr) {
 		m.t.Error("a dry run drops packets")
 	}
 	m.run("sh", "-ec", "sed -i /dry_run/d /etc/mxshield/mxshield.yaml && systemctl reload mxshield-agent")
-	m.eventually("the attacker is dropped", func() bool { return m.timesOut(old, mx) })
-	if said := m.apt("install", "--reinstall", "/root/package.deb"); strings.Contains(said, "mxshield is running") {
-		m.t.Errorf("it greets again:\n%s", said)
+	m.eventually("the attacker is dropped", func() bool { return m.connectTimesOut(old, mxAddr) })
+	if output := m.apt("install", "--reinstall", "/root/package.deb"); strings.Contains(output, "mxshield is running") {
+		m.t.Errorf("a reinstall prints the introduction again:\n%s", output)
 	}
 	m.apt("purge", "mxshield")
 }
 
-// TestPackage: a Debian gets the package and is protected. An upgrade lets nothing through. When the package is removed nothing is
-// dropped any more, the next installation goes on where that one stopped, and a purge leaves nothing.
-func TestPackage(t *testing.T) {
+// TestDebianPackageLifecycle installs the package on Debian and checks that the host is protected. No blocked packet
+// may pass during an upgrade. Removing the package stops all drops, reinstalling it restores the blocks, and a purge
+// leaves nothing behind.
+func TestDebianPackageLifecycle(t *testing.T) {
 	runFirst(t)
 	for _, c := range []struct {
 		release string
@@ -225,60 +231,63 @@ func TestPackage(t *testing.T) {
 			}
 			m := bootDebian(t, c.kind, nftFiles(t))
 			attacker := netip.MustParseAddr("198.18.1.1")
-			m.dryRun(netip.MustParseAddr("198.18.1.9"))
+			m.testDryRunInstall(netip.MustParseAddr("198.18.1.9"))
 			at := time.Now()
 			m.apt("install", "/root/package.deb")
 			t.Logf("installed after %s", time.Since(at).Round(time.Millisecond))
-			m.attack(attacker)
+			m.attackUntilDropped(attacker)
 			t.Logf("the attacker is dropped after %s", time.Since(at).Round(time.Millisecond))
-			m.knocking(attacker, func() { m.apt("install", "--reinstall", "/root/package.deb") })
+			m.expectDroppedDuring(attacker, func() { m.apt("install", "--reinstall", "/root/package.deb") })
 			m.run("systemctl", "reload", "mxshield-agent") // this Debian has no procps, and so no /bin/kill
-			m.helpdesk()
-			m.blockedSender(attacker)
+			m.testHelpdeskPage()
+			m.testBlockedSenderPage(attacker)
 
 			m.apt("remove", "mxshield")
-			if m.timesOut(attacker, mx) {
+			if m.connectTimesOut(attacker, mxAddr) {
 				t.Error("the filter is still in the kernel")
 			}
 			m.run("test", "-e", "/etc/mxshield/mxshield.yaml")
 			m.apt("install", "/root/package.deb")
-			if !m.timesOut(attacker, mx) {
-				t.Error("the next installation does not know the block")
+			if !m.connectTimesOut(attacker, mxAddr) {
+				t.Error("reinstalling did not restore the block")
 			}
-			if state := m.show("UnitFileState"); state != "enabled" {
-				t.Errorf("after the next start of the host it is %s", state)
+			if state := m.unitProperty("UnitFileState"); state != "enabled" {
+				t.Errorf("the unit is %s, want enabled", state)
 			}
 
 			m.enableFirewallHook()
 
 			m.apt("purge", "mxshield")
-			if m.timesOut(attacker, mx) {
+			if m.connectTimesOut(attacker, mxAddr) {
 				t.Error("the filter is still in the kernel")
 			}
-			m.run("rm", "-r", "/etc/systemd/system/mxshield-watch@nft.sh.service.d") // the operator's own file
+			// The operator created this directory, so the purge keeps it.
+			m.run("rm", "-r", "/etc/systemd/system/mxshield-watch@nft.sh.service.d")
 			if tables := m.run("nft", "list", "tables"); tables != "" {
 				t.Errorf("purge left nftables tables: %s", tables)
 			}
-			if left := m.remains(); left != "" {
+			if left := m.leftoverFiles(); left != "" {
 				t.Errorf("purge left:\n%s", left)
 			}
 		})
 	}
 }
 
-// needLong is for stories of packages that do not fit into a `make test`.
-func needLong(t *testing.T) {
+// skipUnlessLong skips a test that is too slow for `make test` unless MXSHIELD_TEST_LONG is set and the binaries were
+// built.
+func skipUnlessLong(t *testing.T) {
 	t.Helper()
 	if os.Getenv("MXSHIELD_TEST_LONG") == "" {
 		t.Skip("skipped: MXSHIELD_TEST_LONG=1 runs it")
 	}
-	if binaries == "" {
-		t.Skip("skipped: " + why)
+	if binDir == "" {
+		t.Skip("skipped: " + skipReason)
 	}
 }
 
-// release runs make in a checkout of a release, once, and returns the folder that it fills: OUT in the arguments.
-func release(t *testing.T, commit, name string, args ...string) string {
+// makeInRelease runs make with args in a checkout of the given commit, and returns the cached output directory. The
+// placeholder OUT in args stands for that directory.
+func makeInRelease(t *testing.T, commit, name string, args ...string) string {
 	t.Helper()
 	if out, err := exec.Command("git", "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
 		t.Skipf("skipped: git does not have the release, commit %s: %s", commit, out)
@@ -297,13 +306,13 @@ func release(t *testing.T, commit, name string, args ...string) string {
 			call = append(call, strings.ReplaceAll(arg, "OUT", dir+".new"))
 		}
 		if out, err := exec.Command("sh", call...).CombinedOutput(); err != nil {
-			t.Fatalf("make %s of %s: %v\n%s", args, commit, err, tailOf(out, 2000))
+			t.Fatalf("make %s of %s: %v\n%s", args, commit, err, lastBytes(out, 2000))
 		}
 	}
 	return dir
 }
 
-// filesBelow returns the files of a root that is to be copied, path in there -> here.
+// filesBelow maps the path of each regular file under dir, as seen from a root at dir, to its path on the host.
 func filesBelow(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -319,11 +328,12 @@ func filesBelow(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// TestPackageOverRelease: a host runs 0.1.0 from `make install`, with a config of its own, and is under attack. The package takes over
-// without a question, and without letting a packet through.
-func TestPackageOverRelease(t *testing.T) {
-	needLong(t)
-	old := filesBelow(t, release(t, "7ffe728", "installed", "install", "DESTDIR=OUT"))
+// TestPackageUpgradesSourceInstall installs the package on a host that is under attack and runs 0.1.0 from `make
+// install` with a custom config. The package must replace it without prompting and without letting a blocked packet
+// pass.
+func TestPackageUpgradesSourceInstall(t *testing.T) {
+	skipUnlessLong(t)
+	old := filesBelow(t, makeInRelease(t, "7ffe728", "installed", "install", "DESTDIR=OUT"))
 	m := bootDebian(t, lab.KindDebian12, old)
 	const config = "/etc/mxshield/mxshield.yaml"
 	m.run("chmod", "644", config, "/usr/local/lib/systemd/system/mxshield-agent.service")
@@ -332,14 +342,14 @@ func TestPackageOverRelease(t *testing.T) {
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "enable", "--now", "mxshield-agent")
 	attacker, other := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
-	m.attack(attacker)
+	m.attackUntilDropped(attacker)
 
-	m.knocking(attacker, func() {
-		said := m.apt("install", "/root/package.deb")
-		if !strings.Contains(said, "/usr/local") {
-			t.Errorf("it does not say that it removes the old programs:\n%s", said)
+	m.expectDroppedDuring(attacker, func() {
+		output := m.apt("install", "/root/package.deb")
+		if !strings.Contains(output, "/usr/local") {
+			t.Errorf("the installation does not report removing the old programs:\n%s", output)
 		}
-		m.attack(other)
+		m.attackUntilDropped(other)
 	})
 	if now := m.run("cat", config); now != before {
 		t.Errorf("the config was changed to\n%s", now)
@@ -347,51 +357,50 @@ func TestPackageOverRelease(t *testing.T) {
 	if left := m.run("find", "/usr/local", "-name", "*mxshield*"); left != "" {
 		t.Errorf("left in /usr/local:\n%s", left)
 	}
-	if path := m.show("FragmentPath"); !strings.HasPrefix(path, "/usr/lib/") && !strings.HasPrefix(path, "/lib/") {
+	if path := m.unitProperty("FragmentPath"); !strings.HasPrefix(path, "/usr/lib/") && !strings.HasPrefix(path, "/lib/") {
 		t.Errorf("systemd uses the unit %s", path)
 	}
-	if state := m.show("UnitFileState"); state != "enabled" {
-		t.Errorf("after the next start of the host it is %s", state)
+	if state := m.unitProperty("UnitFileState"); state != "enabled" {
+		t.Errorf("the unit is %s, want enabled", state)
 	}
 	if allowed := m.run("mxshieldctl", "allow", "list"); !strings.Contains(allowed, "198.18.9.0/24") {
 		t.Errorf("it does not use the config:\n%s", allowed)
 	}
 	m.apt("purge", "mxshield")
-	if left := m.remains(); left != "" {
+	if left := m.leftoverFiles(); left != "" {
 		t.Errorf("purge left:\n%s", left)
 	}
 }
 
-// TestPackageOverPackage: a host has the package of 0.2.0, and fail2ban's action was changed there. The upgrade asks nothing, lets
-// nothing through, and keeps the change.
-func TestPackageOverPackage(t *testing.T) {
-	needLong(t)
-	dir := release(t, "074afcb", "packages", "packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
+// TestPackageUpgradeKeepsEditedFail2banAction upgrades the 0.2.0 package on a host whose fail2ban action was edited.
+// The upgrade must not prompt, must let no blocked packet pass, and must keep the edit.
+func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
+	skipUnlessLong(t)
+	dir := makeInRelease(t, "074afcb", "packages", "packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
 	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/old.deb": filepath.Join(dir, "mxshield_0.2.0-1_"+runtime.GOARCH+".deb")})
 	const action = "/etc/fail2ban/action.d/mxshield.conf"
 	m.apt("install", "/root/old.deb")
 	m.run("sed", "-i", "s/timeout 10s/timeout 60s/", action)
 	attacker := netip.MustParseAddr("198.18.1.1")
-	m.attack(attacker)
-	m.knocking(attacker, func() {
-		if said := m.apt("install", "/root/package.deb"); !strings.Contains(said, action+": stays") {
-			t.Errorf("it says:\n%s", said)
+	m.attackUntilDropped(attacker)
+	m.expectDroppedDuring(attacker, func() {
+		if output := m.apt("install", "/root/package.deb"); !strings.Contains(output, action+": stays") {
+			t.Errorf("the upgrade printed:\n%s", output)
 		}
 	})
 	m.run("grep", "timeout 60s", action)
 	m.apt("purge", "mxshield")
-	if left := m.remains(); left != "" {
+	if left := m.leftoverFiles(); left != "" {
 		t.Errorf("purge left:\n%s", left)
 	}
 }
 
-// TestLintian: Debian's own check finds nothing wrong with the package.
-func TestLintian(t *testing.T) {
-	if _, err := exec.LookPath("lintian"); err != nil || binaries == "" {
-		t.Skip("skipped: lintian is not installed, or ", why)
+func TestPackagePassesLintian(t *testing.T) {
+	if _, err := exec.LookPath("lintian"); err != nil || binDir == "" {
+		t.Skip("skipped: lintian is not installed, or ", skipReason)
 	}
 	schedule(t)
-	dir, err := packages()
+	dir, err := buildPackages()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -401,9 +410,10 @@ func TestLintian(t *testing.T) {
 	}
 }
 
-// TestUninstall: make uninstall stops the agent and takes the filter out of the kernel before it removes the programs.
-func TestUninstall(t *testing.T) {
-	needLong(t)
+// TestMakeUninstallDetachesFilter checks that make uninstall stops the agent and removes the filter from the kernel
+// before it deletes the programs.
+func TestMakeUninstallDetachesFilter(t *testing.T) {
+	skipUnlessLong(t)
 	dir := t.TempDir()
 	if out, err := exec.Command("make", "-s", "-C", "../..", "install", "DESTDIR="+dir).CombinedOutput(); err != nil {
 		t.Fatalf("make install: %v\n%s", err, out)
@@ -411,42 +421,43 @@ func TestUninstall(t *testing.T) {
 	files := filesBelow(t, dir)
 	files["/root/common.sh"] = "../package/common.sh"
 	m := bootDebian(t, lab.KindDebian12, files)
-	m.run("sh", "-c", ". /root/common.sh && make_people") // as the Makefile does
+	m.run("sh", "-c", ". /root/common.sh && create_users") // as the Makefile does
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "enable", "--now", "mxshield-agent")
 	attacker := netip.MustParseAddr("198.18.1.1")
-	m.attack(attacker)
+	m.attackUntilDropped(attacker)
 	m.run("sh", "-c", ". /root/common.sh && uninstall '' /usr/local") // as the Makefile does
-	if m.timesOut(attacker, mx) {
+	if m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the filter is still in the kernel")
 	}
-	m.run("sh", "-c", "rm -r /etc/mxshield /var/lib/mxshield*; . /root/common.sh && remove_people") // as it says
-	if left := m.remains(); left != "" {
+	// Follow the instructions that uninstall prints.
+	m.run("sh", "-c", "rm -r /etc/mxshield /var/lib/mxshield*; . /root/common.sh && remove_users")
+	if left := m.leftoverFiles(); left != "" {
 		t.Errorf("left:\n%s", left)
 	}
 }
 
-// TestRPM: rpm itself runs the scripts of the other package, on a Debian.
-func TestRPM(t *testing.T) {
-	needLong(t)
+// TestRPMPackageLifecycle installs, upgrades and removes the RPM package with the real rpm, on a Debian system.
+func TestRPMPackageLifecycle(t *testing.T) {
+	skipUnlessLong(t)
 	m := bootDebian(t, lab.KindDebian12, nil)
 	attacker := netip.MustParseAddr("198.18.1.1")
 	m.run("rpm", "-i", "--nodeps", "/root/package.rpm")
-	m.attack(attacker)
-	m.knocking(attacker, func() { m.run("rpm", "-U", "--nodeps", "--replacepkgs", "/root/package.rpm") })
-	if state := m.show("UnitFileState"); state != "enabled" {
-		t.Errorf("after the next start of the host it is %s", state)
+	m.attackUntilDropped(attacker)
+	m.expectDroppedDuring(attacker, func() { m.run("rpm", "-U", "--nodeps", "--replacepkgs", "/root/package.rpm") })
+	if state := m.unitProperty("UnitFileState"); state != "enabled" {
+		t.Errorf("the unit is %s, want enabled", state)
 	}
 	m.run("rpm", "-e", "--nodeps", "mxshield")
-	if m.timesOut(attacker, mx) {
+	if m.connectTimesOut(attacker, mxAddr) {
 		t.Error("the filter is still in the kernel")
 	}
 	m.run("rpm", "-i", "--nodeps", "/root/package.rpm")
-	if !m.timesOut(attacker, mx) {
-		t.Error("the next installation does not know the block")
+	if !m.connectTimesOut(attacker, mxAddr) {
+		t.Error("reinstalling did not restore the block")
 	}
 	m.run("rpm", "-e", "--nodeps", "mxshield")
-	m.run("rm", "-r", "/etc/mxshield", "/var/lib/mxshield", "/var/lib/mxshield-hook") // as the manual says
+	m.run("rm", "-r", "/etc/mxshield", "/var/lib/mxshield", "/var/lib/mxshield-hook") // as the manual describes
 	m.run("userdel", "mxshield-agent")
 	m.run("userdel", "mxshield-web")
 	m.run("userdel", "mxshield-sender")
@@ -454,14 +465,15 @@ func TestRPM(t *testing.T) {
 	m.run("groupdel", "mxshield")
 	m.run("groupdel", "mxshield-desk")
 	m.run("groupdel", "mxshield-complain")
-	if left := m.remains(); left != "" {
+	if left := m.leftoverFiles(); left != "" {
 		t.Errorf("left:\n%s", left)
 	}
 }
 
-// TestReleaseIsReproducible: two checkouts of one commit, in folders of other names, give the same bytes.
+// TestReleaseIsReproducible checks that two checkouts of one commit, in differently named directories, build identical
+// release files.
 func TestReleaseIsReproducible(t *testing.T) {
-	needLong(t)
+	skipUnlessLong(t)
 	var sums [2]string
 	for i, name := range []string{"one", "another"} {
 		dir := filepath.Join(t.TempDir(), name)
@@ -470,7 +482,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 			cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
 		out, err := exec.Command("sh", "-ec", script, "sh", dir).CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v\n%s", err, tailOf(out, 2000))
+			t.Fatalf("%v\n%s", err, lastBytes(out, 2000))
 		}
 		sums[i] = string(out)
 	}

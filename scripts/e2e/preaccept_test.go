@@ -28,80 +28,81 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-const beforeConfig = `dns:
+const preAcceptConfig = `dns:
   resolvers: [127.0.0.1]
   lists: [{zone: bl.example.net, codes: {"127.0.0.9": 100, "127.0.0.4": 60}}]
   before_accept: true
 `
 
-// says is a list that can be changed, switched off, and made to think.
-type says struct {
-	mu    sync.Mutex
-	what  map[netip.Addr]string
-	dead  bool
-	think chan struct{} // set: who is asked about a source of the lab answers when it is closed
-	asked map[netip.Addr]bool
+// stubDNSBL is a DNSBL whose listings can be changed and whose responses can be paused or turned off.
+type stubDNSBL struct {
+	mu           sync.Mutex
+	codes        map[netip.Addr]string
+	unresponsive bool
+	resume       chan struct{} // if not nil, queries about lab sources block until it is closed
+	queried      map[netip.Addr]bool
 }
 
-func (s *says) set(a netip.Addr, code string) {
+func (s *stubDNSBL) set(a netip.Addr, code string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.what[a] = code
+	s.codes[a] = code
 }
 
-func (s *says) code(_ string, a netip.Addr) string {
+func (s *stubDNSBL) code(_ string, a netip.Addr) string {
 	s.mu.Lock()
-	think := s.think
-	if s.asked == nil {
-		s.asked = map[netip.Addr]bool{}
+	resume := s.resume
+	if s.queried == nil {
+		s.queried = map[netip.Addr]bool{}
 	}
-	s.asked[a] = true
+	s.queried[a] = true
 	s.mu.Unlock()
-	if think != nil && a.Unmap().As16()[12] != 127 {
-		<-think
+	if resume != nil && a.Unmap().As16()[12] != 127 {
+		<-resume
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.dead {
-		return silent
+	if s.unresponsive {
+		return noResponse
 	}
-	return s.what[a]
+	return s.codes[a]
 }
 
-// ponder makes the list think about each source until the function it returns is called.
-func (s *says) ponder() (answer func()) {
+// pauseResponses delays all responses about lab sources until the returned function is called.
+func (s *stubDNSBL) pauseResponses() (answer func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	think := make(chan struct{})
-	s.think = think
+	resume := make(chan struct{})
+	s.resume = resume
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
-		s.think = nil
+		s.resume = nil
 		s.mu.Unlock()
-		close(think)
+		close(resume)
 	})
 }
 
-func (s *says) wasAsked(list []netip.Addr) bool {
+func (s *stubDNSBL) allQueried(list []netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !slices.ContainsFunc(list, func(a netip.Addr) bool { return !s.asked[a] })
+	return !slices.ContainsFunc(list, func(a netip.Addr) bool { return !s.queried[a] })
 }
 
-// again connects and returns how many times a SYN had to be sent again. The mail server must greet.
-func (r *rig) again(from netip.Addr, to netip.AddrPort) uint32 {
+// countSYNRetransmits connects to the MTA and returns the number of retransmitted SYNs. It fails the test if there is
+// no SMTP greeting.
+func (r *rig) countSYNRetransmits(from netip.Addr, to netip.AddrPort) uint32 {
 	r.t.Helper()
-	n, err := r.greeted(r.t.Context(), from, to, patience)
+	n, err := r.dialAndReadGreeting(r.t.Context(), from, to, waitTimeout)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	return n
 }
 
-var errMute = errors.New("it is not greeted")
+var errNoGreeting = errors.New("no SMTP greeting")
 
-func (r *rig) greeted(ctx context.Context, from netip.Addr, to netip.AddrPort, wait time.Duration) (again uint32, err error) {
-	c, err := r.top.Net.Dial(ctx, from, to)
+func (r *rig) dialAndReadGreeting(ctx context.Context, from netip.Addr, to netip.AddrPort, wait time.Duration) (retransmits uint32, err error) {
+	c, err := r.topology.Net.Dial(ctx, from, to)
 	if err != nil {
 		return 0, fmt.Errorf("%s cannot connect: %w", from, err)
 	}
@@ -117,31 +118,31 @@ func (r *rig) greeted(ctx context.Context, from netip.Addr, to netip.AddrPort, w
 	b := make([]byte, 3)
 	_ = c.SetDeadline(time.Now().Add(wait))
 	if n, err := c.Read(b); err != nil || string(b[:n]) != "220" {
-		return info.Total_retrans, fmt.Errorf("%s: %w: %q, %v", from, errMute, b[:n], err)
+		return info.Total_retrans, fmt.Errorf("%s: %w: %q, %v", from, errNoGreeting, b[:n], err)
 	}
 	return info.Total_retrans, nil
 }
 
-// visit is a connection in the background.
-type visit struct {
-	from  netip.Addr
-	done  chan struct{}
-	again uint32
-	err   error
+// connectAttempt is a connection attempt that runs in the background.
+type connectAttempt struct {
+	from        netip.Addr
+	done        chan struct{}
+	retransmits uint32
+	err         error
 }
 
-// visit lets a source try for so long. It begins anew if it is connected and nobody speaks to it: in a flood of SYNs the mail host's
-// kernel makes do with cookies, and a connection whose one ACK is lost then is there on one side only.
-func (r *rig) visit(a netip.Addr, d time.Duration) *visit {
-	v := &visit{from: a, done: make(chan struct{})}
+// startConnect tries to connect from a in the background for up to d. It reconnects if it gets no greeting, because
+// during a SYN flood the mail host uses SYN cookies, and a lost ACK then leaves the connection half-open.
+func (r *rig) startConnect(a netip.Addr, d time.Duration) *connectAttempt {
+	v := &connectAttempt{from: a, done: make(chan struct{})}
 	go func() {
 		defer close(v.done)
 		ctx, cancel := context.WithTimeout(context.Background(), d)
 		defer cancel()
 		for range 3 {
 			var n uint32
-			n, v.err = r.greeted(ctx, a, mx, patience/4)
-			if v.again = max(v.again, n); !errors.Is(v.err, errMute) {
+			n, v.err = r.dialAndReadGreeting(ctx, a, mxAddr, waitTimeout/4)
+			if v.retransmits = max(v.retransmits, n); !errors.Is(v.err, errNoGreeting) {
 				return
 			}
 		}
@@ -149,32 +150,32 @@ func (r *rig) visit(a netip.Addr, d time.Duration) *visit {
 	return v
 }
 
-// visits lets sources connect, all at once.
-func (r *rig) visits(list ...netip.Addr) (all []*visit) {
+// startConnects starts concurrent connection attempts from all listed sources.
+func (r *rig) startConnects(list ...netip.Addr) (all []*connectAttempt) {
 	for _, a := range list {
-		all = append(all, r.visit(a, patience))
+		all = append(all, r.startConnect(a, waitTimeout))
 	}
 	return all
 }
 
-// comeIn waits for the visits and expects that all were let in, after so many SYNs more at most.
-func (r *rig) comeIn(when string, most uint32, all []*visit) {
+// expectAdmitted waits for the attempts and checks that each succeeded with at most maxRetransmits retransmitted SYNs.
+func (r *rig) expectAdmitted(when string, maxRetransmits uint32, all []*connectAttempt) {
 	r.t.Helper()
 	for _, v := range all {
 		<-v.done
-		if v.err != nil || v.again > most {
-			r.t.Errorf("%s: %s needed %d SYNs more, %v", when, v.from, v.again, v.err)
+		if v.err != nil || v.retransmits > maxRetransmits {
+			r.t.Errorf("%s: %s needed %d SYN retransmissions, %v", when, v.from, v.retransmits, v.err)
 		}
 	}
 }
 
-// refused says whether a source gets no answer to its first three SYNs.
-func (r *rig) refused(from netip.Addr, to netip.AddrPort) bool {
-	return lab.ConnectTimesOut(r.t.Context(), r.top.Net, from, to, 3500*time.Millisecond)
+// dropsRepeatedSYNs reports whether the first three SYNs of a connection attempt all get no response.
+func (r *rig) dropsRepeatedSYNs(from netip.Addr, to netip.AddrPort) bool {
+	return lab.ConnectTimesOut(r.t.Context(), r.topology.Net, from, to, 3500*time.Millisecond)
 }
 
-// connectLines is how often Postfix has logged a connection of a source to port 25.
-func (r *rig) connectLines(a netip.Addr) (n int) {
+// countConnectLines returns the number of connections from a to port 25 that Postfix has logged.
+func (r *rig) countConnectLines(a netip.Addr) (n int) {
 	r.t.Helper()
 	b, err := os.ReadFile(r.mta.LogPath())
 	if err != nil {
@@ -188,68 +189,69 @@ func (r *rig) connectLines(a netip.Addr) (n int) {
 	return n
 }
 
-func (r *rig) holds(want bool) {
+func (r *rig) awaitPreAcceptActive(want bool) {
 	r.t.Helper()
-	r.eventually(fmt.Sprintf("holding is %v", want), func() bool {
+	r.eventually(fmt.Sprintf("the pre-accept check is active: %v", want), func() bool {
 		h := r.status().Hold
 		return h != nil && h.IPv4 == want
 	})
 }
 
-// TestBeforeAccept: a listed source never reaches Postfix; a clean one does, with its second SYN the first time and at once
-// the second time. Known senders, allowed sources and the submission ports wait for nothing. A block made so is this
-// host's alone, is not in the state file, and ends with the listing.
-func TestBeforeAccept(t *testing.T) {
-	r := newRig(t, lab.Options{ProcessLimit: 200}, beforeConfig)
+// TestPreAcceptCheckDropsListedSources checks that a listed source never reaches Postfix. An unlisted source connects
+// with its second SYN the first time, and immediately after that. Known senders, allowlisted sources and the submission
+// ports are never delayed. A pre-accept block is local to the node, is not saved in the state file, and expires with
+// the listing.
+func TestPreAcceptCheckDropsListedSources(t *testing.T) {
+	r := newRig(t, lab.Options{ProcessLimit: 200}, preAcceptConfig)
 	src := lab.Sources(lab.Attack4, 8)
-	clean, listed, grey, allowed, fixed, soon := src[0], src[1], src[2], src[3], src[4], src[5]
+	clean, listed, grey, allowed, fixed, revoked := src[0], src[1], src[2], src[3], src[4], src[5]
 	six := []netip.Addr{lab.Sources(lab.Attack6, 1)[0], lab.Sources(lab.Attack6, 1)[0]}
-	s := &says{what: map[netip.Addr]string{lab.Sources(lab.Attack6, 2)[1]: "127.0.0.9", listed: "127.0.0.9", grey: "127.0.0.4", allowed: "127.0.0.9", fixed: "127.0.0.9", soon: "127.0.0.9"}}
-	r.lists(s.code)
+	s := &stubDNSBL{codes: map[netip.Addr]string{lab.Sources(lab.Attack6, 2)[1]: "127.0.0.9", listed: "127.0.0.9", grey: "127.0.0.4", allowed: "127.0.0.9", fixed: "127.0.0.9", revoked: "127.0.0.9"}}
+	r.serveDNSBLs(s.code)
 
-	// Mail of a known sender, before the option is on.
-	r.configure(strings.Replace(beforeConfig, "before_accept: true", "before_accept: false", 1))
+	// Create a known sender before enabling the pre-accept check.
+	r.writeConfig(strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1))
 	r.start()
-	if h := lab.Honest(t.Context(), r.top.Net, lab.Honest4, mx, lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
+	if h := lab.Honest(t.Context(), r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 3}); h.Accepted != 3 {
 		t.Fatalf("%+v", h)
 	}
-	r.awaitLines()
+	r.awaitLogRead()
 	s.set(lab.Honest4, "127.0.0.9")
-	r.must("allow", "add", allowed.String())
+	r.mustCtl("allow", "add", allowed.String())
 	if code := r.stop(); code != 0 {
 		t.Fatalf("exit %d", code)
 	}
-	r.configure(beforeConfig)
+	r.writeConfig(preAcceptConfig)
 	r.start()
-	r.holds(true)
+	r.awaitPreAcceptActive(true)
 
 	for i, want := range []uint32{1, 0, 0} {
-		if n := r.again(clean, mx); n != want {
-			t.Errorf("connection %d of a clean source needed %d SYNs more", i+1, n)
+		if n := r.countSYNRetransmits(clean, mxAddr); n != want {
+			t.Errorf("connection %d of an unlisted source needed %d SYN retransmissions", i+1, n)
 		}
 	}
-	if n := r.again(grey, mx); n != 1 {
-		t.Errorf("one that is listed a little needed %d SYNs more", n)
+	if n := r.countSYNRetransmits(grey, mxAddr); n != 1 {
+		t.Errorf("a source listed below the threshold needed %d SYN retransmissions", n)
 	}
-	for i, want := range []uint32{1, 0} { // the second one is another address of its /64
-		if n := r.again(six[i], mx6); n != want {
-			t.Errorf("connection %d of an IPv6 source needed %d SYNs more", i+1, n)
+	for i, want := range []uint32{1, 0} { // only the first connection from the /64 is delayed
+		if n := r.countSYNRetransmits(six[i], mxAddr6); n != want {
+			t.Errorf("connection %d of an IPv6 source needed %d SYN retransmissions", i+1, n)
 		}
 	}
-	if !r.refused(lab.Sources(lab.Attack6, 2)[1], mx6) {
-		t.Error("a listed IPv6 source gets an answer")
+	if !r.dropsRepeatedSYNs(lab.Sources(lab.Attack6, 2)[1], mxAddr6) {
+		t.Error("a listed IPv6 source is not dropped")
 	}
 	for _, a := range []netip.Addr{lab.Honest4, allowed} {
-		if n := r.again(a, mx); n != 0 {
-			t.Errorf("%s needed %d SYNs more", a, n)
+		if n := r.countSYNRetransmits(a, mxAddr); n != 0 {
+			t.Errorf("%s needed %d SYN retransmissions", a, n)
 		}
 	}
-	if n := r.again(listed, sub); n != 0 {
-		t.Errorf("a submission needed %d SYNs more", n)
+	if n := r.countSYNRetransmits(listed, submissionAddr); n != 0 {
+		t.Errorf("a submission needed %d SYN retransmissions", n)
 	}
 
-	if !r.refused(listed, mx) {
-		t.Error("a listed source gets an answer")
+	if !r.dropsRepeatedSYNs(listed, mxAddr) {
+		t.Error("a listed source is not dropped")
 	}
 	w := r.why(listed)
 	d := w.Decision
@@ -257,12 +259,12 @@ func TestBeforeAccept(t *testing.T) {
 		t.Errorf("%+v", w)
 	}
 	if left := time.Until(d.Until); left > 62*time.Second {
-		t.Errorf("the listing lives for 60 s, the block for %s", left)
+		t.Errorf("the listing has a TTL of 60 s, but the block lasts %s", left)
 	}
-	if r.timesOut(listed, sub) {
+	if r.connectTimesOut(listed, submissionAddr) {
 		t.Error("its submission port is closed")
 	}
-	if out := r.must("why", "--long", listed.String()); !strings.Contains(out, "ends with the listing") || !strings.Contains(out, "the DNS lists were asked at") {
+	if out := r.mustCtl("why", "--long", listed.String()); !strings.Contains(out, "ends with the listing") || !strings.Contains(out, "the DNS lists were asked at") {
 		t.Errorf("%s", out)
 	}
 	if w := r.why(grey); w.Decision.Drop || !strings.Contains(w.Before, "not enough") {
@@ -272,88 +274,89 @@ func TestBeforeAccept(t *testing.T) {
 	if !h.IPv6 || h.Listed != 2 || h.Clean < 2 || h.Unanswered != 0 || h.Known < 1 {
 		t.Errorf("%+v", h)
 	}
-	if out := r.must("status"); !strings.Contains(out, "2 refused") {
+	if out := r.mustCtl("status"); !strings.Contains(out, "2 refused") {
 		t.Errorf("%s", out)
 	}
 
-	// A person unblocks it: it comes in, at once, as it is not asked about again.
-	if !r.refused(fixed, mx) {
-		t.Error("a listed source gets an answer")
+	// After a manual unblock, the source connects without delay because it is not looked up again.
+	if !r.dropsRepeatedSYNs(fixed, mxAddr) {
+		t.Error("a listed source is not dropped")
 	}
-	r.must("unblock", fixed.String())
-	if n := r.again(fixed, mx); n != 0 {
-		t.Errorf("an unblocked source needed %d SYNs more", n)
+	r.mustCtl("unblock", fixed.String())
+	if n := r.countSYNRetransmits(fixed, mxAddr); n != 0 {
+		t.Errorf("an unblocked source needed %d SYN retransmissions", n)
 	}
 
-	// Nothing of it outlives the agent: the next one lets the source in as soon as it has looked.
-	if r.connectLines(listed) != 0 || r.connectLines(clean) != 3 {
-		t.Errorf("connect lines: listed %d, clean %d", r.connectLines(listed), r.connectLines(clean))
+	// Pre-accept blocks do not survive a restart: the new agent admits the source, which is no longer listed.
+	if r.countConnectLines(listed) != 0 || r.countConnectLines(clean) != 3 {
+		t.Errorf("connect lines: listed %d, clean %d", r.countConnectLines(listed), r.countConnectLines(clean))
 	}
 	s.set(listed, "")
 	r.kill()
 	r.start()
-	r.eventually("the block is forgotten", func() bool { return !r.timesOut(listed, mx) })
+	r.eventually("the block is forgotten", func() bool { return !r.connectTimesOut(listed, mxAddr) })
 	if w := r.why(listed); w.Decision.Drop || len(w.Entries) > 0 {
 		t.Errorf("%+v", w)
 	}
 	for _, a := range []netip.Addr{clean, grey} {
-		if n := r.again(a, mx); n != 0 {
-			t.Errorf("after a restart %s needed %d SYNs more", a, n)
+		if n := r.countSYNRetransmits(a, mxAddr); n != 0 {
+			t.Errorf("after a restart %s needed %d SYN retransmissions", a, n)
 		}
 	}
 
-	// A list that is suspended takes back what it said.
-	r.holds(true)
-	if !r.refused(soon, mx) {
-		t.Error("a listed source gets an answer")
+	// Suspending a DNSBL revokes the blocks that it caused.
+	r.awaitPreAcceptActive(true)
+	if !r.dropsRepeatedSYNs(revoked, mxAddr) {
+		t.Error("a listed source is not dropped")
 	}
-	s.set(soon, "127.255.255.254")
+	s.set(revoked, "127.255.255.254")
 	s.set(src[6], "127.255.255.254")
-	r.again(src[6], mx)
-	r.holds(false)
-	r.eventually("what a suspended list said is taken back", func() bool { return !r.why(soon).Decision.Drop })
-	if n := r.again(soon, mx) + r.again(src[7], mx); n != 0 {
-		t.Errorf("with nobody to ask %d SYNs more were needed", n)
+	r.countSYNRetransmits(src[6], mxAddr)
+	r.awaitPreAcceptActive(false)
+	r.eventually("the block from the suspended DNSBL is revoked", func() bool { return !r.why(revoked).Decision.Drop })
+	if n := r.countSYNRetransmits(revoked, mxAddr) + r.countSYNRetransmits(src[7], mxAddr); n != 0 {
+		t.Errorf("%d SYN retransmissions were needed although no DNSBL is usable", n)
 	}
 }
 
-// TestBeforeAcceptFails: whatever breaks, whoever is honest comes in: DNS that is dead, an agent that was killed, or stopped
-// and started, with questions open.
-func TestBeforeAcceptFails(t *testing.T) {
-	r := newRig(t, lab.Options{ProcessLimit: 200}, beforeConfig)
+// TestPreAcceptCheckFailsOpen checks that legitimate clients can connect if DNS is down, or if the agent is killed or
+// restarted with queries pending.
+func TestPreAcceptCheckFailsOpen(t *testing.T) {
+	r := newRig(t, lab.Options{ProcessLimit: 200}, preAcceptConfig)
 	src := lab.Sources(lab.Attack4, 40)
 	next := func() (a netip.Addr) { a, src = src[0], src[1:]; return a }
-	s := &says{what: map[netip.Addr]string{}}
-	r.lists(s.code)
+	s := &stubDNSBL{codes: map[netip.Addr]string{}}
+	r.serveDNSBLs(s.code)
 	r.start()
-	r.holds(true)
-	if n := r.again(next(), mx); n != 1 {
-		t.Fatalf("the test shows nothing: %d SYNs more", n)
+	r.awaitPreAcceptActive(true)
+	if n := r.countSYNRetransmits(next(), mxAddr); n != 1 {
+		t.Fatalf("invalid test setup: %d SYN retransmissions, want 1", n)
 	}
 
-	// Killed in the midst of questions: the kernel finds out by itself, in two seconds. Until then each has to wait for one.
-	answer := s.ponder()
+	// Kill the agent with queries pending. The eBPF program notices within two seconds. Until then, each new source is
+	// delayed by one second.
+	answer := s.pauseResponses()
 	defer func() { answer() }()
 	held := []netip.Addr{next(), next(), next(), next()}
-	s.set(held[3], "127.0.0.9") // nobody is there any more who would block it
-	all := r.visits(held...)
-	r.eventually("the list is asked", func() bool { return s.wasAsked(held) })
+	s.set(held[3], "127.0.0.9") // listed, but the agent is killed before it can block the source
+	all := r.startConnects(held...)
+	r.eventually("the DNSBL has received the queries", func() bool { return s.allQueried(held) })
 	r.kill()
 	answer()
-	r.comeIn("killed with questions open", 1, all)
+	r.expectAdmitted("killed with queries pending", 1, all)
 	waited := 0
 	for at := 0; at < 3; at++ {
-		n := r.again(next(), mx)
+		n := r.countSYNRetransmits(next(), mxAddr)
 		if n > 1 || waited > 3 {
-			t.Fatalf("%d after the kill: %d SYNs more", waited, n)
+			t.Fatalf("%d sources were delayed after the kill; the next needed %d SYN retransmissions", waited, n)
 		}
 		if n == 1 {
 			waited, at = waited+1, -1
 		}
 	}
 	r.start()
-	r.holds(true)
-	came := func(a netip.Addr) { // it is blocked for it as if nothing had been held
+	r.awaitPreAcceptActive(true)
+	came := func(a netip.Addr) { // a listed source that got through gets a regular block
 		t.Helper()
 		if by := r.awaitBlock(a).Decision.By; by == nil || by.Local {
 			t.Errorf("%+v", by)
@@ -361,56 +364,56 @@ func TestBeforeAcceptFails(t *testing.T) {
 	}
 	came(held[3])
 
-	// Stopped and started in the midst of questions: nobody is asked about, and waits, a second time.
-	answer = s.ponder()
+	// Restart the agent with queries pending. No source may be delayed a second time.
+	answer = s.pauseResponses()
 	held = []netip.Addr{next(), next(), next(), next()}
 	s.set(held[3], "127.0.0.9")
-	all = r.visits(held...)
-	r.eventually("the list is asked", func() bool { return s.wasAsked(held) })
+	all = r.startConnects(held...)
+	r.eventually("the DNSBL has received the queries", func() bool { return s.allQueried(held) })
 	if code := r.stop(); code != 0 {
 		t.Fatalf("exit %d", code)
 	}
 	r.start()
 	answer()
-	r.comeIn("stopped with questions open", 1, all)
-	r.holds(true)
-	r.comeIn("after the restart", 0, r.visits(held[:3]...))
+	r.expectAdmitted("stopped with queries pending", 1, all)
+	r.awaitPreAcceptActive(true)
+	r.expectAdmitted("after the restart", 0, r.startConnects(held[:3]...))
 	came(held[3])
 
-	// Dead DNS: the first waits, the agent notices, and the others do not.
+	// When DNS is down, the first source is delayed. The agent then notices and stops delaying others.
 	r.kill()
 	r.start()
-	r.holds(true)
+	r.awaitPreAcceptActive(true)
 	s.mu.Lock()
-	s.dead = true
+	s.unresponsive = true
 	s.mu.Unlock()
-	if n := r.again(next(), mx); n > 1 {
-		t.Errorf("with dead DNS %d SYNs more", n)
+	if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
+		t.Errorf("%d SYN retransmissions while DNS is down", n)
 	}
-	r.holds(false)
+	r.awaitPreAcceptActive(false)
 	for range 3 {
-		if n := r.again(next(), mx); n > 1 {
-			t.Errorf("with dead DNS %d SYNs more", n)
+		if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
+			t.Errorf("%d SYN retransmissions while DNS is down", n)
 		}
 	}
 	if b := r.status().Blocks.Blocks; b != 2 {
-		t.Errorf("%d are blocked:\n%s", b, r.must("list"))
+		t.Errorf("%d are blocked:\n%s", b, r.mustCtl("list"))
 	}
 }
 
-// TestBeforeAcceptForged: whoever forges a hundred thousand sources, listed and honest ones among them, delays nobody by
-// more than a second, gets nobody blocked who is not listed, and nobody for longer than the listing lives; and of the lists'
-// budget he gets his half at most, whatever restarts.
-func TestBeforeAcceptForged(t *testing.T) {
+// TestPreAcceptCheckResistsSpoofedSYNs sends SYNs from 100,000 spoofed sources, including listed and legitimate ones.
+// No client may be delayed by more than a second, no unlisted address may be blocked, and no block may outlast its
+// listing. The flood may use at most half of the DNSBL's query budget, even across restarts.
+func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	runAlone(t)
 	const daily = 200
-	few := strings.Replace(beforeConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)
+	few := strings.Replace(preAcceptConfig, "100, ", fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily), 1)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, few)
 	src := lab.Sources(lab.Attack4, 60)
-	honest, fresh, bad := src[:20], src[20:30], src[30]
-	s := &says{what: map[netip.Addr]string{bad: "127.0.0.9"}}
-	isListed := func(a netip.Addr) bool { return forgedNet.Contains(a) && a.As4()[3]%4 == 0 }
-	r.lists(func(zone string, a netip.Addr) string {
+	legitimate, fresh, bad := src[:20], src[20:30], src[30]
+	s := &stubDNSBL{codes: map[netip.Addr]string{bad: "127.0.0.9"}}
+	isListed := func(a netip.Addr) bool { return spoofedPrefix.Contains(a) && a.As4()[3]%4 == 0 }
+	r.serveDNSBLs(func(zone string, a netip.Addr) string {
 		if zone == "bl.example.net" && isListed(a) {
 			return "127.0.0.9"
 		}
@@ -420,20 +423,20 @@ func TestBeforeAcceptForged(t *testing.T) {
 		return ""
 	})
 	r.start()
-	r.holds(true)
+	r.awaitPreAcceptActive(true)
 	done := make(chan error, 1)
-	began := time.Now()
-	go func() { done <- r.forge(100_000, honest...) }()
-	for at := 0; at < len(honest); at += 4 {
-		r.comeIn("in the flood", 1, r.visits(honest[at:at+4]...))
+	startTime := time.Now()
+	go func() { done <- r.sendSpoofedSYNs(100_000, legitimate...) }()
+	for at := 0; at < len(legitimate); at += 4 {
+		r.expectAdmitted("in the flood", 1, r.startConnects(legitimate[at:at+4]...))
 	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	flood := time.Since(began)
-	r.comeIn("after the flood", 1, r.visits(fresh...))
-	r.comeIn("after the flood, again", 0, r.visits(honest...))
-	for _, a := range slices.Concat(honest, fresh) {
+	flood := time.Since(startTime)
+	r.expectAdmitted("after the flood", 1, r.startConnects(fresh...))
+	r.expectAdmitted("after the flood, again", 0, r.startConnects(legitimate...))
+	for _, a := range slices.Concat(legitimate, fresh) {
 		if w := r.why(a); w.Decision.Drop {
 			t.Errorf("%s", w.Words)
 		}
@@ -441,14 +444,14 @@ func TestBeforeAcceptForged(t *testing.T) {
 
 	st := r.status()
 	h := st.Hold
-	// The budget is 50 a second, and as many at once.
-	if most := 50*(flood.Seconds()+2) + 100; h.Held < 50 || float64(h.Held) > most || st.Packets["pass_not_blocked"] < 80_000 {
-		t.Errorf("of 100,000 forged SYNs in %s: %+v, %v", flood, h, st.Packets)
+	// The budget is 50 queries per second, with a burst of 50.
+	if maxHeld := 50*(flood.Seconds()+2) + 100; h.Held < 50 || float64(h.Held) > maxHeld || st.Packets["pass_not_blocked"] < 80_000 {
+		t.Errorf("of 100,000 spoofed SYNs in %s: %+v, %v", flood, h, st.Packets)
 	}
 	if h.Listed == 0 || h.Listed > daily/2 {
-		t.Errorf("%d forged sources were found listed: %+v", h.Listed, h)
+		t.Errorf("%d spoofed sources were found listed: %+v", h.Listed, h)
 	}
-	blocks := ask[control.List](r, "list").Entries
+	blocks := ctlJSON[control.List](r, "list").Entries
 	if uint64(len(blocks)) > h.Listed {
 		t.Errorf("%d are blocked, %d were found listed", len(blocks), h.Listed)
 	}
@@ -457,11 +460,11 @@ func TestBeforeAcceptForged(t *testing.T) {
 			t.Errorf("blocked: %+v", e)
 		}
 	}
-	// What is left belongs to those who connect, before and after a restart.
-	r.eventually("the forger's share is spent", func() bool {
+	// The rest of the query budget is reserved for clients that complete a connection, also after a restart.
+	r.eventually("the pre-accept share of the query budget is used up", func() bool {
 		i := 0
 		for ; i < 60 && r.status().Hold.IPv4; i++ {
-			if err := r.forge(50); err != nil {
+			if err := r.sendSpoofedSYNs(50); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(20 * time.Millisecond)
@@ -469,83 +472,84 @@ func TestBeforeAcceptForged(t *testing.T) {
 		return strings.Contains(r.status().Hold.Why, "no queries left")
 	})
 	left := r.status().DNS.Lists[0].Left
-	if left < daily/2-20 { // those who connected, and tests
+	if left < daily/2-20 { // allow 20 queries for real clients and DNSBL self-tests
 		t.Errorf("%d of %d queries are left", left, daily)
 	}
 	if code := r.stop(); code != 0 {
 		t.Fatalf("exit %d", code)
 	}
 	r.start()
-	r.eventually("the lists are tested", func() bool { return r.status().DNS.Lists[0].IPv4 == "ok" })
+	r.eventually("the DNSBLs are tested", func() bool { return r.status().DNS.Lists[0].IPv4 == "ok" })
 	if h := r.status().Hold; h.IPv4 {
-		t.Errorf("after a restart the forger has a share again: %+v", h)
+		t.Errorf("a restart renewed the pre-accept share of the query budget: %+v", h)
 	}
-	r.comeIn("with the share spent", 0, r.visits(bad))
+	r.expectAdmitted("with the share spent", 0, r.startConnects(bad))
 	if by := r.awaitBlock(bad).Decision.By; by == nil || by.Local {
 		t.Errorf("%+v", by)
 	}
 	t.Logf("flood %s, %+v, %d left", flood, h, left)
 }
 
-// TestBeforeAcceptGrows: the kernel's tables grow, and get a new program, while sources wait: they come in or not as the
-// lists say. And a SIGHUP changes how many may wait.
-func TestBeforeAcceptGrows(t *testing.T) {
-	config := strings.Replace(beforeConfig, "before_accept: true", "before_accept: false", 1) + "traps: [honeypot@example.org]\n"
+// TestPreAcceptCheckSurvivesMapResize grows the BPF maps, which also replaces the program, while sources are being
+// delayed. Each source must still be admitted or dropped according to the DNSBL. The test also checks that SIGHUP
+// changes the number of sources that may be delayed.
+func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
+	config := strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1) + "traps: [honeypot@example.org]\n"
 	r := newRig(t, lab.Options{ProcessLimit: 200}, config)
 	src := lab.Sources(lab.Attack4, 400)
-	s := &says{what: map[netip.Addr]string{}}
+	s := &stubDNSBL{codes: map[netip.Addr]string{}}
 	for i, a := range src {
 		if i%2 == 1 {
-			s.what[a] = "127.0.0.9"
+			s.codes[a] = "127.0.0.9"
 		}
 	}
-	r.lists(s.code)
-	const full = 1 << 16 // entries of the first table
-	if long {
+	r.serveDNSBLs(s.code)
+	const full = 1 << 16 // initial capacity of the BPF map
+	if longTests {
 		r.start()
-		r.trapped(0, full-2000)
+		r.logSpamtrapHits(0, full-2000)
 		r.eventually("all are blocked", func() bool { return r.status().Blocks.Blocks == full-2000 })
 		if code := r.stop(); code != 0 {
 			t.Fatalf("exit %d", code)
 		}
 	}
 	config = strings.Replace(config, "before_accept: false", "before_accept: true", 1)
-	r.configure(strings.Replace(config, "60}}]", "60}, rate: 20}]", 1))
+	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 20}]", 1))
 	r.start()
-	r.holds(true)
+	r.awaitPreAcceptActive(true)
 	if n := r.status().Hold.Budget; n != 20 {
 		t.Errorf("%d a second may be held", n)
 	}
-	r.configure(strings.Replace(config, "60}}]", "60}, rate: 10000}]", 1))
+	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 10000}]", 1))
 	if err := r.agent.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
 	at := 0
-	r.eventually("the new budget holds", func() bool { return r.status().Hold.Budget == 200 })
-	r.eventually("the changed list is tested, and sources are held", func() bool { at += 2; return r.again(src[at-2], mx) == 1 })
+	r.eventually("the new budget applies", func() bool { return r.status().Hold.Budget == 200 })
+	r.eventually("the changed list is tested, and sources are held", func() bool { at += 2; return r.countSYNRetransmits(src[at-2], mxAddr) == 1 })
 
-	if !long {
-		t.Log("the tables do not grow here: 67,000 blocks take long; MXSHIELD_TEST_LONG=1 makes them, and TestHoldGrows of package bpf grows empty ones")
+	if !longTests {
+		t.Log("the maps do not grow here, because 67,000 blocks take too long; MXSHIELD_TEST_LONG=1 makes them, and package bpf tests the growth of empty maps")
 		return
 	}
 
-	before := r.generation()
-	var all []*visit
+	before := r.mapGeneration()
+	var all []*connectAttempt
 	come := func() {
-		all = append(all, r.visit(src[at], patience), r.visit(src[at+1], 3500*time.Millisecond))
+		all = append(all, r.startConnect(src[at], waitTimeout), r.startConnect(src[at+1], 3500*time.Millisecond))
 		at += 2
-		time.Sleep(20 * time.Millisecond) // fewer than the budget, so that all are held
+		time.Sleep(20 * time.Millisecond) // stay below the query budget so that every source is delayed
 	}
 	for range 20 {
 		come()
 	}
-	r.trapped(full-2000, 4000)
-	for end := time.Now().Add(patience); r.generation() == before && at < len(src)-40; come() {
+	r.logSpamtrapHits(full-2000, 4000)
+	for end := time.Now().Add(waitTimeout); r.mapGeneration() == before && at < len(src)-40; come() {
 		if time.Now().After(end) {
 			break
 		}
 	}
-	if r.generation() == before {
+	if r.mapGeneration() == before {
 		t.Fatalf("the tables have not grown: %+v", r.status().Blocks)
 	}
 	for range 20 {
@@ -560,36 +564,36 @@ func TestBeforeAcceptGrows(t *testing.T) {
 		}
 		switch {
 		case i%2 == 0:
-			if v.err != nil || v.again > 1 || w.Decision.Drop {
-				t.Errorf("a clean source needed %d SYNs more, %v; %s", v.again, v.err, w.Before)
+			if v.err != nil || v.retransmits > 1 || w.Decision.Drop {
+				t.Errorf("an unlisted source needed %d SYN retransmissions, %v; %s", v.retransmits, v.err, w.Before)
 			}
-			waited += int(v.again)
+			waited += int(v.retransmits)
 		case v.err != nil:
 			refused++
 			if !w.Decision.Drop {
-				t.Errorf("refused: %v, but %s; %s", v.err, w.Words, w.Before)
+				t.Errorf("dropped: %v, but %s; %s", v.err, w.Words, w.Before)
 			}
-		case w.Before != "" && !strings.Contains(w.Before, "no answer in time"): // a busy machine may be late
-			t.Errorf("a listed source came in: %s; %s", w.Words, w.Before)
+		case w.Before != "" && !strings.Contains(w.Before, "no answer in time"): // DNS can be late on a busy machine
+			t.Errorf("a listed source was admitted: %s; %s", w.Words, w.Before)
 		}
 	}
 	if refused == 0 || waited == 0 {
-		t.Errorf("the test shows nothing: %d waited, %d were refused", waited, refused)
+		t.Errorf("invalid test setup: %d were delayed, %d were dropped", waited, refused)
 	}
-	t.Logf("%d connections, %d waited, %d refused, generation %s -> %s", len(all), waited, refused, before, r.generation())
+	t.Logf("%d connections, %d delayed, %d dropped, generation %s -> %s", len(all), waited, refused, before, r.mapGeneration())
 }
 
-// generation names the tables in use.
-func (r *rig) generation() string {
-	list, err := filepath.Glob(filepath.Join(r.pins, "gen-*"))
+// mapGeneration returns the name of the pin directory of the BPF maps in use.
+func (r *rig) mapGeneration() string {
+	list, err := filepath.Glob(filepath.Join(r.pinDir, "gen-*"))
 	if err != nil || len(list) == 0 {
 		r.t.Fatalf("%v %v", list, err)
 	}
 	return filepath.Base(list[len(list)-1])
 }
 
-// trapped writes lines of n sources that hit a trap into the mail log; none is another one's neighbour.
-func (r *rig) trapped(from, n int) {
+// logSpamtrapHits appends spamtrap hits from n sources to the mail log. Each source is in a different /24.
+func (r *rig) logSpamtrapHits(from, n int) {
 	r.t.Helper()
 	f, err := os.OpenFile(r.mta.LogPath(), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
@@ -607,36 +611,37 @@ func (r *rig) trapped(from, n int) {
 	}
 }
 
-// forgedNet is where forged sources are, and forgedAt how many there were.
+// spoofedPrefix contains the spoofed source addresses, and spoofedCount is the number generated so far.
 var (
-	forgedNet = netip.MustParsePrefix("198.19.0.0/16")
-	forgedAt  atomic.Uint32
+	spoofedPrefix = netip.MustParsePrefix("198.19.0.0/16")
+	spoofedCount  atomic.Uint32
 )
 
-// forge sends SYNs to the mail port from n sources that are not there, and in between from some that are.
-func (r *rig) forge(n int, real ...netip.Addr) error {
-	return r.top.Net.Do(func() error {
+// sendSpoofedSYNs sends n SYNs from nonexistent sources to the MX port. Some of the first SYNs carry the addresses in
+// real instead.
+func (r *rig) sendSpoofedSYNs(n int, real ...netip.Addr) error {
+	return r.topology.Net.Do(func() error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 		if err != nil {
 			return err
 		}
 		defer unix.Close(fd)
-		to := &unix.SockaddrInet4{Addr: mx.Addr().As4()}
+		to := &unix.SockaddrInet4{Addr: mxAddr.Addr().As4()}
 		p := make([]byte, 40)
 		p[0], p[8], p[9], p[32], p[33] = 0x45, 64, unix.IPPROTO_TCP, 0x50, 2
 		binary.BigEndian.PutUint16(p[2:], 40)
 		copy(p[16:], to.Addr[:])
-		binary.BigEndian.PutUint16(p[22:], mx.Port())
+		binary.BigEndian.PutUint16(p[22:], mxAddr.Port())
 		binary.BigEndian.PutUint16(p[34:], 64240)
 		for i := range n {
-			// Spread, so that one flood after the other does not have the same sources.
-			binary.BigEndian.PutUint32(p[12:], 198<<24|19<<16|uint32(forgedAt.Add(1)*40503)&0xffff)
+			// Scatter the addresses so that consecutive floods use different sources.
+			binary.BigEndian.PutUint32(p[12:], 198<<24|19<<16|uint32(spoofedCount.Add(1)*40503)&0xffff)
 			if k := i / 2; k < len(real) && i%2 == 0 {
-				copy(p[12:], real[k].AsSlice()) // as long as there is a budget
+				copy(p[12:], real[k].AsSlice()) // sent early, while query budget remains
 			}
 			binary.BigEndian.PutUint16(p[20:], uint16(1024+i%60000))
 			binary.BigEndian.PutUint32(p[24:], uint32(i))
-			// The checksum: a pseudo header, and the segment.
+			// Compute the TCP checksum over the pseudo-header and the segment.
 			sum := uint32(unix.IPPROTO_TCP + 20)
 			p[36], p[37] = 0, 0
 			for j := 12; j < 40; j += 2 {

@@ -10,51 +10,53 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestParole: a partner's real mail server, known from earlier days, is blocked by mistake. Its queue tries again, and its mail arrives by itself,
-// here after seconds in place of minutes. With tell_blocked it gets the chance, and hears nothing.
-func TestParole(t *testing.T) {
+// TestBlockedKnownSenderDeliversOnProbation blocks a real MTA that has delivered mail on earlier days. When its queue
+// retries, its mail must arrive without any operator action, which takes seconds instead of minutes with the scaled
+// timers. With tell_blocked enabled, the probe connection must go to the MTA and not to the responder.
+func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 	runFirst(t)
-	fast := hurried(t, 60)
-	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": answering} {
+	fast := buildWithTimeScale(t, 60)
+	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": responderConfig} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, lab.Options{}, config)
-			r.programs = fast
+			r.binDir = fast
 			from := lab.Sources(lab.Attack4, 100)[50]
-			r.remembers(from.String(), 9)
+			r.logPastDeliveries(from.String(), 9)
 			if name == "silent" {
 				r.start()
 			} else {
-				r.startTelling()
+				r.startWithResponder()
 			}
-			lab.Dictionary(t.Context(), r.top.Net, from, mx, lab.DictionaryOptions{Talk: brief, Recipients: 200})
+			lab.Dictionary(t.Context(), r.topology.Net, from, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 200})
 			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "on 9 days before") {
 				t.Fatalf("%q", w.Parole)
 			}
 			s := mailers[0].start(r, from)
-			s.do(s.send)
-			began, tried := time.Now(), time.Now()
+			s.mustRun(s.sendCommand)
+			startTime, tried := time.Now(), time.Now()
 			r.eventually("the mail arrives", func() bool {
 				if time.Since(tried) > 2*time.Second {
-					s.do(s.again)
+					s.mustRun(s.retryCommand)
 					tried = time.Now()
 				}
 				b, _ := os.ReadFile(r.mta.LogPath())
 				return strings.Contains(string(b), "from=<a@example.net>") && strings.Contains(string(b), "status=sent")
 			})
-			t.Logf("after %v, which stands for %v", time.Since(began).Round(time.Second), 60*time.Since(began).Round(time.Second))
+			t.Logf("after %v, which stands for %v", time.Since(startTime).Round(time.Second), 60*time.Since(startTime).Round(time.Second))
 			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
 			if w := r.why(from); len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on parole") {
 				t.Errorf("%+v", w.History)
 			}
-			if told := r.status().Told; told != nil && told.Heard > 0 {
-				t.Errorf("it also heard why: %+v", told)
+			if stats := r.status().Told; stats != nil && stats.Heard > 0 {
+				t.Errorf("the sender also reached the responder: %+v", stats)
 			}
 		})
 	}
 }
 
-// remembers writes into the mail server's log that mail of an address was accepted on each of the last days.
-func (r *rig) remembers(from string, days int) {
+// logPastDeliveries prepends log lines that show one accepted message from the given address on each of the previous
+// days.
+func (r *rig) logPastDeliveries(from string, days int) {
 	r.t.Helper()
 	var lines []string
 	for day := days; day > 0; day-- {

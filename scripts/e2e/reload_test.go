@@ -9,46 +9,47 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestReloadGoesLive: somebody tries mxshield in a dry run, and goes live with an edit of the config and a reload. The limits come
-// with it. The way back is the same.
-func TestReloadGoesLive(t *testing.T) {
+// TestReloadSwitchesBetweenDryRunAndLive checks that editing the config and reloading switches from a dry run to live
+// mode, including the rate limits, and back.
+func TestReloadSwitchesBetweenDryRunAndLive(t *testing.T) {
 	const logs = "logs: none\n"
-	r := bareRig(t, logs+"dry_run: true\n")
-	r.serveAt(mx.String(), func(c net.Conn) { c.Close() })
+	r := newRigWithoutMTA(t, logs+"dry_run: true\n")
+	r.serveTCP(mxAddr.String(), func(c net.Conn) { c.Close() })
 	r.start()
 	src := lab.Sources(lab.Attack4, 1)[0]
-	r.must("block", src.String())
-	if r.timesOut(src, mx) {
+	r.mustCtl("block", src.String())
+	if r.connectTimesOut(src, mxAddr) {
 		t.Fatal("a dry run drops")
 	}
 	reload := func(config string) {
-		r.configure(logs + config)
+		r.writeConfig(logs + config)
 		if err := r.agent.Process.Signal(syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
 	}
 	limits := func() (l control.Limits, ok bool) {
 		var s control.Status
-		if r.client().Get(t.Context(), "/v1/status", nil, &s) != nil || s.Limits == nil { // it is starting anew, or dry
+		// The agent is restarting or still in a dry run.
+		if r.client().Get(t.Context(), "/v1/status", nil, &s) != nil || s.Limits == nil {
 			return l, false
 		}
 		return *s.Limits, true
 	}
 	reload("limits: {syn_per_source: 7}\n")
-	r.eventually("it drops", func() bool { return r.timesOut(src, mx) })
-	r.eventually("the limits hold", func() bool {
+	r.eventually("the blocked source is dropped", func() bool { return r.connectTimesOut(src, mxAddr) })
+	r.eventually("the limits apply", func() bool {
 		l, ok := limits()
 		return ok && l.SYNPerSource == 7
 	})
-	// Another limit is another program in the kernel. The block holds all the time.
+	// Changing a limit loads a new eBPF program. The block must stay in effect throughout.
 	reload("limits: {syn_per_source: 9}\n")
-	r.eventually("the new limit holds", func() bool {
-		if !r.timesOut(src, mx) {
+	r.eventually("the new limit applies", func() bool {
+		if !r.connectTimesOut(src, mxAddr) {
 			t.Error("a packet of a blocked source passed")
 		}
 		l, ok := limits()
 		return ok && l.SYNPerSource == 9
 	})
 	reload("dry_run: true\n")
-	r.eventually("it drops no more", func() bool { return !r.timesOut(src, mx) })
+	r.eventually("the blocked source is no longer dropped", func() bool { return !r.connectTimesOut(src, mxAddr) })
 }

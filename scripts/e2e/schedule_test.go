@@ -24,44 +24,44 @@ import (
 // maxParallel is the number of labs that exist at a time, not counting those of tests that call runFirst.
 const maxParallel = 7
 
-type class int
+type scheduleClass int
 
 const (
-	first class = iota
-	alone
+	classFirst scheduleClass = iota
+	classAlone
 )
 
 var (
-	slots   = make(chan struct{}, maxParallel)
-	classes sync.Map // name of a top-level test -> class
+	labSlots    = make(chan struct{}, maxParallel)
+	classByTest sync.Map // maps the name of a top-level test to its scheduleClass
 )
 
 // runAlone marks a top-level test that needs an idle machine or loads all processors. Its subtests are serial too.
-func runAlone(t *testing.T) { classes.Store(t.Name(), alone) }
+func runAlone(t *testing.T) { classByTest.Store(t.Name(), classAlone) }
 
 // runFirst marks a top-level test that takes so long that a late start would delay the end of the run. The test
 // and those of its subtests that create a lab are parallel, and need no slot.
 func runFirst(t *testing.T) {
-	classes.Store(t.Name(), first)
+	classByTest.Store(t.Name(), classFirst)
 	t.Parallel()
 }
 
-// schedule returns when it is the turn of t. The duration that go test reports includes the wait for a slot.
+// schedule blocks until t may run. The duration that go test reports includes the wait for a slot.
 func schedule(t *testing.T) {
 	t.Helper()
 	top, _, subtest := strings.Cut(t.Name(), "/")
-	c, _ := classes.Load(top)
-	if c == alone || c == first && !subtest {
+	c, _ := classByTest.Load(top)
+	if c == classAlone || c == classFirst && !subtest {
 		return
 	}
 	t.Parallel()
-	if c == first {
+	if c == classFirst {
 		return
 	}
-	slots <- struct{}{}
+	labSlots <- struct{}{}
 	start := time.Now()
 	t.Cleanup(func() {
-		<-slots
+		<-labSlots
 		t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
 	})
 }

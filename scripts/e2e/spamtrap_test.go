@@ -10,31 +10,31 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestTraps: one message to a trap blocks its source, whether Postfix refuses the recipient or delivers the message; what
-// the null sender brings does not.
-func TestTraps(t *testing.T) {
+// TestSpamtrapHitBlocksSource checks that one message to a spamtrap blocks its source, whether Postfix rejects the
+// recipient or delivers the message. A message from the null sender causes no block.
+func TestSpamtrapHitBlocksSource(t *testing.T) {
 	r := newRig(t, lab.Options{}, "traps: [honeypot@example.org, user2@example.org]\n")
 	r.start()
 	ctx := t.Context()
 	src := lab.Sources(lab.Attack4, 4)
-	bounce := lab.Talk{Reply: brief.Reply, From: "<>"}
+	bounce := lab.Talk{Reply: shortTimeouts.Reply, From: "<>"}
 
-	// First those who must not be blocked: their lines are read by the time the others are.
+	// Start with the sources that must not be blocked, so that their lines have been read once the others are blocked.
 	for _, rcpt := range []string{"<honeypot@example.org>", "<user2@example.org>"} {
-		lab.Dictionary(ctx, r.top.Net, src[2], mx, lab.DictionaryOptions{Talk: bounce, Recipients: 1, Rcpt: []string{rcpt}})
+		lab.Dictionary(ctx, r.topology.Net, src[2], mxAddr, lab.DictionaryOptions{Talk: bounce, Recipients: 1, Rcpt: []string{rcpt}})
 	}
-	if h := lab.Honest(ctx, r.top.Net, src[2], mx, lab.HonestOptions{Talk: bounce, To: []string{"user2@example.org"}}); h.Accepted != 1 {
+	if h := lab.Honest(ctx, r.topology.Net, src[2], mxAddr, lab.HonestOptions{Talk: bounce, To: []string{"user2@example.org"}}); h.Accepted != 1 {
 		t.Fatalf("the bounce: %+v", h)
 	}
-	if h := lab.Honest(ctx, r.top.Net, lab.Honest4, mx, lab.HonestOptions{Messages: 2}); h.Accepted != 2 {
-		t.Fatalf("the honest sender: %+v", h)
+	if h := lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Messages: 2}); h.Accepted != 2 {
+		t.Fatalf("legitimate sender: %+v", h)
 	}
-	// An accepted recipient without a message: nobody has sent anything.
-	lab.Dictionary(ctx, r.top.Net, src[3], mx, lab.DictionaryOptions{Talk: brief, Recipients: 1, Rcpt: []string{"<user2@example.org>"}})
+	// An accepted spamtrap recipient without a message does not count as a hit.
+	lab.Dictionary(ctx, r.topology.Net, src[3], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<user2@example.org>"}})
 
-	lab.Dictionary(ctx, r.top.Net, src[0], mx, lab.DictionaryOptions{Talk: brief, Recipients: 1, Rcpt: []string{"<HoneyPot+news@example.org>"}})
-	if h := lab.Honest(ctx, r.top.Net, src[1], mx, lab.HonestOptions{To: []string{"user1@example.org", "user2@example.org"}}); h.Accepted != 1 {
-		t.Fatalf("the message to a trap: %+v", h)
+	lab.Dictionary(ctx, r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 1, Rcpt: []string{"<HoneyPot+news@example.org>"}})
+	if h := lab.Honest(ctx, r.topology.Net, src[1], mxAddr, lab.HonestOptions{To: []string{"user1@example.org", "user2@example.org"}}); h.Accepted != 1 {
+		t.Fatalf("the message to a spamtrap: %+v", h)
 	}
 	for i, s := range src[:2] {
 		w := r.awaitBlock(s)
@@ -42,13 +42,13 @@ func TestTraps(t *testing.T) {
 			t.Errorf("source %d: %s", i, w.Words)
 		}
 		if w.Evidence == nil || len(w.Evidence.Samples) == 0 || strings.Contains(strings.ToLower(strings.Join(w.Evidence.Samples, " ")), "honeypot") {
-			t.Errorf("source %d: the evidence names the trap or nothing: %+v", i, w.Evidence)
+			t.Errorf("source %d: the evidence is empty or reveals the spamtrap: %+v", i, w.Evidence)
 		}
-		if !r.timesOut(s, mx) {
-			t.Errorf("source %d: a connect is still answered", i)
+		if !r.connectTimesOut(s, mxAddr) {
+			t.Errorf("source %d can still connect", i)
 		}
 	}
-	r.awaitLines()
+	r.awaitLogRead()
 	for _, a := range append(src[2:], lab.Honest4) {
 		if w := r.why(a); w.Decision.Drop {
 			t.Errorf("%s", w.Words)

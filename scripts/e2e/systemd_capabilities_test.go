@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// intruder tries what somebody would who has taken the agent over, and prints what succeeds.
-const intruder = `#!/bin/sh
+// intruderScript attempts what an attacker would do after compromising the agent, and prints each action that succeeds.
+const intruderScript = `#!/bin/sh
 try() { name=$1; shift; ! timeout 5 "$@" >/dev/null 2>&1 || echo "INTRUDER: $name"; }
 try 'start a service' systemctl start victim.service
 try 'run a program outside' systemd-run --quiet /bin/true
@@ -26,19 +26,20 @@ try 'end a process' kill -0 1
 echo "INTRUDER: done as $(id -un)"
 `
 
-// TestSystemdRights: whoever takes the agent over can start no service, write no sysctl and no file but the agent's own. The same unit as root,
-// as it was until 0.2.0, shows that the intruder knows his trade.
-func TestSystemdRights(t *testing.T) {
+// TestSystemdUnitConfinesCompromisedAgent checks that a process in the agent's sandbox cannot start a service or write
+// to sysctls or to files other than the agent's own. As a control, the same script must succeed if the unit runs as
+// root, as it did up to 0.2.0.
+func TestSystemdUnitConfinesCompromisedAgent(t *testing.T) {
 	unit := strings.ReplaceAll(readFile(t, "../package/systemd/mxshield-agent.service"), "@PREFIX@", "/usr/local")
 	unit = regexp.MustCompile(`(?m)^(Exec|Restart|Watchdog|Type|StateDirectory|RuntimeDirectory|FileDescriptor|Wants).*\n`).ReplaceAllString(unit, "")
 	unit = strings.Replace(unit, "[Service]\n", "[Service]\nType=oneshot\nExecStart=/usr/local/bin/intruder\n", 1)
 	old := regexp.MustCompile(`(?m)^(User|AmbientCapabilities|ReadOnlyPaths)=.*\n`).ReplaceAllString(unit, "")
-	m := bootWith(t, "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n", lab.SystemdOptions{Units: map[string]string{
+	m := bootMachineWithOptions(t, "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n", lab.SystemdOptions{Units: map[string]string{
 		"intruder.service": unit, "old-intruder.service": old,
 		"victim.service": "[Service]\nType=oneshot\nExecStart=/bin/true\n",
 		"root.socket":    "[Socket]\nListenStream=/run/root.sock\nSocketMode=0660\n",
 		"root.service":   "[Service]\nExecStart=/bin/sleep 1000\n",
-	}, Files: map[string]string{"/usr/local/bin/intruder": intruder}})
+	}, Files: map[string]string{"/usr/local/bin/intruder": intruderScript}})
 	m.run("systemctl", "start", "root.socket")
 	did := func(unit string) string {
 		t.Helper()
@@ -47,16 +48,16 @@ func TestSystemdRights(t *testing.T) {
 		return m.run("sh", "-c", "journalctl --no-pager -o cat -u "+unit+" | sed -n 's/^INTRUDER: //p'")
 	}
 	if got := did("intruder.service"); got != "done as mxshield-agent" {
-		t.Errorf("inside the agent's sandbox somebody could:\n%s", got)
+		t.Errorf("these actions succeeded inside the agent's sandbox:\n%s", got)
 	}
 	if got := did("old-intruder.service"); !strings.Contains(got, "start a service\n") || !strings.Contains(got, "write a sysctl\n") || !strings.Contains(got, "socket of a service") {
-		t.Errorf("as root he could only:\n%s", got)
+		t.Errorf("only these actions succeeded as root:\n%s", got)
 	}
-	if got := m.run("sed", "-n", `s/^CapPrm:\s*//p`, "/proc/"+m.show("MainPID")+"/status"); got != "000000c000001004" {
+	if got := m.run("sed", "-n", `s/^CapPrm:\s*//p`, "/proc/"+m.unitProperty("MainPID")+"/status"); got != "000000c000001004" {
 		t.Errorf("the agent has the capabilities %s", got)
 	}
 	m.eventually("a group of which the agent is no member can write to its syslog socket", func() bool {
-		out, err := m.sd.Run("stat", "-c", "%U %G %a", "/run/mxshield/log")
+		out, err := m.systemd.Run("stat", "-c", "%U %G %a", "/run/mxshield/log")
 		return err == nil && string(out) == "mxshield-agent daemon 660\n"
 	})
 }

@@ -15,26 +15,26 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// show is what systemd says of the agent.
-func (m *machine) show(property string) string {
+// unitProperty returns a systemd property of the agent's unit.
+func (m *systemdMachine) unitProperty(property string) string {
 	m.t.Helper()
 	return m.run("systemctl", "show", "-P", property, "mxshield-agent")
 }
 
-// crash ends the agent by a signal and waits until systemd has started another one, which answers.
-func (m *machine) crash(signal string) {
+// crashAndAwaitRestart sends a signal to the agent and waits until systemd has started a new agent that responds.
+func (m *systemdMachine) crashAndAwaitRestart(signal string) {
 	m.t.Helper()
-	old, at := m.show("MainPID"), time.Now()
+	old, at := m.unitProperty("MainPID"), time.Now()
 	m.run("kill", "-s", signal, old)
 	m.eventually("another agent answers after "+signal, func() bool {
 		s, ok := m.status()
 		return ok && fmt.Sprint(s.PID) != old
 	})
-	m.t.Logf("%s: another agent answers after %s", signal, time.Since(at).Round(10*time.Millisecond))
+	m.t.Logf("%s: a new agent responds after %s", signal, time.Since(at).Round(10*time.Millisecond))
 }
 
-// missing returns which of the addresses are not blocked.
-func (m *machine) missing(want []netip.Addr) (list []netip.Addr) {
+// notBlocked returns the addresses in want that are not blocked.
+func (m *systemdMachine) notBlocked(want []netip.Addr) (list []netip.Addr) {
 	m.t.Helper()
 	var have control.List
 	if err := json.Unmarshal([]byte(m.run(ctlPath, "-o", "json", "list")), &have); err != nil {
@@ -52,21 +52,21 @@ func (m *machine) missing(want []netip.Addr) (list []netip.Addr) {
 	return list
 }
 
-// TestSystemdCrash: an attack goes on while the agent crashes in several ways, and then again and again. systemd starts
-// it each time, no packet of a blocked source passes, no block is lost, and who attacks meanwhile is blocked afterwards. Only a
-// wrong config is not tried again.
-func TestSystemdCrash(t *testing.T) {
+// TestBlocksSurviveCrashesUnderSystemd crashes the agent with several signals during an attack, and then many times in
+// a row. systemd must restart it each time, no packet of a blocked source may pass, no block may be lost, and attackers
+// that arrive meanwhile must be blocked afterwards. With an invalid config, the agent falls back to the last valid one.
+func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent answers", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
+	m.eventually("the agent responds", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
 	attackers := lab.Sources(lab.Attack4, 5)
-	m.say(rejects(attackers[0]))
-	m.eventually("the first attacker is blocked", func() bool { return m.blocked(attackers[0]) })
+	m.runAsPostfixUnit(rejectLogScript(attackers[0]))
+	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(attackers[0]) })
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	knocked := make(chan error, 1)
 	go func() {
-		all, err := lab.KnockUntil(ctx, m.top.Net, attackers[0], mx, 10*time.Millisecond)
+		all, err := lab.KnockUntil(ctx, m.topology.Net, attackers[0], mxAddr, 10*time.Millisecond)
 		if at := lab.Opened(all); err == nil && !at.IsZero() {
 			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
 		}
@@ -74,20 +74,20 @@ func TestSystemdCrash(t *testing.T) {
 		knocked <- err
 	}()
 	for i, signal := range []string{"ABRT", "SEGV", "BUS", "KILL"} {
-		m.say(rejects(attackers[i+1])) // it may die before, while or after it reads that
-		m.crash(signal)
-		m.eventually("who attacked meanwhile is blocked", func() bool { return m.blocked(attackers[i+1]) })
-		if lost := m.missing(attackers[:i+2]); lost != nil {
+		m.runAsPostfixUnit(rejectLogScript(attackers[i+1])) // the agent may crash before, while or after reading these lines
+		m.crashAndAwaitRestart(signal)
+		m.eventually("the attacker logged around the crash is blocked", func() bool { return m.isBlocked(attackers[i+1]) })
+		if lost := m.notBlocked(attackers[:i+2]); lost != nil {
 			t.Errorf("%s: no longer blocked: %s", signal, lost)
 		}
 	}
 	for range 6 { // more often than systemd's default start limit allows
-		old := m.show("MainPID")
+		old := m.unitProperty("MainPID")
 		m.run("kill", "-s", "KILL", old)
-		m.eventually("it is started again", func() bool { p := m.show("MainPID"); return p != "0" && p != old })
+		m.eventually("systemd has restarted the agent", func() bool { p := m.unitProperty("MainPID"); return p != "0" && p != old })
 	}
-	m.eventually("the agent answers", func() bool { _, ok := m.status(); return ok })
-	if lost := m.missing(attackers[:5]); lost != nil {
+	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
+	if lost := m.notBlocked(attackers[:5]); lost != nil {
 		t.Errorf("after a row of crashes: no longer blocked: %s", lost)
 	}
 	stop()
@@ -97,34 +97,33 @@ func TestSystemdCrash(t *testing.T) {
 
 	m.run("sh", "-c", "echo 'no_such_key: 1' >>/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.eventually("it goes on with the last config that worked, and says so", func() bool {
+	m.eventually("the agent runs with the last valid config and warns", func() bool {
 		s, ok := m.status()
 		return ok && strings.Contains(strings.Join(s.Warnings, "\n"), "no_such_key")
 	})
-	if lost := m.missing(attackers[:5]); lost != nil {
-		t.Errorf("with a wrong config: no longer blocked: %s", lost)
+	if lost := m.notBlocked(attackers[:5]); lost != nil {
+		t.Errorf("with an invalid config: no longer blocked: %s", lost)
 	}
-	if _, err := m.sd.Run("mxshield-agent", "check"); err == nil {
-		t.Error("check takes a wrong config")
+	if _, err := m.systemd.Run("mxshield-agent", "check"); err == nil {
+		t.Error("check accepts an invalid config")
 	}
 }
 
-// TestSystemdHang: systemd notices an agent that hangs, and starts another.
-func TestSystemdHang(t *testing.T) {
-	needLong(t)
+func TestSystemdWatchdogRestartsHungAgent(t *testing.T) {
+	skipUnlessLong(t)
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent answers", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
 	m.run("sh", "-ec", `mkdir -p /run/systemd/system/mxshield-agent.service.d
 		printf '[Service]\nWatchdogSec=10\nTimeoutAbortSec=2\n' >/run/systemd/system/mxshield-agent.service.d/soon.conf
 		systemctl daemon-reload
 		systemctl restart mxshield-agent`)
-	old := m.show("MainPID")
+	old := m.unitProperty("MainPID")
 	time.Sleep(15 * time.Second)
-	if pid := m.show("MainPID"); pid != old {
-		t.Fatal("systemd ended an agent that worked")
+	if pid := m.unitProperty("MainPID"); pid != old {
+		t.Fatal("systemd restarted a healthy agent")
 	}
 	m.run("kill", "-s", "STOP", old)
-	m.eventually("another agent answers", func() bool { s, ok := m.status(); return ok && fmt.Sprint(s.PID) != old })
+	m.eventually("a new agent responds", func() bool { s, ok := m.status(); return ok && fmt.Sprint(s.PID) != old })
 	if out := m.run("journalctl", "--no-pager", "-u", "mxshield-agent"); !strings.Contains(out, "Watchdog timeout") {
 		t.Errorf("it was not the watchdog:\n%s", out)
 	}

@@ -10,9 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestSystemdHook: hooks that were written after the manual of 0.2.0 go on working. Some of them need root's rights, and these leave the sandbox by
-// systemd-run. The agent can run what root's config names, also when that is broken, and nothing else.
-func TestSystemdHook(t *testing.T) {
+// TestSystemdRunsOnlyConfiguredHooksAsRoot checks that hooks written according to the 0.2.0 manual still work,
+// including those that need root privileges and leave the sandbox with systemd-run. The agent may run only the programs
+// named in the root-owned config, even while that config is invalid.
+func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 	m := bootMachine(t, "notify: {command: /usr/local/bin/hook}\n", nil)
 	const login = `-rf $HOME "%n`
 	const hook = "#!/bin/sh\nset -- '" + login + "'\n" +
@@ -31,11 +32,11 @@ func TestSystemdHook(t *testing.T) {
 	if got := made(); got != "0\n4 test report vm\nas" {
 		t.Errorf("a program that needs root: %q", got)
 	}
-	m.eventually("what it leaves running ends its work", func() bool { return strings.HasSuffix(made(), "later") })
+	m.eventually("the hook's background process has finished", func() bool { return strings.HasSuffix(made(), "later") })
 
-	const ask = `$s = IO::Socket::UNIX->new("/run/mxshield-hook.sock") or die "no way in: $!"; print $s $ARGV[0]; $s->shutdown(1); print <$s>`
+	const sendRequest = `$s = IO::Socket::UNIX->new("/run/mxshield-hook.sock") or die "no way in: $!"; print $s $ARGV[0]; $s->shutdown(1); print <$s>`
 	as := func(user, call string) string {
-		out, err := m.sd.Run("setpriv", "--reuid", user, "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", ask, call)
+		out, err := m.systemd.Run("setpriv", "--reuid", user, "--clear-groups", "perl", "-MIO::Socket::UNIX", "-e", sendRequest, call)
 		if err != nil {
 			return err.Error()
 		}
@@ -43,13 +44,13 @@ func TestSystemdHook(t *testing.T) {
 	}
 	const other = `{"program": "/usr/bin/touch", "args": ["/srv/taken"]}`
 	if got := as("mxshield-agent", other); !strings.Contains(got, "names no program") {
-		t.Errorf("the agent runs what it likes: %s", got)
+		t.Errorf("the agent can run an arbitrary program: %s", got)
 	}
 	if got := as("65534", other); !strings.Contains(got, "no way in") {
-		t.Errorf("anybody may ask: %s", got)
+		t.Errorf("any user can use the hook socket: %s", got)
 	}
 	m.run("sh", "-ec", "chown 65534 /usr/local/bin/hook")
-	if out, err := m.sd.Run(ctlPath, "notify", "test"); err == nil || !strings.Contains(err.Error(), "belongs to user 65534") {
+	if out, err := m.systemd.Run(ctlPath, "notify", "test"); err == nil || !strings.Contains(err.Error(), "belongs to user 65534") {
 		t.Errorf("a program that others can change: %s, %v", out, err)
 	}
 
@@ -61,8 +62,9 @@ func TestSystemdHook(t *testing.T) {
 	}
 }
 
-// TestSystemdRootOwnedKey: a cluster key that configuration management installs as root:root 0600 keeps its owner, and can be rotated.
-func TestSystemdRootOwnedKey(t *testing.T) {
+// TestRootOwnedClusterKeyCanBeRotated checks that a cluster key installed as root:root 0600, as configuration
+// management would do, can be used and rotated and keeps its owner.
+func TestRootOwnedClusterKeyCanBeRotated(t *testing.T) {
 	const path = "/etc/mxshield/cluster.key"
 	m := bootMachine(t, "cluster: {name: mx1, key_file: "+path+"}\n", nil)
 	joined := func() bool { s, ok := m.status(); return ok && s.Cluster.Addr != "" }

@@ -16,19 +16,20 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// The ports that the agent serves on the mail host, by UDP and TCP.
-var served = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:5353"), netip.MustParseAddrPort("127.0.0.1:7946")}
+// agentPorts are the addresses on which the agent listens, over both UDP and TCP.
+var agentPorts = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:5353"), netip.MustParseAddrPort("127.0.0.1:7946")}
 
-const syslogAt = "127.0.0.1:5514"
+const syslogAddr = "127.0.0.1:5514"
 
-const serving = "dns: {resolvers: [127.0.0.1], publish: {listen: \"127.0.0.1:5353\", zone: bl.mx.example}}\ncluster: {bind: \"127.0.0.1:7946\"}\n"
+const agentPortsConfig = "dns: {resolvers: [127.0.0.1], publish: {listen: \"127.0.0.1:5353\", zone: bl.mx.example}}\ncluster: {bind: \"127.0.0.1:7946\"}\n"
 
-// grab tries as an ordinary user to get the ports until ctx ends, also by the options that share a port. It returns what it got, by
-// port and kind, and how often it has tried.
-func grab(ctx context.Context, h *lab.Host) (got map[string]int, tries int, err error) {
+// tryToBindPorts repeatedly tries to bind agentPorts as an unprivileged user, with SO_REUSEADDR and SO_REUSEPORT, until
+// ctx is canceled. It returns the number of successes by protocol and address, and the number of attempts.
+func tryToBindPorts(ctx context.Context, h *lab.Host) (got map[string]int, tries int, err error) {
 	got = map[string]int{}
 	done := make(chan struct{})
-	go func() { // h.Do cannot bring a thread back that has no rights any more: it ends with this goroutine
+	// h.Do cannot restore a thread that has dropped its privileges, so the thread exits with this goroutine.
+	go func() {
 		defer close(done)
 		err = h.Do(func() error {
 			const nobody = 65534
@@ -36,7 +37,7 @@ func grab(ctx context.Context, h *lab.Host) (got map[string]int, tries int, err 
 				return errno
 			}
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
-				for _, at := range served {
+				for _, at := range agentPorts {
 					for kind, name := range map[int]string{unix.SOCK_DGRAM: "udp", unix.SOCK_STREAM: "tcp"} {
 						tries++
 						if err := bindShared(kind, at); err == nil {
@@ -68,13 +69,14 @@ func bindShared(kind int, at netip.AddrPort) error {
 	return unix.Bind(fd, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())})
 }
 
-// thieves tries to get the ports until the returned function is called, which says that nobody got any.
-func (m *machine) thieves() (end func()) {
+// startPortHijackAttempts tries to bind the agent's ports as an unprivileged user until the returned function is
+// called. The test fails if any attempt succeeds.
+func (m *systemdMachine) startPortHijackAttempts() (end func()) {
 	ctx, stop := context.WithCancel(m.t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		got, tries, err := grab(ctx, m.top.MX[0])
+		got, tries, err := tryToBindPorts(ctx, m.topology.MX[0])
 		if err != nil || len(got) > 0 || tries == 0 {
 			m.t.Errorf("an ordinary user got %v in %d attempts, error %v", got, tries, err)
 		}
@@ -83,21 +85,22 @@ func (m *machine) thieves() (end func()) {
 	return func() { stop(); <-done }
 }
 
-// dead ends the agent and returns when systemd knows it, a second before it starts the next.
-func (m *machine) dead(signal string) {
+// killAndAwaitExit sends a signal to the agent and returns when systemd has noticed its exit, one second before systemd
+// restarts it.
+func (m *systemdMachine) killAndAwaitExit(signal string) {
 	m.t.Helper()
-	old := m.show("MainPID")
+	old := m.unitProperty("MainPID")
 	m.run("kill", "-s", signal, old)
-	m.eventually("the agent is dead", func() bool { return m.show("MainPID") != old })
+	m.eventually("the agent is dead", func() bool { return m.unitProperty("MainPID") != old })
 }
 
-// asked asks the published list about a blocked address.
-func (m *machine) asked(what string, a netip.Addr) {
+// expectListed checks over UDP and TCP that the agent's published DNSBL lists a.
+func (m *systemdMachine) expectListed(what string, a netip.Addr) {
 	m.t.Helper()
 	for _, network := range []string{"udp", "tcp"} {
 		at := time.Now()
 		b := a.As4()
-		r := m.question(served[0].String(), network, fmt.Sprintf("%d.%d.%d.%d.bl.mx.example.", b[3], b[2], b[1], b[0]), dns.TypeA)
+		r := m.queryDNS(agentPorts[0].String(), network, fmt.Sprintf("%d.%d.%d.%d.bl.mx.example.", b[3], b[2], b[1], b[0]), dns.TypeA)
 		if len(r.Answer) != 1 {
 			m.t.Errorf("%s, by %s: %v", what, network, r)
 		}
@@ -105,58 +108,59 @@ func (m *machine) asked(what string, a netip.Addr) {
 	}
 }
 
-// TestSystemdPorts: while the agent dies, crashes and is restarted, an ordinary user never gets one of its ports, syslog lines and
-// questions to the published list wait for the next agent.
-func TestSystemdPorts(t *testing.T) {
-	m := bootMachine(t, serving, nil)
-	m.eventually("it is served", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil && s.Metrics != "" })
+// TestSystemdKeepsPortsBoundAcrossRestarts checks that an unprivileged user can never bind one of the agent's ports
+// while the agent is killed, crashes or restarts. Syslog lines and DNSBL queries must be queued for the next agent.
+func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
+	m := bootMachine(t, agentPortsConfig, nil)
+	m.eventually("the agent listens on its ports", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil && s.Metrics != "" })
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
-	m.asked("first", blocked)
-	m.run("sed", "-i", `s/^logs: \[/&{syslog: "udp:`+syslogAt+`"}, /`, "/etc/mxshield/mxshield.yaml")
+	m.expectListed("first", blocked)
+	m.run("sed", "-i", `s/^logs: \[/&{syslog: "udp:`+syslogAddr+`"}, /`, "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("it reads the syslog port", func() bool {
 		s, ok := m.status()
 		return ok && len(s.Inputs) == 2 && s.Inputs[0].State == "following"
 	})
-	end := m.thieves()
+	end := m.startPortHijackAttempts()
 	attacker := netip.MustParseAddr("198.18.2.2")
-	m.dead("KILL")
-	m.run("sh", "-c", strings.Replace(rejects(attacker), "logger", "logger --udp --rfc3164 --server 127.0.0.1 --port 5514", 1))
-	m.eventually("who attacked while no agent ran is blocked", func() bool { return m.blocked(attacker) })
+	m.killAndAwaitExit("KILL")
+	m.run("sh", "-c", strings.Replace(rejectLogScript(attacker), "logger", "logger --udp --rfc3164 --server 127.0.0.1 --port 5514", 1))
+	m.eventually("the attacker logged while no agent ran is blocked", func() bool { return m.isBlocked(attacker) })
 	for _, signal := range []string{"SEGV", "TERM"} {
-		m.dead(signal)
-		m.asked("after "+signal, blocked)
+		m.killAndAwaitExit(signal)
+		m.expectListed("after "+signal, blocked)
 	}
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.asked("after a restart", blocked)
+	m.expectListed("after a restart", blocked)
 	end()
-	if n := m.show("NFileDescriptorStore"); n != "6" {
+	if n := m.unitProperty("NFileDescriptorStore"); n != "6" {
 		t.Errorf("systemd holds %s sockets", n)
 	}
 	m.run("systemctl", "stop", "mxshield-agent")
-	for _, at := range served {
-		if err := m.top.MX[0].Do(func() error { return bindShared(unix.SOCK_DGRAM, at) }); err != nil {
+	for _, at := range agentPorts {
+		if err := m.topology.MX[0].Do(func() error { return bindShared(unix.SOCK_DGRAM, at) }); err != nil {
 			t.Errorf("a stopped agent keeps %s: %v", at, err)
 		}
 	}
 }
 
-// TestSystemdSocketUnit: who wants the ports to be systemd's always writes a .socket unit. It is enough that it names the addresses.
-func TestSystemdSocketUnit(t *testing.T) {
+// TestAgentSupportsSocketActivation checks that a .socket unit that only lists the addresses is enough to keep the
+// agent's ports bound by systemd at all times.
+func TestAgentSupportsSocketActivation(t *testing.T) {
 	unit := "[Socket]\n"
-	for _, at := range served {
+	for _, at := range agentPorts {
 		unit += fmt.Sprintf("ListenDatagram=%s\nListenStream=%[1]s\n", at)
 	}
-	m := bootMachine(t, serving, map[string]string{"mxshield-agent.socket": unit})
-	m.eventually("it is served", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil })
+	m := bootMachine(t, agentPortsConfig, map[string]string{"mxshield-agent.socket": unit})
+	m.eventually("the agent listens on its ports", func() bool { s, ok := m.status(); return ok && s.Publish != nil && s.Cluster != nil })
 	blocked := netip.MustParseAddr("198.18.1.1")
 	m.run(ctlPath, "block", blocked.String())
-	end := m.thieves()
-	m.asked("first", blocked)
-	m.dead("KILL")
-	m.asked("after KILL", blocked)
+	end := m.startPortHijackAttempts()
+	m.expectListed("first", blocked)
+	m.killAndAwaitExit("KILL")
+	m.expectListed("after KILL", blocked)
 	m.run("systemctl", "stop", "mxshield-agent")
-	m.asked("after a stop: the question starts the agent", blocked)
+	m.expectListed("after a stop: the query starts the agent", blocked)
 	end()
 }

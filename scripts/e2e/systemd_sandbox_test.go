@@ -13,17 +13,18 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// postconfOf runs the private Postfix's own postconf where it lies, over the machine's /etc/postfix.
-func postconfOf(root string) string {
+// postconfWrapper returns a shell script that runs the postconf binary under root with the machine's /etc/postfix.
+func postconfWrapper(root string) string {
 	return "#!/bin/sh\nLD_LIBRARY_PATH=" + root + "/usr/lib/postfix:" + root + "/usr/lib/x86_64-linux-gnu:" + root + "/usr/lib/aarch64-linux-gnu exec " +
 		root + "/usr/sbin/postconf -c /etc/postfix \"$@\"\n"
 }
 
-// TestSystemdSandbox: the agent reads what it needs, Postfix's settings among it, and cannot read keys and password hashes. Members
-// of the group get to its sockets, but need no right to read the config.
-func TestSystemdSandbox(t *testing.T) {
-	if postfix == "" {
-		t.Skip("skipped: " + why)
+// TestSystemdSandboxHidesSecrets checks that the agent can read what it needs, including Postfix's settings, but not
+// private keys or password hashes. Members of the mxshield group can use its sockets without permission to read the
+// config.
+func TestSystemdSandboxHidesSecrets(t *testing.T) {
+	if postfixRoot == "" {
+		t.Skip("skipped: " + skipReason)
 	}
 	const secret, private, sasl = "/etc/shadow", "/etc/letsencrypt/live/mx/privkey.pem", "/etc/postfix/sasl_passwd"
 	m := bootMachine(t, "socket: /run/mxshield/for/members/sock\n", nil)
@@ -35,22 +36,22 @@ func TestSystemdSandbox(t *testing.T) {
 		write(path, "600", "secret")
 	}
 	write("/etc/postfix/main.cf", "644", "mynetworks = 198.51.100.0/24\nsmtp_sasl_password_maps = hash:"+sasl+"\n")
-	write("/usr/sbin/postconf", "755", postconfOf(postfix))
+	write("/usr/sbin/postconf", "755", postconfWrapper(postfixRoot))
 	m.run("sh", "-ec", "getent group mxshield || groupadd --system mxshield; chgrp -R mxshield /etc/mxshield; chmod 750 /etc/mxshield; chmod 600 /etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 
 	member := []string{"setpriv", "--reuid=65534", "--regid=65534", "--groups=" + strings.Split(m.run("getent", "group", "mxshield"), ":")[2]}
 	ctl := []string{ctlPath, "--socket", "/run/mxshield/for/members/sock", "-o", "json", "status"}
 	var s control.Status
-	m.eventually("a member of the group may ask, and Postfix's mynetworks are known", func() bool {
-		out, err := m.sd.Run(slices.Concat(member, ctl)...)
+	m.eventually("a member of the group can query the agent, and Postfix's mynetworks are known", func() bool {
+		out, err := m.systemd.Run(slices.Concat(member, ctl)...)
 		return err == nil && json.Unmarshal(out, &s) == nil && slices.Contains(s.Never, block.Never{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Rule: "Postfix mynetworks"})
 	})
-	if _, err := m.sd.Run(append([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, ctl...)...); err == nil {
-		t.Error("others may ask as well")
+	if _, err := m.systemd.Run(append([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, ctl...)...); err == nil {
+		t.Error("a user outside the group can query the agent")
 	}
 	for _, path := range []string{secret, private, sasl} {
-		if out, _ := m.sd.Run("nsenter", "--mount", "--target", m.show("MainPID"), "cat", path); strings.Contains(string(out), "secret") {
+		if out, _ := m.systemd.Run("nsenter", "--mount", "--target", m.unitProperty("MainPID"), "cat", path); strings.Contains(string(out), "secret") {
 			t.Errorf("the agent can read %s", path)
 		}
 	}

@@ -18,31 +18,32 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// ctlPath is where a package puts it.
+// ctlPath is the path at which the packages install mxshieldctl.
 const ctlPath = "/usr/bin/mxshieldctl"
 
-// machine is a mail host that is run by systemd.
-type machine struct {
+// systemdMachine is a mail host that runs a real systemd.
+type systemdMachine struct {
 	*rig
-	sd *lab.Systemd
+	systemd *lab.Systemd
 }
 
-// bootMachine starts the agent as `make install` and `systemctl enable` would. Postfix's unit is a stand-in that writes what a
-// test tells it to; the journal that takes it, with the fields that nobody can forge, is real. config and units come on top.
-func bootMachine(t *testing.T, config string, units map[string]string) *machine {
+// bootMachine boots a machine on which the agent is set up as by `make install` and `systemctl enable`. The Postfix
+// unit is a stub that runs scripts supplied by the test, but the journal and its trusted fields are real. The given
+// config and units are added to the defaults.
+func bootMachine(t *testing.T, config string, units map[string]string) *systemdMachine {
 	t.Helper()
 	all := map[string]string{"postfix@-.service": "[Service]\nType=oneshot\nExecStart=/bin/sh /run/say\n"}
 	maps.Copy(all, units)
-	return bootWith(t, "attach: native\nlogs: [{journal: postfix@-.service}]\n"+config, lab.SystemdOptions{Units: all, Wants: slices.Sorted(maps.Keys(units))})
+	return bootMachineWithOptions(t, "attach: native\nlogs: [{journal: postfix@-.service}]\n"+config, lab.SystemdOptions{Units: all, Wants: slices.Sorted(maps.Keys(units))})
 }
 
-// bootWith starts the agent beside what o has.
-func bootWith(t *testing.T, config string, o lab.SystemdOptions) *machine {
+// bootMachineWithOptions boots a machine with the agent and the additional units and files in o.
+func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *systemdMachine {
 	t.Helper()
-	m := &machine{rig: bareRig(t, noLog)}
+	m := &systemdMachine{rig: newRigWithoutMTA(t, noLogConfig)}
 	programs := map[string]string{
-		"/usr/local/sbin/mxshield-agent": filepath.Join(binaries, "mxshield-agent"),
-		ctlPath:                          filepath.Join(binaries, "mxshieldctl"),
+		"/usr/local/sbin/mxshield-agent": filepath.Join(binDir, "mxshield-agent"),
+		ctlPath:                          filepath.Join(binDir, "mxshieldctl"),
 	}
 	maps.Copy(programs, o.Copy)
 	units := map[string]string{}
@@ -50,11 +51,11 @@ func bootWith(t *testing.T, config string, o lab.SystemdOptions) *machine {
 		units[name] = strings.ReplaceAll(readFile(t, "../package/systemd/"+name), "@PREFIX@", "/usr/local")
 	}
 	files := map[string]string{
-		"/etc/mxshield/mxshield.yaml": "metrics: \"" + metricsAt.String() + "\"\n" + config,
+		"/etc/mxshield/mxshield.yaml": "metrics: \"" + metricsAddr.String() + "\"\n" + config,
 	}
 	maps.Copy(units, o.Units)
 	maps.Copy(files, o.Files)
-	for path, lines := range map[string]string{ // as scripts/package/common.sh makes them
+	for path, lines := range map[string]string{ // the users and groups that scripts/package/common.sh creates
 		"/etc/passwd": "mxshield-agent:x:950:950::/nonexistent:/usr/sbin/nologin\nmxshield-watch:x:953:953::/var/lib/mxshield-watch:/usr/sbin/nologin\n",
 		"/etc/group":  "mxshield-agent:x:950:\nmxshield:x:951:mxshield-agent\nmxshield-desk:x:952:mxshield-agent\nmxshield-watch:x:953:mxshield-agent\n",
 	} {
@@ -64,7 +65,7 @@ func bootWith(t *testing.T, config string, o lab.SystemdOptions) *machine {
 		files[path] += lines
 	}
 	var err error
-	m.sd, err = lab.StartSystemd(t.Context(), m.top.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
+	m.systemd, err = lab.StartSystemd(t.Context(), m.topology.MX[0], filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
 		Units: units,
 		Wants: append(slices.Clone(o.Wants), "mxshield-agent.service"),
 		Files: files,
@@ -75,7 +76,7 @@ func bootWith(t *testing.T, config string, o lab.SystemdOptions) *machine {
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			out, _ := m.sd.Run("journalctl", "--no-pager", "-n", "60")
+			out, _ := m.systemd.Run("journalctl", "--no-pager", "-n", "60")
 			t.Logf("the journal:\n%s", out)
 		}
 	})
@@ -91,107 +92,109 @@ func readFile(t *testing.T, path string) string {
 	return string(b)
 }
 
-func (m *machine) run(args ...string) string {
+func (m *systemdMachine) run(args ...string) string {
 	m.t.Helper()
-	out, err := m.sd.Run(args...)
+	out, err := m.systemd.Run(args...)
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	return strings.TrimSpace(string(out))
 }
 
-func (m *machine) status() (s control.Status, ok bool) {
-	out, err := m.sd.Run(ctlPath, "-o", "json", "status")
+func (m *systemdMachine) status() (s control.Status, ok bool) {
+	out, err := m.systemd.Run(ctlPath, "-o", "json", "status")
 	return s, err == nil && json.Unmarshal(out, &s) == nil
 }
 
-func (m *machine) blocked(a netip.Addr) bool {
-	out, err := m.sd.Run(ctlPath, "-o", "json", "why", a.String())
+func (m *systemdMachine) isBlocked(a netip.Addr) bool {
+	out, err := m.systemd.Run(ctlPath, "-o", "json", "why", a.String())
 	var w control.Why
 	return err == nil && json.Unmarshal(out, &w) == nil && w.Decision.Drop
 }
 
-// rejects is a script that logs rejected recipients, as Postfix does: out of one process that lives on. Of one that is gone before
-// journald has read its line, journald does not know the unit.
-func rejects(a netip.Addr) string {
+// rejectLogScript returns a shell script that logs 20 rejected recipients from a in Postfix's format. The logging
+// process stays alive for another second, because journald cannot determine the unit of a process that has already
+// exited.
+func rejectLogScript(a netip.Addr) string {
 	line := fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x'$i'@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<x'$i'@example.org> proto=ESMTP helo=<h>", a)
 	return fmt.Sprintf("{ for i in $(seq 20); do echo '%s'; done; sleep 1; } | logger -p mail.info -t postfix/smtpd", line)
 }
 
-// say lets the mail server's unit run a script.
-func (m *machine) say(script string) {
+// runAsPostfixUnit runs a shell script in the stub Postfix unit.
+func (m *systemdMachine) runAsPostfixUnit(script string) {
 	m.t.Helper()
 	m.run("sh", "-c", `printf '%s\n' "$1" >/run/say`, "sh", script)
 	m.run("systemctl", "start", "postfix@-.service")
 }
 
-// TestSystemd is the first day of an installation: systemd runs the agent in the sandbox of its unit, it reads the journal, and
-// is killed, reloaded, restarted and stopped; what is blocked stays blocked all the time.
-func TestSystemd(t *testing.T) {
+// TestAgentLifecycleUnderSystemd runs the agent in the sandbox of its systemd unit, reading the journal. The agent is
+// killed, reloaded, restarted and stopped, and blocks must stay in effect throughout.
+func TestAgentLifecycleUnderSystemd(t *testing.T) {
 	m := bootMachine(t, "", nil)
-	m.eventually("the agent answers", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
+	m.eventually("the agent responds", func() bool { s, ok := m.status(); return ok && len(s.Interfaces) == 1 })
 	if s, _ := m.status(); s.Interfaces[0].Mode != "native" {
 		t.Errorf("attached as %s", s.Interfaces[0].Mode)
 	}
 	attacker, forged, later := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2"), netip.MustParseAddr("198.18.3.3")
-	m.say(rejects(attacker))
-	m.eventually("the attacker is blocked", func() bool { return m.blocked(attacker) })
-	if !m.timesOut(attacker, mx) {
+	m.runAsPostfixUnit(rejectLogScript(attacker))
+	m.eventually("the attacker is blocked", func() bool { return m.isBlocked(attacker) })
+	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("its packets pass")
 	}
 
 	m.eventually("Prometheus can scrape it", func() bool {
-		have, err := m.scrape()
+		have, err := m.scrapeMetrics()
 		return err == nil && have["mxshield_blocks dictionary ipv4"] == 1 && have["process_resident_memory_bytes"] > 0
 	})
 
-	// An ordinary user can write such lines too, and even set the fields that a program sets itself.
-	m.run("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", rejects(forged))
-	m.say(rejects(later)) // behind it in the journal
-	m.eventually("the next one is blocked", func() bool { return m.blocked(later) })
-	if m.blocked(forged) {
+	// An unprivileged user can log the same lines and set the untrusted journal fields, but those lines must be
+	// ignored.
+	m.run("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", rejectLogScript(forged))
+	m.runAsPostfixUnit(rejectLogScript(later)) // follows the forged lines in the journal
+	m.eventually("the next one is blocked", func() bool { return m.isBlocked(later) })
+	if m.isBlocked(forged) {
 		t.Error("lines of an ordinary user count")
 	}
 
 	pid := func() string { return m.run("systemctl", "show", "-P", "MainPID", "mxshield-agent") }
 	first := pid()
 	m.run("systemctl", "kill", "-s", "KILL", "mxshield-agent")
-	if !m.timesOut(attacker, mx) {
-		t.Error("the kernel forgot the block with the agent")
+	if !m.connectTimesOut(attacker, mxAddr) {
+		t.Error("the block ended when the agent was killed")
 	}
 	m.eventually("systemd started another agent", func() bool { p := pid(); _, ok := m.status(); return ok && p != first && p != "0" })
-	if !m.blocked(attacker) {
-		t.Error("the next agent does not know the block")
+	if !m.isBlocked(attacker) {
+		t.Error("the new agent did not restore the block")
 	}
 
 	m.run("sh", "-c", "echo 'allow: [198.18.9.0/24]' >>/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "reload", "mxshield-agent")
-	m.eventually("the new allow is taken over", func() bool {
+	m.eventually("the new allowlist entry is applied", func() bool {
 		return strings.Contains(m.run(ctlPath, "allow", "list"), "198.18.9.0/24")
 	})
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.eventually("the agent answers again", func() bool { _, ok := m.status(); return ok })
-	m.breakConfig(attacker)
+	m.eventually("the agent responds again", func() bool { _, ok := m.status(); return ok })
+	m.testBrokenConfig(attacker)
 	m.run("systemctl", "stop", "mxshield-agent")
 	if state := m.run("systemctl", "show", "-P", "Result", "mxshield-agent"); state != "success" {
 		t.Errorf("stopped: %s", state)
 	}
-	if !m.timesOut(attacker, mx) {
+	if !m.connectTimesOut(attacker, mxAddr) {
 		t.Error("stopping the agent ended the block")
 	}
 	m.run(ctlPath, "off", "--purge")
-	if lab.ConnectTimesOut(t.Context(), m.top.Net, attacker, mx, 700*time.Millisecond) {
+	if lab.ConnectTimesOut(t.Context(), m.topology.Net, attacker, mxAddr, 700*time.Millisecond) {
 		t.Error("off --purge left the program")
 	}
 }
 
-// breakConfig is a typing error that nobody sees before the next restart: whoever reloads is told at once, and systemd starts an
-// agent that goes on as before.
-func (m *machine) breakConfig(attacker netip.Addr) {
+// testBrokenConfig introduces a syntax error into the config. A reload must fail immediately, and after a restart the
+// agent must continue with the last valid config.
+func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 	m.t.Helper()
 	m.run("cp", "/etc/mxshield/mxshield.yaml", "/run/good.yaml")
 	m.run("sh", "-c", "printf 'block: {for: 5h\\nallow: [198.18.8.0/24]\\n' >>/etc/mxshield/mxshield.yaml")
-	if _, err := m.sd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
+	if _, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
 		m.t.Error("a broken config was reloaded")
 	}
 	if out := m.run("journalctl", "--no-pager", "-n", "20", "-u", "mxshield-agent"); !strings.Contains(out, "mxshield.yaml, line") {
@@ -203,12 +206,12 @@ func (m *machine) breakConfig(attacker netip.Addr) {
 		return ok && strings.Contains(strings.Join(s.Warnings, " "), "THE CONFIG IS BROKEN") && len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
 	})
 	allowed := m.run(ctlPath, "allow", "list")
-	if !m.blocked(attacker) || !strings.Contains(allowed, "198.18.9.0/24") || !strings.Contains(allowed, "198.18.8.0/24") {
-		m.t.Errorf("it forgot a block or an allow:\n%s", allowed)
+	if !m.isBlocked(attacker) || !strings.Contains(allowed, "198.18.9.0/24") || !strings.Contains(allowed, "198.18.8.0/24") {
+		m.t.Errorf("a block or an allowlist entry was lost:\n%s", allowed)
 	}
 	m.run("cp", "/run/good.yaml", "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.eventually("nothing is said of the config any more", func() bool {
+	m.eventually("the config warning is cleared", func() bool {
 		s, ok := m.status()
 		return ok && !strings.Contains(strings.Join(s.Warnings, " "), "CONFIG")
 	})

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// TestSystemdWatch: a program in /etc/mxshield/hooks hears of blocks, also after a restart of the agent and of its own. It sees nothing else of
-// the agent.
-func TestSystemdWatch(t *testing.T) {
+// TestWatchHookReceivesBlocksAcrossRestarts checks that a program in /etc/mxshield/hooks receives all blocks, also
+// after the agent or the program restarts. It must have no other access to the agent's data.
+func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
 	m := bootMachine(t, "", nil)
 	const hook = `#!/bin/sh
 id -nG >as
@@ -21,22 +21,22 @@ while read -r line; do echo "$line"; done >>heard
 	m.run("sed", "-i", "s|/usr/local/bin/mxshieldctl|"+ctlPath+"|", "/etc/systemd/system/mxshield-watch@.service")
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "start", "mxshield-watch@hook")
-	m.eventually("the agent answers", func() bool { _, ok := m.status(); return ok })
+	m.eventually("the agent responds", func() bool { _, ok := m.status(); return ok })
 	file := func(name string) string { return m.run("sh", "-c", "cat /var/lib/mxshield-watch/"+name+" || true") }
-	hears := func(what string, times int) {
+	awaitReceived := func(what string, times int) {
 		t.Helper()
-		m.eventually("the program hears of "+what, func() bool { return strings.Count(file("heard"), what) >= times })
+		m.eventually("the hook has received "+what, func() bool { return strings.Count(file("heard"), what) >= times })
 	}
-	hears("now", 1)
+	awaitReceived("now", 1)
 	m.run(ctlPath, "block", "198.18.1.1", "--reason", "ticket 4711")
-	hears("block 198.18.1.1/32", 1)
+	awaitReceived("block 198.18.1.1/32", 1)
 	m.run("systemctl", "restart", "mxshield-agent")
-	hears("all", 2)
-	hears("block 198.18.1.1/32", 2)
+	awaitReceived("all", 2)
+	awaitReceived("block 198.18.1.1/32", 2)
 	m.run("sh", "-c", "pkill -f '^/bin/sh .*hooks/hook$'")
-	hears("all", 3)
+	awaitReceived("all", 3)
 	if strings.Contains(file("heard"), "4711") {
-		t.Errorf("it hears what people write:\n%s", file("heard"))
+		t.Errorf("the hook received an operator's free-text reason:\n%s", file("heard"))
 	}
 	as := strings.Split(file("as"), "\n")
 	if len(as) < 4 || as[0] != "mxshield-watch" || !strings.Contains(as[1], "No such file") || !strings.Contains(as[2], "Permission denied") || !strings.Contains(as[3], "error: you may not") {

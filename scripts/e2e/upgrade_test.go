@@ -25,22 +25,23 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// The commits of the releases.
+// These constants are the Git commits of past releases.
 const (
 	release010 = "7ffe728"
 	release020 = "074afcb"
 	release030 = "3087e3ec"
 )
 
-// errNoRelease: git does not find the commit of a release, for example because the clone is shallow.
+// errNoRelease indicates that git cannot find the commit of a release, for example because the clone is shallow.
 var errNoRelease = errors.New("git does not find the commit of a release; in a shallow clone, git fetch --unshallow gets it")
 
-var building sync.Mutex
+var releaseBuildMu sync.Mutex
 
-// released returns the folder with the programs and the sample config of a release. They are built once and kept in the lab's cache.
-func released(commit string) (string, error) {
-	building.Lock()
-	defer building.Unlock()
+// cachedReleaseDir returns the directory with the binaries and the sample config of a release. It builds them on first
+// use and keeps them in the lab's cache.
+func cachedReleaseDir(commit string) (string, error) {
+	releaseBuildMu.Lock()
+	defer releaseBuildMu.Unlock()
 	id, err := exec.Command("git", "rev-parse", "--short=12", "--verify", commit+"^{commit}").CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("%w: %s", errNoRelease, bytes.TrimSpace(id))
@@ -52,13 +53,13 @@ func released(commit string) (string, error) {
 	if err := os.MkdirAll(lab.CacheDir(), 0o755); err != nil {
 		return "", err
 	}
-	// The folder gets its name when it is complete.
+	// Build in a temporary directory and rename it, so that the cache never holds an incomplete build.
 	unfinished, err := os.MkdirTemp(lab.CacheDir(), ".mxshield-")
 	if err != nil {
 		return "", err
 	}
 	defer os.RemoveAll(unfinished)
-	if err := buildReleased(commit, unfinished); err != nil {
+	if err := buildRelease(commit, unfinished); err != nil {
 		return "", err
 	}
 	if err := os.Rename(unfinished, dir); err != nil && !errors.Is(err, os.ErrExist) { // another test process was faster
@@ -67,7 +68,7 @@ func released(commit string) (string, error) {
 	return dir, nil
 }
 
-func buildReleased(commit, dir string) error {
+func buildRelease(commit, dir string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	src := filepath.Join(dir, "src")
@@ -93,12 +94,12 @@ func buildReleased(commit, dir string) error {
 	return nil
 }
 
-func needReleased(t *testing.T, commit string) string {
+func requireRelease(t *testing.T, commit string) string {
 	t.Helper()
-	if binaries == "" {
-		t.Skip("skipped: " + why)
+	if binDir == "" {
+		t.Skip("skipped: " + skipReason)
 	}
-	dir, err := released(commit)
+	dir, err := cachedReleaseDir(commit)
 	if errors.Is(err, errNoRelease) {
 		t.Skip("skipped: ", err)
 	}
@@ -108,60 +109,62 @@ func needReleased(t *testing.T, commit string) string {
 	return dir
 }
 
-// TestReleased is the story of an upgrade from release 0.1.0: host by host, in a cluster that goes on, and back again.
-func TestReleased(t *testing.T) {
-	old := needReleased(t, release010)
+// TestRollingUpgradeFromRelease010 runs a cluster with one node on release 0.1.0 and one on the current version, and
+// then upgrades the first and downgrades the second.
+func TestRollingUpgradeFromRelease010(t *testing.T) {
+	old := requireRelease(t, release010)
 	c := newCluster(t, 0, 0, 2, "")
-	for _, programs := range []string{old, binaries} {
-		r := c.add(c.key, "", "")
-		r.programs = programs
+	for _, programs := range []string{old, binDir} {
+		r := c.addNode(c.key, "", "")
+		r.binDir = programs
 		r.startPostfix(lab.Options{Hostname: r.host.Name() + ".example.org"})
 	}
 	c.startAll(c.nodes...)
-	c.meet(c.nodes...)
+	c.awaitMembership(c.nodes...)
 	src := lab.Sources(lab.Attack4, 12)
-	c.run("the new host does what the old one says", func() { c.follows(c.nodes[0], c.nodes[1], src[:2]) })
-	c.run("the old host does what the new one says", func() { c.follows(c.nodes[1], c.nodes[0], src[2:4]) })
-	c.run("old and new programs talk", func() { c.talk(old, src[4:8]) })
-	c.run("an upgrade and a way back keep the state", func() { c.swap(src[8:]) })
+	c.runSubtest("the new host does what the old one says", func() { c.testReplication(c.nodes[0], c.nodes[1], src[:2]) })
+	c.runSubtest("the old host does what the new one says", func() { c.testReplication(c.nodes[1], c.nodes[0], src[2:4]) })
+	c.runSubtest("old and new programs talk", func() { c.testJSONCompatibility(old, src[4:8]) })
+	c.runSubtest("an upgrade and a way back keep the state", func() { c.testUpgradeAndDowngrade(src[8:]) })
 }
 
-// follows: what a person or the score decides on one host is in force on the other.
-func (c *cluster) follows(says, does *rig, src []netip.Addr) {
+// testReplication checks that manual and automatic decisions on origin take effect on peer.
+func (c *cluster) testReplication(origin, peer *rig, src []netip.Addr) {
 	t := c.t
-	says.must("block", src[0].String())
-	c.doors(c.nodes, true, src[0])
-	says.must("unblock", src[0].String())
-	c.doors(c.nodes, false, src[0])
+	origin.mustCtl("block", src[0].String())
+	c.awaitDropping(c.nodes, true, src[0])
+	origin.mustCtl("unblock", src[0].String())
+	c.awaitDropping(c.nodes, false, src[0])
 
-	lab.Dictionary(t.Context(), c.top.Net, src[1], says.port25(src[1]), lab.DictionaryOptions{Talk: brief, Recipients: 40})
-	says.awaitBlock(src[1])
-	c.doors(c.nodes, true, src[1])
-	if w := does.why(src[1]); w.Decision.By == nil || w.Decision.By.Origin != says.host.Name() {
-		t.Errorf("%s did not learn the block: %s", does.host.Name(), w.Words)
+	lab.Dictionary(t.Context(), c.topology.Net, src[1], origin.smtpAddr(src[1]), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 40})
+	origin.awaitBlock(src[1])
+	c.awaitDropping(c.nodes, true, src[1])
+	if w := peer.why(src[1]); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
+		t.Errorf("%s did not learn the block: %s", peer.host.Name(), w.Words)
 	}
-	says.must("allow", "add", src[1].String())
-	c.doors(c.nodes, false, src[1])
+	origin.mustCtl("allow", "add", src[1].String())
+	c.awaitDropping(c.nodes, false, src[1])
 }
 
-// talk: every field that the released ctl prints of the released agent is there, with its type, if one or both of them are new.
-func (c *cluster) talk(old string, src []netip.Addr) {
+// testJSONCompatibility checks that every JSON field that release 0.1.0 prints is still present with the same type if
+// the agent, mxshieldctl or both are upgraded.
+func (c *cluster) testJSONCompatibility(old string, src []netip.Addr) {
 	t := c.t
-	want := map[string]map[string]string{} // command -> field -> type
+	want := map[string]map[string]string{} // JSON type by command and field path
 	for i, pair := range []struct {
 		agent *rig
 		ctl   string
-	}{{c.nodes[0], old}, {c.nodes[0], binaries}, {c.nodes[1], old}, {c.nodes[1], binaries}} {
+	}{{c.nodes[0], old}, {c.nodes[0], binDir}, {c.nodes[1], old}, {c.nodes[1], binDir}} {
 		for _, command := range []string{"block A", "list", "list --all", "why A", "unblock A", "allow add A", "allow list", "allow remove A", "status", "peers"} {
 			args := strings.Fields(strings.ReplaceAll(command, "A", src[i].String()))
-			out, code := pair.agent.ctlFrom(pair.ctl, append(args, "-o", "json")...)
+			out, code := pair.agent.ctlFromDir(pair.ctl, append(args, "-o", "json")...)
 			var v any
 			if err := json.Unmarshal([]byte(out), &v); err != nil || code != 0 {
 				t.Errorf("%s: exit %d, %v\n%s", command, code, err, out)
 				continue
 			}
 			have := map[string]string{}
-			shape(have, "", v)
+			collectFieldTypes(have, "", v)
 			if i == 0 {
 				want[command] = have
 			}
@@ -174,65 +177,67 @@ func (c *cluster) talk(old string, src []netip.Addr) {
 	}
 }
 
-// shape notes the type of every field below v. All elements of an array have one shape.
-func shape(to map[string]string, at string, v any) {
+// collectFieldTypes records the type of v and of every nested field, keyed by path. All elements of an array share one
+// path.
+func collectFieldTypes(to map[string]string, at string, v any) {
 	to[at] = fmt.Sprintf("%T", v)
 	switch v := v.(type) {
 	case map[string]any:
 		for name, field := range v {
-			shape(to, at+"."+name, field)
+			collectFieldTypes(to, at+"."+name, field)
 		}
 	case []any:
 		for _, element := range v {
-			shape(to, at+"[]", element)
+			collectFieldTypes(to, at+"[]", element)
 		}
 	}
 }
 
-// swap gives each host the other's programs. Each starts alone, so that it has what it knows from its own state file.
-func (c *cluster) swap(src []netip.Addr) {
+// testUpgradeAndDowngrade swaps the binaries of the two nodes. Each node then runs alone, so that its data can come
+// only from its own state file.
+func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	t := c.t
-	const guesses = 4 // too few for a block
-	guesser, friend := src[2], lab.Honest4
+	const guesses = 4 // too few unknown recipients for a block
+	guesser, legitimate := src[2], lab.Honest4
 	for i, r := range c.nodes {
-		r.must("block", src[i].String(), "--reason", "a person's words")
-		lab.Dictionary(t.Context(), c.top.Net, guesser, r.port25(guesser), lab.DictionaryOptions{Talk: brief, Recipients: guesses})
-		lab.Honest(t.Context(), c.top.Net, friend, r.port25(friend), lab.HonestOptions{Messages: 2})
-		r.eventually("both are known", func() bool {
-			return counted(r.why(guesser), "unknown_recipient") == guesses && r.accepted(friend) == 2
+		r.mustCtl("block", src[i].String(), "--reason", "a person's words")
+		lab.Dictionary(t.Context(), c.topology.Net, guesser, r.smtpAddr(guesser), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: guesses})
+		lab.Honest(t.Context(), c.topology.Net, legitimate, r.smtpAddr(legitimate), lab.HonestOptions{Messages: 2})
+		r.eventually("the events of both sources are counted", func() bool {
+			return eventCount(r.why(guesser), "unknown_recipient") == guesses && r.acceptedCount(legitimate) == 2
 		})
 	}
-	c.equal(c.nodes...)
+	c.awaitConvergence(c.nodes...)
 	var before [2][]control.Listed
 	for i, r := range c.nodes {
-		before[i] = r.listed()
+		before[i] = r.comparableEntries()
 	}
 	for _, r := range c.nodes {
 		r.stop()
 	}
 	upgraded, reverted := c.nodes[0], c.nodes[1]
-	upgraded.programs, reverted.programs = reverted.programs, upgraded.programs
+	upgraded.binDir, reverted.binDir = reverted.binDir, upgraded.binDir
 	for i, r := range c.nodes {
 		r.start()
-		if after := r.listed(); len(after) == 0 || !slices.Equal(after, before[i]) {
+		if after := r.comparableEntries(); len(after) == 0 || !slices.Equal(after, before[i]) {
 			t.Errorf("%s had\n%+v\nand has, with the other programs,\n%+v", r.host.Name(), before[i], after)
 		}
-		if !r.drops(src[i]) {
-			t.Errorf("%s lets a blocked source in", r.host.Name())
+		if !r.isDropping(src[i]) {
+			t.Errorf("%s does not drop a blocked source", r.host.Name())
 		}
 		// A downgrade to 0.1.0 loses the scores.
-		if n := r.accepted(friend); r == upgraded && n != 2 {
+		if n := r.acceptedCount(legitimate); r == upgraded && n != 2 {
 			t.Errorf("%s knows of %d accepted messages, not 2", r.host.Name(), n)
 		}
-		if n := counted(r.why(guesser), "unknown_recipient"); r == upgraded && n != guesses {
+		if n := eventCount(r.why(guesser), "unknown_recipient"); r == upgraded && n != guesses {
 			t.Errorf("%s counts %d guesses, not %d", r.host.Name(), n, guesses)
 		}
 		r.stop()
 	}
 }
 
-// accepted is how many messages of a source are known to have been accepted.
-func (r *rig) accepted(a netip.Addr) uint32 {
+// acceptedCount returns the number of accepted messages that the agent has counted for a.
+func (r *rig) acceptedCount(a netip.Addr) uint32 {
 	r.t.Helper()
 	if w := r.why(a); w.Known != nil {
 		return w.Known.Accepted
@@ -240,8 +245,9 @@ func (r *rig) accepted(a netip.Addr) uint32 {
 	return 0
 }
 
-// listed are all entries of a host, without what a start changes: it numbers the host's own entries anew.
-func (r *rig) listed() (all []control.Listed) {
+// comparableEntries returns all of the node's entries without the fields that a restart or a change of version alters,
+// such as the sequence numbers of its own entries.
+func (r *rig) comparableEntries() (all []control.Listed) {
 	r.t.Helper()
 	for _, kind := range []string{"block", "allow", "clear", "disallow"} {
 		var l control.List
@@ -250,9 +256,9 @@ func (r *rig) listed() (all []control.Listed) {
 		}
 		for _, e := range l.Entries {
 			e.Drops, e.Entry.Epoch, e.Entry.Seq = 0, 0, 0
-			e.By, e.Used, e.LastUsed = "", 0, time.Time{} // 0.1.0 did not keep them
+			e.By, e.Used, e.LastUsed = "", 0, time.Time{} // release 0.1.0 did not store these fields
 			if e.Entry.Automatic() {
-				e.Entry.Reason = "" // 0.1.0 did not list the score's reasons
+				e.Entry.Reason = "" // release 0.1.0 listed no reason for automatic blocks
 			}
 			all = append(all, e)
 		}
@@ -260,9 +266,10 @@ func (r *rig) listed() (all []control.Listed) {
 	return all
 }
 
-// TestReleasedConfig: the config that release 0.1.0 installed is accepted, as it is and with each of its settings in use.
-func TestReleasedConfig(t *testing.T) {
-	old := needReleased(t, release010)
+// TestRelease010ConfigIsAccepted checks that the sample config of release 0.1.0 is still valid, both as installed and
+// with all of its settings uncommented.
+func TestRelease010ConfigIsAccepted(t *testing.T) {
+	old := requireRelease(t, release010)
 	sample, err := os.ReadFile(filepath.Join(old, "mxshield.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -282,8 +289,8 @@ func TestReleasedConfig(t *testing.T) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		// Only the config is read: nobody is asked or called.
-		if out, err := exec.Command(filepath.Join(binaries, "mxshield-agent"), "--config", path, "check", "--config-only").CombinedOutput(); err != nil {
+		// The --config-only flag validates the file without contacting any other host or service.
+		if out, err := exec.Command(filepath.Join(binDir, "mxshield-agent"), "--config", path, "check", "--config-only").CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s\n%s", name, err, out, text)
 		}
 	}

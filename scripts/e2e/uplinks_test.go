@@ -20,28 +20,29 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// TestUplinks: whatever way an attacker's packets come in, they are dropped, and nobody had to name an interface. Uplinks have somebody
-// else's XDP program on them, one has a routing table of its own, and then a VPN takes the default route.
-func TestUplinks(t *testing.T) {
+// TestAllUplinksAreProtectedAutomatically checks that an attacker is dropped on every uplink although the config names
+// no interface. The uplinks already have another XDP program attached, one has its own routing table, and finally a VPN
+// takes over the default route.
+func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	l := newLab(t)
 	top, err := l.Standard()
 	if err != nil {
 		t.Fatal(err)
 	}
 	host := top.MX[0]
-	foreignXDP(t, host, "eth0")
+	attachForeignXDP(t, host, "eth0")
 	path := filepath.Join(l.Dir(), "mail.log")
 	logs := "logs: [{file: " + path + "}]\n"
-	r := rigOn(t, top, 0, l.Dir(), "attach: native\n"+logs)
-	r.fails("native XDP beside another program", 1, "another XDP program", "attach: auto")
-	r.configure("attach: auto\n" + logs)
-	attacker, friend := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	r := newRigOnHost(t, top, 0, l.Dir(), "attach: native\n"+logs)
+	r.expectStartFailure("native XDP beside another program", 1, "another XDP program", "attach: auto")
+	r.writeConfig("attach: auto\n" + logs)
+	attacker, legitimate := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
 	writeRejects(t, path, attacker, 20)
 	r.start()
 	r.awaitBlock(attacker)
 
-	// Nobody listens, so whoever gets through is refused at once.
-	closed := func(name string, to netip.Addr) {
+	// Nothing listens on port 25, so a connection that is not dropped is refused immediately.
+	expectProtected := func(name string, to netip.Addr) {
 		t.Helper()
 		r.eventually(name+" is shielded", func() bool {
 			for _, i := range r.status().Interfaces {
@@ -51,35 +52,35 @@ func TestUplinks(t *testing.T) {
 			}
 			return false
 		})
-		if r.timesOut(friend, netip.AddrPortFrom(to, 25)) {
-			t.Errorf("%s: a friend does not come through", name)
+		if r.connectTimesOut(legitimate, netip.AddrPortFrom(to, 25)) {
+			t.Errorf("%s: a legitimate client is dropped", name)
 		}
-		if !r.timesOut(attacker, netip.AddrPortFrom(to, 25)) {
-			t.Errorf("%s: the attacker comes through", name)
+		if !r.connectTimesOut(attacker, netip.AddrPortFrom(to, 25)) {
+			t.Errorf("%s: the attacker is not dropped", name)
 		}
 	}
-	closed("eth0", lab.MX4)
+	expectProtected("eth0", lab.MX4)
 	second := netip.MustParseAddr("198.51.100.25")
-	secondUplink(t, top, second)
-	closed("eth1", second)
-	// On a veth, as eth0 is one, native XDP would not be taken anyway.
+	addSecondUplink(t, top, second)
+	expectProtected("eth1", second)
+	// Only eth1 gets the note, because eth0 is a veth, on which the agent would not choose native XDP anyway.
 	if n := r.status().Notes; !slices.ContainsFunc(n, func(n string) bool {
 		return strings.HasPrefix(n, "eth1: another XDP program is attached")
 	}) {
-		t.Errorf("no note says why eth1 is not shielded by native XDP: %q", n)
+		t.Errorf("no note explains why eth1 does not use native XDP: %q", n)
 	}
 
 	vpn := netip.MustParseAddr("203.0.113.25")
-	defaultOverVPN(t, top, vpn)
-	closed("vpn0", vpn)
-	closed("eth0", lab.MX4) // which has no default route any more
+	routeDefaultOverVPN(t, top, vpn)
+	expectProtected("vpn0", vpn)
+	expectProtected("eth0", lab.MX4) // eth0 no longer has the default route
 	if w := r.status().Warnings; slices.ContainsFunc(w, func(w string) bool { return !strings.Contains(w, "nothing listens") }) {
 		t.Errorf("warnings: %q", w)
 	}
 }
 
-// foreignXDP puts a program on an interface that lets all pass.
-func foreignXDP(t *testing.T, host *lab.Host, name string) {
+// attachForeignXDP attaches an XDP program that passes all packets to the named interface.
+func attachForeignXDP(t *testing.T, host *lab.Host, name string) {
 	t.Helper()
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "somebody_else", Type: ebpf.XDP, License: "GPL",
 		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}}) // XDP_PASS
@@ -102,12 +103,13 @@ func foreignXDP(t *testing.T, host *lab.Host, name string) {
 	}
 }
 
-// secondUplink is a wire with an address, whose answers find their way by a routing table of their own. Auto would take native XDP there.
-func secondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
+// addSecondUplink adds the interface eth1 with the given address and a separate routing table for its replies. With
+// attach: auto, the agent would normally choose native XDP on this kind of device.
+func addSecondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 	t.Helper()
 	host, router := top.MX[0], netip.MustParseAddr("198.51.100.1")
-	cable(t, netlink.TUNTAP_MODE_TAP, host, "eth1", top.Net, "up1")
-	foreignXDP(t, host, "eth1")
+	connectWithTunTap(t, netlink.TUNTAP_MODE_TAP, host, "eth1", top.Net, "up1")
+	attachForeignXDP(t, host, "eth1")
 	err := errors.Join(host.AddAddr("eth1", netip.PrefixFrom(at, 24)), top.Net.AddAddr("up1", netip.PrefixFrom(router, 24)))
 	if err == nil {
 		err = host.Do(func() error {
@@ -127,10 +129,10 @@ func secondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 	}
 }
 
-// defaultOverVPN gives a tun device the default route.
-func defaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
+// routeDefaultOverVPN creates a TUN device and moves the mail host's default route to it.
+func routeDefaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
 	t.Helper()
-	cable(t, netlink.TUNTAP_MODE_TUN, top.MX[0], "vpn0", top.Net, "vpn0")
+	connectWithTunTap(t, netlink.TUNTAP_MODE_TUN, top.MX[0], "vpn0", top.Net, "vpn0")
 	route := func(h *lab.Host, dst *net.IPNet) error {
 		return h.Do(func() error {
 			dev, err := netlink.LinkByName("vpn0")
@@ -146,8 +148,9 @@ func defaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
 	}
 }
 
-// cable joins two hosts by devices whose packets a program passes on, as a VPN's does.
-func cable(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName string, b *lab.Host, bName string) {
+// connectWithTunTap connects two hosts with TUN or TAP devices and copies packets between them in user space, as a VPN
+// does.
+func connectWithTunTap(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName string, b *lab.Host, bName string) {
 	t.Helper()
 	end := func(h *lab.Host, name string) (wire *os.File) {
 		t.Helper()
@@ -173,9 +176,9 @@ func cable(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName string, b *
 		for {
 			n, err := from.Read(b)
 			if err != nil {
-				return // the test is over
+				return // the device is closed when the test ends
 			}
-			_, _ = to.Write(b[:n]) // a lost packet is sent again
+			_, _ = to.Write(b[:n]) // the sender retransmits a lost packet
 		}
 	}
 	here, there := end(a, aName), end(b, bName)

@@ -1,0 +1,149 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/link"
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// awaitWarning waits until the agent's status has a warning that contains all of words.
+func (r *rig) awaitWarning(words ...string) {
+	r.t.Helper()
+	r.eventually(fmt.Sprintf("status warns of %q", words), func() bool {
+		for _, w := range r.status().Warnings {
+			all := true
+			for _, word := range words {
+				all = all && strings.Contains(w, word)
+			}
+			if all {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// TestWarnsWhenBlockedSourcesBypassFilter simulates blocked sources that still open sessions because their packets
+// arrive on an unprotected interface. The synthetic log's timestamps are 20 seconds ahead, so that the test does not
+// have to wait.
+func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
+	r := newRigWithoutMTA(t, noLogConfig)
+	path := filepath.Join(r.dir, "mail.log")
+	log, err := os.Create(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\ntraps: [trap@example.org]\n", path))
+	r.start()
+	write := func(ahead time.Duration, format string, a netip.Addr) {
+		line := time.Now().Add(ahead).UTC().Format("2006-01-02T15:04:05.000000+00:00") + " mx1 postfix/smtpd[9]: " + fmt.Sprintf(format, a) + "\n"
+		if _, err := log.WriteString(line); err != nil {
+			t.Fatal(err)
+		}
+	}
+	sources := []netip.Addr{netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.2.2"), netip.MustParseAddr("198.18.3.3")}
+	for _, a := range sources {
+		write(0, "NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>", a)
+		r.awaitBlock(a)
+	}
+	for _, a := range sources {
+		write(time.Second, "connect from unknown[%s]", a) // connection already in flight when the block was made
+	}
+	for _, a := range sources {
+		write(20*time.Second, "connect from unknown[%s]", a)
+	}
+	r.awaitWarning("3 blocked sources started sessions all the same", "is shielded, so their packets come another way")
+}
+
+// TestWarnsAboutLogWithoutMailEvents checks that the agent distinguishes a log that is not a mail log from an idle one.
+func TestWarnsAboutLogWithoutMailEvents(t *testing.T) {
+	r := newRigWithoutMTA(t, noLogConfig)
+	path := filepath.Join(r.dir, "syslog")
+	text := strings.Repeat(time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")+" mx1 cron[7]: (root) CMD (true)\n", 400)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\n", path))
+	r.start()
+	r.awaitWarning(path, "none of them tells")
+}
+
+// TestReattachesWhenForeignProgramBypassesFilter twice attaches another eBPF program that runs before the filter and
+// passes every packet. The agent must notice this from the packet counters, reattach ahead of that program, and warn.
+func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
+	if !longTests {
+		t.Skip("skipped: detection takes minutes; MXSHIELD_TEST_LONG=1 runs it, and a unit test covers it with a fake clock")
+	}
+	r := newRigWithoutMTA(t, "")
+	path := filepath.Join(r.dir, "mail.log")
+	attacker, legitimate := netip.MustParseAddr("198.18.1.1"), netip.MustParseAddr("198.18.1.2")
+	writeRejects(t, path, attacker, 20)
+	r.writeConfig(fmt.Sprintf("attach: auto\nlogs: [{file: %s}]\n", path))
+	r.start()
+	r.awaitBlock(attacker)
+	for _, text := range []string{"it is attached anew", "again. With `attach: auto`"} {
+		if !r.connectTimesOut(attacker, mxAddr) {
+			t.Fatal("the attacker is not dropped")
+		}
+		attachPassAllTCX(t, r.host)
+		if r.connectTimesOut(attacker, mxAddr) {
+			t.Fatal("invalid test setup: the other program does not pass all packets")
+		}
+		warned := func() bool {
+			return slices.ContainsFunc(r.status().Warnings, func(w string) bool { return strings.HasPrefix(w, "eth0: packets arrive") && strings.Contains(w, text) })
+		}
+		end := time.Now().Add(4 * time.Minute)
+		for i := 1; i%20 > 0 || !warned(); i++ {
+			time.Sleep(100 * time.Millisecond)
+			if time.Now().After(end) {
+				t.Fatalf("status does not contain %q", text)
+			}
+			if r.connectTimesOut(legitimate, mxAddr) {
+				t.Error("a legitimate client is dropped")
+			}
+		}
+	}
+	if !r.connectTimesOut(attacker, mxAddr) {
+		t.Error("the attacker is not dropped")
+	}
+}
+
+// attachPassAllTCX attaches a program at the head of the TCX ingress chain. It passes every packet, so that no later
+// program sees any.
+func attachPassAllTCX(t *testing.T, host *lab.Host) {
+	t.Helper()
+	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "somebody_else", Type: ebpf.SchedCLS, License: "GPL",
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 0, asm.DWord), asm.Return()}}) // TCX_PASS
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer prog.Close()
+	if err := host.Do(func() error {
+		dev, err := netlink.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		l, err := link.AttachTCX(link.TCXOptions{Program: prog, Interface: dev.Attrs().Index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
+		if err == nil {
+			t.Cleanup(func() { l.Close() })
+		}
+		return err
+	}); err != nil {
+		t.Skip("skipped: no tcx: ", err)
+	}
+}

@@ -1,0 +1,121 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"net/netip"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// nftRunner returns a function that runs nft on the mail host and returns its output.
+func (r *rig) nftRunner() func(args ...string) string {
+	r.t.Helper()
+	root, err := lab.Root(r.t.Context(), lab.CacheDir(), lab.KindHooks, func(s string) { r.t.Log(s) })
+	if err != nil {
+		r.t.Skip("skipped: no nft: ", err)
+	}
+	return func(args ...string) string {
+		r.t.Helper()
+		out, err := r.host.Command("chroot", append([]string{root, "nft"}, args...)...).CombinedOutput()
+		if err != nil {
+			r.t.Fatalf("nft %q: %v\n%s", args, err, out)
+		}
+		return string(out)
+	}
+}
+
+// runAndAwaitReplication runs a block or unblock command on one node, waits until it is in effect on all nodes, and
+// logs how long that took.
+func (c *cluster) runAndAwaitReplication(from *rig, command string, a netip.Addr) (output string) {
+	c.t.Helper()
+	start := time.Now()
+	output = from.mustCtl(command, a.String())
+	for _, r := range c.nodes {
+		c.eventually(fmt.Sprintf("%s has the %s", r.host.Name(), command), func() bool {
+			var w control.Why
+			return r.client().Get(c.t.Context(), "/v1/why", url.Values{"prefix": {a.String()}}, &w) == nil && w.Decision.Drop == (command == "block")
+		})
+	}
+	c.t.Logf("%s on %s is on all nodes after %s", command, from.host.Name(), time.Since(start).Round(time.Millisecond))
+	return output
+}
+
+// TestClusterFallsBackToTCPWithoutUDP checks that blocks and unblocks replicate over TCP when a firewall drops UDP, and
+// that status names the affected peer and port.
+func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
+	runFirst(t)
+	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; add rule inet test %[1]s udp dport 7946 %[2]s drop;"
+	for _, x := range []struct{ name, rules, warning string }{
+		{"inbound", fmt.Sprintf(chain, "input", ""), "open UDP port 7946"},
+		{"both ways", fmt.Sprintf(chain, "input", "") + fmt.Sprintf(chain, "output", ""), "open UDP port 7946"},
+		{"large packets", fmt.Sprintf(chain, "input", "udp length > 500"), "large UDP packets"},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			c := newCluster(t, 3, 0, 0, "")
+			first, closed := c.nodes[0], c.nodes[2]
+			nft := closed.nftRunner()
+			nft(x.rules)
+			start, src := time.Now(), lab.Sources(lab.Attack4, 200)
+			c.runAndAwaitReplication(first, "block", src[0])
+			c.runAndAwaitReplication(closed, "unblock", src[0])
+
+			list := []string{"block"}
+			for _, a := range src[2:] { // this many blocks need large datagrams
+				list = append(list, a.String())
+			}
+			first.mustCtl(list...)
+			c.runAndAwaitReplication(closed, "block", src[1])
+			c.awaitConvergence(c.nodes...)
+			c.runAndAwaitReplication(first, "unblock", src[1])
+
+			warns := func() bool { return strings.Contains(strings.Join(first.tryStatus().Warnings, "\n"), x.warning) }
+			c.eventually("status warns", warns)
+			t.Logf("the warning appears after %s", time.Since(start).Round(time.Second))
+			if out := first.mustCtl("peers"); !strings.Contains(out, "alive, TCP only") || !strings.Contains(out, "mx3 (192.0.2.27:7946)") {
+				t.Errorf("peers:\n%s", out)
+			}
+			if out, code := first.ctl("status", "--check"); code != 1 || !strings.Contains(out, x.warning) {
+				t.Errorf("status --check: exit %d\n%s", code, out)
+			}
+			c.eventually("an unblock is confirmed over TCP", func() bool {
+				return strings.Contains(c.runAndAwaitReplication(first, "unblock", src[2]), "confirmed by 2 of 2 peers")
+			})
+			nft("delete table inet test")
+			c.eventually("the warning ends", func() bool { return !warns() })
+		})
+	}
+}
+
+// TestClusterInteroperatesWithRelease030 checks that probes and confirmations work with a peer that runs 0.3.0, and
+// that the why command reports that this peer cannot search its logs.
+func TestClusterInteroperatesWithRelease030(t *testing.T) {
+	programs := requireRelease(t, release030)
+	c := newCluster(t, 0, 0, 2, "")
+	old, current := c.addNode(c.key, "", noLogConfig), c.addNode(c.key, "", noLogConfig)
+	old.binDir = programs
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+	src := lab.Sources(lab.Attack4, 2)
+	c.runAndAwaitReplication(old, "block", src[0])
+	c.runAndAwaitReplication(current, "block", src[1])
+	c.runAndAwaitReplication(old, "unblock", src[1])
+	c.eventually("the old node confirms", func() bool {
+		return strings.Contains(c.runAndAwaitReplication(current, "unblock", src[0]), "confirmed by 1 of 1 peers")
+	})
+	if out, _ := current.ctl("why", "joe@partner.example"); !strings.Contains(out, "The logs of mx1 were not searched: it runs an older release") {
+		t.Errorf("why:\n%s", out)
+	}
+	for _, r := range c.nodes {
+		p := ctlJSON[control.Peers](r, "peers")
+		if n := p.Counters; len(p.Warnings) > 0 || n["malformed"]+n["messages_malformed"]+n["unknown_kind"] > 0 {
+			t.Errorf("%s: warnings %q, counters %v", r.host.Name(), p.Warnings, n)
+		}
+	}
+}

@@ -1,0 +1,180 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// sprayAttack is a distributed brute-force attack: many addresses guess the password of user1, on one or more hosts.
+type sprayAttack struct {
+	t        *testing.T
+	topology *lab.Topology
+	hosts    []netip.AddrPort
+	sources  []netip.Addr
+	start    time.Time
+
+	mu         sync.Mutex
+	guessTimes map[netip.Addr][]time.Duration // times of the rejected logins, relative to start
+}
+
+// firstRoamingSubnet is the first /24 of lab.Attack4 that is reserved for the account owner's roaming logins. No
+// attacker has an address in it or above it.
+const firstRoamingSubnet = 156
+
+func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *sprayAttack {
+	n := 200
+	if longTests {
+		n = 2000
+	}
+	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool { return a.As4()[2] >= firstRoamingSubnet })
+	return &sprayAttack{t: t, topology: top, hosts: hosts, sources: sources[:n], start: time.Now(), guessTimes: map[netip.Addr][]time.Duration{}}
+}
+
+// runRound makes one login attempt from each address. In each round, an address targets a different host.
+func (s *sprayAttack) runRound(n int) {
+	var all sync.WaitGroup
+	// Use fewer connections than the server has processes, so that the attack does not count as a flood.
+	slots := make(chan struct{}, 60)
+	for i, a := range s.sources {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			o := lab.SASLOptions{Talk: lab.Talk{Connect: time.Second, Reply: 5 * time.Second}, Attempts: 1, PerSession: 1, Users: []string{"user1@example.org"}}
+			if x := lab.SASLBrute(s.t.Context(), s.topology.Net, a, s.hosts[(i+n)%len(s.hosts)], o); x.Rejected > 0 {
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				s.guessTimes[a] = append(s.guessTimes[a], time.Since(s.start))
+			}
+		})
+	}
+	all.Wait()
+}
+
+// run carries out the attack and checks that no address gets a second guess after the first minute. In the short
+// variant, the deadline is the start of the third round.
+func (s *sprayAttack) run() {
+	s.t.Helper()
+	deadline := time.Minute
+	for n := 0; n < 3 || longTests && time.Since(s.start) < 3*time.Minute; n++ {
+		if n == 2 && !longTests {
+			deadline = time.Since(s.start)
+		}
+		s.runRound(n)
+	}
+	repeaters, last, total := 0, time.Duration(0), 0
+	for _, when := range s.guessTimes {
+		total += len(when)
+		if len(when) > 1 {
+			repeaters++
+			last = max(last, when[len(when)-1])
+		}
+	}
+	s.t.Logf("%d addresses had %d guesses in %s; %d had more than one, the last after %s", len(s.guessTimes), total, time.Since(s.start).Round(time.Second), repeaters, last.Round(time.Millisecond))
+	if len(s.guessTimes) < len(s.sources)*9/10 {
+		s.t.Errorf("only %d of %d addresses had a guess at all", len(s.guessTimes), len(s.sources))
+	}
+	if last > deadline {
+		s.t.Errorf("an address had a second guess after %s", last)
+	}
+}
+
+// startOwnerLogins submits mail as the account owner until ctx is canceled, alternating between the usual address and a
+// network that the account has never used. The returned function waits for the last login.
+func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
+	var all sync.WaitGroup
+	logIn := func(from netip.Addr, i int) {
+		o := lab.HonestOptions{Talk: lab.Talk{Connect: 5 * time.Second, Reply: waitTimeout}, User: "user1@example.org", Password: "secret"}
+		if x := lab.Honest(s.t.Context(), s.topology.Net, from, s.hosts[i%len(s.hosts)], o); x.Accepted != 1 {
+			s.t.Errorf("the owner cannot send from %s: %+v", from, x)
+		}
+	}
+	all.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			logIn(lab.Honest4, i)
+			logIn(netip.AddrFrom4([4]byte{198, 18, byte(firstRoamingSubnet + i%100), 200}), i)
+			select {
+			case <-ctx.Done():
+			case <-time.After(500 * time.Millisecond):
+			}
+		}
+	})
+	return all.Wait
+}
+
+// TestDistributedBruteForceIsBlocked guesses the password of one account from many addresses. Each address gets only
+// one guess, the owner can log in from anywhere, and the operator is warned. A single typo from the owner's usual
+// address causes no delay.
+func TestDistributedBruteForceIsBlocked(t *testing.T) {
+	r := newRig(t, lab.Options{}, "")
+	r.start()
+	if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 || r.submitAsUser(2, lab.Honest4, waitTimeout) == 0 {
+		t.Fatal("the users cannot log in")
+	}
+	r.awaitLogRead()
+	s := newSprayAttack(t, r.topology, submissionAddr)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := s.startOwnerLogins(ctx)
+	s.run()
+	cancel()
+	done()
+	if x := lab.SASLBrute(t.Context(), r.topology.Net, lab.Honest4, submissionAddr, lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}); x.Rejected != 1 {
+		t.Errorf("wrong password from the usual address: %+v", x)
+	}
+	r.awaitLogRead()
+	if r.submitAsUser(1, lab.Honest4, waitTimeout) == 0 {
+		t.Error("the owner cannot log in after one typo from the usual address")
+	}
+	a := ctlJSON[control.Accounts](r, "accounts", "user1")
+	if len(a.Accounts) != 1 || a.Accounts[0].Guessed == nil || a.Accounts[0].Guessed.Sources < len(s.sources)/2 {
+		t.Fatalf("%+v", a)
+	}
+	if text := strings.Join(r.status().Warnings, "\n"); !strings.Contains(text, "guesses the password of user1@example.org") || !strings.Contains(text, "logged in from a new network") {
+		t.Errorf("status warns: %s", text)
+	}
+	if w := r.why(s.sources[0]); !w.Decision.Drop || !strings.Contains(w.Words, "a wrong password for an account that is being attacked") || strings.Contains(fmt.Sprint(w), "user1") {
+		t.Errorf("why: %+v", w)
+	}
+	t.Log(r.mustCtl("accounts"))
+	r.mustCtl("accounts", "forget", "user1@example.org")
+	if out := r.mustCtl("accounts", "user1"); strings.Contains(out, "198.18.") {
+		t.Errorf("after it was forgotten: %s", out)
+	}
+}
+
+// TestDistributedBruteForceAcrossCluster runs a distributed brute-force attack in which each address moves on to the
+// next node of a three-node cluster after each guess.
+func TestDistributedBruteForceAcrossCluster(t *testing.T) {
+	c := newCluster(t, 3, 3, 0, "")
+	var hosts []netip.AddrPort
+	for i, r := range c.nodes {
+		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
+		o := lab.HonestOptions{Talk: longTimeouts, User: "user1@example.org", Password: "secret"}
+		if x := lab.Honest(t.Context(), c.topology.Net, lab.Honest4, hosts[i], o); x.Accepted != 1 {
+			t.Fatalf("user1 cannot log in: %+v", x)
+		}
+		r.awaitLogRead()
+	}
+	s := newSprayAttack(t, c.topology, hosts...)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := s.startOwnerLogins(ctx)
+	s.run()
+	cancel()
+	done()
+	for _, r := range c.nodes {
+		r.eventually("the node has detected the brute-force attack", func() bool {
+			a := ctlJSON[control.Accounts](r, "accounts", "user1@example.org")
+			return len(a.Accounts) == 1 && a.Accounts[0].Guessed != nil
+		})
+	}
+}

@@ -1,0 +1,102 @@
+//go:build linux
+
+package e2e
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// serveDNSRecords serves the given records, in zone file format, on port 53 of the mail host. All other names return
+// NXDOMAIN.
+func (r *rig) serveDNSRecords(text ...string) {
+	r.t.Helper()
+	var all []dns.RR
+	for _, s := range text {
+		rr, err := dns.NewRR(s)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		all = append(all, rr)
+	}
+	r.serveLocalDNS(dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		m := new(dns.Msg).SetReply(q)
+		m.Rcode = dns.RcodeNameError
+		for _, rr := range all {
+			if !strings.EqualFold(rr.Header().Name, q.Question[0].Name) {
+				continue
+			}
+			if m.Rcode = dns.RcodeSuccess; rr.Header().Rrtype == q.Question[0].Qtype {
+				m.Answer = append(m.Answer, rr)
+			}
+		}
+		_ = w.WriteMsg(m)
+	}))
+}
+
+// TestLargeProvidersAreAllowlistedBySPFAndDomain has three hosts try many unknown recipients. Two belong to large
+// providers, one allowlisted by its SPF record (like Google) and one by forward-confirmed reverse DNS (like Yahoo).
+// They are not blocked automatically, the why command explains this, and an operator can still block them. The third
+// host has an unconfirmed PTR record in the provider's domain and is blocked.
+func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
+	src := lab.Sources(lab.Attack4, 3)
+	google, yahoo, impostor := src[0], src[1], src[2]
+	rev := func(a netip.Addr) string {
+		s, err := dns.ReverseAddr(a.String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nallow: [\"spf:google.example\", \"domain:yahoo.example\"]\ndns: {resolvers: [127.0.0.1]}\n")
+	r.serveDNSRecords(
+		`google.example. 300 IN TXT "v=spf1 include:_netblocks.google.example ~all"`,
+		`_netblocks.google.example. 300 IN TXT "v=spf1 ip4:`+google.String()+`/32 ip6:2001:db8:60::/48 ~all"`,
+		rev(yahoo)+" 300 IN PTR sonic1.mail.yahoo.example.",
+		"sonic1.mail.yahoo.example. 300 IN A "+yahoo.String(),
+		rev(impostor)+" 300 IN PTR sonic2.mail.yahoo.example.",
+	)
+	r.start()
+	ctx := t.Context()
+	r.eventually("the SPF record is known", func() bool {
+		s := r.status()
+		return len(s.Senders) == 2 && s.Senders[0].Ranges > 0
+	})
+	for _, a := range []netip.Addr{google, yahoo} {
+		if res := lab.Dictionary(ctx, r.topology.Net, a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 500, PerSession: 50}); res.Rejected < 500 || res.Blocked() {
+			t.Fatalf("invalid test setup: %+v", res)
+		}
+	}
+	lab.Dictionary(ctx, r.topology.Net, impostor, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
+	r.awaitBlock(impostor)
+	r.awaitLogRead()
+	for a, rule := range map[netip.Addr]string{google: "spf:google.example", yahoo: "domain:yahoo.example"} {
+		w := r.why(a)
+		if w.Decision.Drop || !strings.Contains(w.Words, "would be blocked because of 500 unknown recipients") || !strings.Contains(w.Words, "allowed by "+rule) {
+			t.Errorf("%s", w.Words)
+		}
+		if res := lab.Honest(ctx, r.topology.Net, a, mxAddr, lab.HonestOptions{Messages: 1}); res.Accepted != 1 {
+			t.Errorf("%s: %+v", a, res)
+		}
+	}
+	if out := r.mustCtl("allow", "list"); !strings.Contains(out, "domain:yahoo.example") || !strings.Contains(out, "1 address proved") {
+		t.Errorf("%s", out)
+	}
+	// A verified address is allowlisted right after a restart, before any DNS query.
+	if code := r.stop(); code != 0 {
+		t.Fatalf("exit %d", code)
+	}
+	r.start()
+	if w := r.why(yahoo); w.Decision.Rule != "sender_allow" {
+		t.Errorf("after a restart: %s", w.Words)
+	}
+	r.mustCtl("block", yahoo.String(), "--reason", "this one host of theirs")
+	if !r.connectTimesOut(yahoo, mxAddr) {
+		t.Error("a manual block of the allowlisted host is not enforced")
+	}
+}

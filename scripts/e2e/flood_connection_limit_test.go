@@ -1,0 +1,138 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// installMTAProgram puts a wrapper on the agent's PATH that runs a program from the MTA's package with the test MTA's
+// configuration.
+func (r *rig) installMTAProgram(t *testing.T, kind lab.Kind, program, conf, target string) {
+	t.Helper()
+	root, err := lab.Root(t.Context(), lab.CacheDir(), kind, func(string) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	script := fmt.Sprintf("#!/bin/sh\nexec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s \"$@\"' x \"$@\"\n",
+		filepath.Join(r.dir, "mta", conf), root, target, program)
+	if err := os.WriteFile(filepath.Join(r.mta.Bin(), program), []byte(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// serversWithoutBacklog are mail servers that accept every connection immediately and reply 421 when they are at their
+// connection limit.
+var serversWithoutBacklog = []struct {
+	name  string
+	start func(t *testing.T, flood string) *rig
+}{
+	{"exim", func(t *testing.T, flood string) *rig {
+		d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: "limits: {flood: " + flood + "}\n"}
+		r := d.newRig(t)
+		r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
+		return r
+	}},
+	{"postscreen", func(t *testing.T, flood string) *rig {
+		o := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
+		return newRig(t, o, "limits: {flood: "+flood+"}\n")
+	}},
+}
+
+// TestKnownSenderIsServedAtMTAConnectionLimit checks that a known sender gets a connection while unknown clients try to
+// use up the connection limit of Exim or postscreen. Without limits.flood it would get hardly any. With it, the sender
+// may still be deferred if unknown clients connect between two polls of the agent.
+func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
+	runAlone(t)
+	for _, c := range serversWithoutBacklog {
+		t.Run(c.name, func(t *testing.T) {
+			r := c.start(t, "auto")
+			r.start()
+			r.makeKnownSender()
+			r.kill()
+			r.start()
+			r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
+			ctx, cancel := context.WithCancel(t.Context())
+			var all sync.WaitGroup
+			defer all.Wait()
+			defer cancel()
+			for i, a := range lab.Sources(lab.Attack4, 150) {
+				to := mxAddr
+				if c.name == "exim" && i%2 == 0 { // Exim's connection limit applies to all ports together
+					to = submissionAddr
+				}
+				all.Go(func() {
+					for ctx.Err() == nil {
+						idleOnPort(ctx, r.topology.Net, a, to)
+					}
+				})
+			}
+			r.eventually("admission control drops unknown clients", func() bool { s := r.status(); return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0 })
+			r.eventually("the MTA has free connection slots", func() bool { s := r.status(); return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17 })
+			send := func() int {
+				return lab.Honest(ctx, r.topology.Net, lab.Honest4, mxAddr, lab.HonestOptions{Talk: longTimeouts}).Accepted
+			}
+			// The known sender may still be deferred during the first seconds.
+			r.eventually("the sender is served", func() bool { return send()+send()+send()+send()+send() == 5 })
+			accepted := 0
+			for range 30 {
+				accepted += send()
+				time.Sleep(50 * time.Millisecond)
+			}
+			if accepted < 24 {
+				t.Errorf("%d of 30 messages of a known sender were accepted", accepted)
+			}
+			if s := r.status().Flood; s.Room > 20 {
+				t.Errorf("the agent did not detect the connection limit of 20: %+v", s)
+			}
+		})
+	}
+}
+
+// TestMailLatencyAtMTAConnectionLimit measures the delivery latency during a flood on servers that reply 421 at their
+// connection limit.
+func TestMailLatencyAtMTAConnectionLimit(t *testing.T) {
+	runAlone(t)
+	if os.Getenv("MXSHIELD_FIRE") == "" {
+		t.Skip("skipped: it only prints measurements; MXSHIELD_FIRE=1 runs it")
+	}
+	for _, c := range serversWithoutBacklog {
+		for _, flood := range []string{"off", "auto"} {
+			t.Run(c.name+"/"+flood, func(t *testing.T) {
+				r := c.start(t, flood)
+				r.start()
+				r.makeKnownSender()
+				r.kill() // the agent loads its known senders at startup
+				g, f := startAgentDefense(r), floodScenario{attacks[0], 4094, ""}
+				res := newFloodResult(f, defense{name: c.name + ", flood: " + flood})
+				r.runFlood(f, lab.Forged4, res, r.startCPUAccounting(g, res))
+				t.Log(res)
+			})
+		}
+	}
+}
+
+// TestMissingListenerYieldsNoteNotWarning checks the case that nothing listens on a protected port. A note, not a
+// warning, must explain that a flood on an MTA in a container would not be detected.
+func TestMissingListenerYieldsNoteNotWarning(t *testing.T) {
+	r := newRigWithoutMTA(t, "limits: {flood: auto}\n")
+	r.start()
+	const words = "nothing listens on a protected port here"
+	r.eventually("status has the note", func() bool {
+		return slices.ContainsFunc(r.status().Notes, func(n string) bool { return strings.HasPrefix(n, words) })
+	})
+	out, err := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "check", "--config", filepath.Join(r.dir, "conf.yaml")).CombinedOutput()
+	if !strings.Contains(string(out), "note: "+words) || !strings.Contains(string(out), "floods are not detected") || strings.Contains(string(out), "WARNING: "+words) {
+		t.Errorf("check: %v\n%s", err, out)
+	}
+}

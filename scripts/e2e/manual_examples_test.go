@@ -1,0 +1,162 @@
+//go:build linux
+
+package e2e
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// manualExample returns the indented example on a page of the manual whose text starts with first.
+func manualExample(t *testing.T, page, first string) string {
+	t.Helper()
+	b, err := os.ReadFile("../../ctl/manual/" + page + ".md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, text, ok := strings.Cut(string(b), "\n\n    "+first)
+	if !ok {
+		t.Fatalf("%s.md has no example that begins with %q", page, first)
+	}
+	text = "    " + first + text
+	var example strings.Builder
+	for line := range strings.Lines(text) {
+		line, ok := strings.CutPrefix(line, "    ")
+		if !ok {
+			break
+		}
+		example.WriteString(line)
+	}
+	return example.String()
+}
+
+// dovecotCheckScript validates a config on top of Debian's default Dovecot setup, which uses system accounts and has no
+// vmail user. It also starts Dovecot, because doveconf does not check that users exist.
+const dovecotCheckScript = `
+	sed -i /^vmail/d /etc/passwd
+	cp -rn /usr/share/dovecot/dovecot.conf /usr/share/dovecot/conf.d /etc/dovecot/
+	rm -f /etc/dovecot/conf.d/10-ssl.conf
+	said=$(doveconf -n 2>&1 >/dev/null)
+	[ -z "$said" ] || { echo "doveconf: $said"; exit 1; }
+	sievec /etc/dovecot/complain/junk.sieve && sievec /etc/dovecot/complain/not-junk.sieve || exit
+	mkdir -p /run/dovecot
+	dovecot || exit
+	doveadm stop`
+
+const apacheModules = `ServerName mx.example
+PidFile /tmp/pid
+ErrorLog /tmp/errors
+Listen 127.0.0.1:8080
+LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
+LoadModule authn_core_module /usr/lib/apache2/modules/mod_authn_core.so
+LoadModule authn_file_module /usr/lib/apache2/modules/mod_authn_file.so
+LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
+LoadModule authz_user_module /usr/lib/apache2/modules/mod_authz_user.so
+LoadModule auth_basic_module /usr/lib/apache2/modules/mod_auth_basic.so
+LoadModule headers_module /usr/lib/apache2/modules/mod_headers.so
+LoadModule proxy_module /usr/lib/apache2/modules/mod_proxy.so
+LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
+`
+
+// TestManualExamplesAreValidServerConfigs checks that each configuration example in the manual is accepted unchanged by
+// the server that it is written for.
+func TestManualExamplesAreValidServerConfigs(t *testing.T) {
+	action, err := os.ReadFile("../package/fail2ban/mxshield.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	scripts := map[string]string{
+		"etc/dovecot/complain/junk.sieve":     complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"),
+		"etc/dovecot/complain/not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
+	}
+	nginx := func(text string) string {
+		return "pid /tmp/pid;\nevents {}\nhttp {\naccess_log off;\nserver {\nlisten 127.0.0.1:8080;\n" + text + "}\n}\n"
+	}
+	const nginxCheck, apacheCheck = "mkdir -p /var/log/nginx /var/lib/nginx && nginx -t -c /etc/snippet", "apache2 -t -f /etc/snippet"
+	for _, c := range []struct {
+		name         string
+		kind         lab.Kind
+		page, first  string
+		file         string
+		wrap         func(text string) string // embeds the example in a complete config file
+		more         map[string]string        // additional files, by path
+		checkCommand string
+	}{
+		{name: "Dovecot 2.3", kind: lab.KindSieve, page: "complaints", first: "protocol imap {\n      mail_plugins = ", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
+		{name: "Dovecot 2.4", kind: lab.KindSieve24, page: "complaints", first: "protocol imap {\n      mail_plugins {", file: "etc/dovecot/conf.d/99-complain.conf", checkCommand: dovecotCheckScript, more: scripts},
+		{name: "nginx, helpdesk", kind: lab.KindConfigs, page: "web", first: "location /mxshield/", wrap: nginx, checkCommand: nginxCheck},
+		{name: "nginx, senders", kind: lab.KindConfigs, page: "web", first: "location /blocked/", wrap: nginx, checkCommand: nginxCheck},
+		{name: "Apache, helpdesk", kind: lab.KindConfigs, page: "web", first: "<Location /mxshield/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
+		{name: "Apache, senders", kind: lab.KindConfigs, page: "web", first: "<Location /blocked/>", wrap: func(s string) string { return apacheModules + s }, checkCommand: apacheCheck},
+		{name: "syslog-ng", kind: lab.KindConfigs, page: "logs", first: "destination d_mxshield", checkCommand: "mkdir -p /var/lib/syslog-ng && syslog-ng --syntax-only --no-caps --cfgfile=/etc/snippet",
+			wrap: func(s string) string { return "@version: 3.38\nsource s_src { internal(); };\n" + s }},
+		{name: "rsyslog", kind: lab.KindDovecot, page: "logs", first: "module(load=\"omuxsock\")", checkCommand: "rsyslogd -N1 -f /etc/snippet"},
+		{name: "unbound", kind: lab.KindDNS, page: "dns", first: "server:\n", checkCommand: "unbound-checkconf /etc/snippet",
+			wrap: func(s string) string {
+				return s + "server:\n    chroot: \"\"\n    username: \"\"\n    directory: \"/tmp\"\n"
+			}},
+		{name: "fail2ban", kind: lab.KindFail2ban, page: "fail2ban", first: "[sshd]\n", file: "etc/fail2ban/jail.local", checkCommand: "fail2ban-client -t",
+			more: map[string]string{"etc/fail2ban/action.d/mxshield.conf": string(action), "var/log/auth.log": ""}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			text := manualExample(t, c.page, c.first)
+			if c.wrap != nil {
+				text = c.wrap(text)
+			}
+			if os.Geteuid() != 0 { // a non-root user can read a cached root file system but cannot chroot into it
+				t.Skip("skipped: needs root")
+			}
+			root, err := lab.Root(t.Context(), lab.CacheDir(), c.kind, func(s string) { t.Log(s) })
+			if errors.Is(err, lab.ErrNotRoot) {
+				t.Skip("skipped: ", err)
+			} else if err != nil {
+				t.Fatal(err)
+			}
+			files := map[string]string{"etc/snippet": text}
+			if c.file != "" {
+				files = map[string]string{c.file: text}
+			}
+			for name, text := range c.more {
+				files[name] = text
+			}
+			if output, err := lab.Check(t.Context(), root, files, c.checkCommand); err != nil {
+				t.Errorf("%s rejects the example: %v\n%s", c.name, err, text)
+			} else {
+				t.Log(output)
+			}
+		})
+	}
+}
+
+// TestManualExamplesAreValidSystemdUnits checks the unit file examples in the manual with systemd-analyze.
+func TestManualExamplesAreValidSystemdUnits(t *testing.T) {
+	if _, err := exec.LookPath("systemd-analyze"); err != nil {
+		t.Skip("skipped: ", err)
+	}
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"mxshield-agent.service":              "[Service]\nExecStart=/bin/true\n",
+		"mxshield-agent.socket":               manualExample(t, "dns", "[Socket]\n"),
+		"mxshield-agent.service.d/proxy.conf": manualExample(t, "lists", "[Service]\n"),
+	} {
+		path := filepath.Join(dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	out, err := exec.Command("systemd-analyze", "verify", "--man=no", filepath.Join(dir, "mxshield-agent.socket"), filepath.Join(dir, "mxshield-agent.service")).CombinedOutput()
+	for line := range strings.Lines(string(out)) {
+		if strings.Contains(line, dir) || strings.Contains(line, "mxshield-agent") { // ignore problems in the machine's own units
+			t.Errorf("%s", line)
+		}
+	}
+	if err != nil && !t.Failed() {
+		t.Logf("systemd-analyze: %v, about other units", err)
+	}
+}

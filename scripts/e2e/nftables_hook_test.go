@@ -1,0 +1,128 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestNftHookMirrorsBlocksToNftables feeds nft.sh directly, on a host without an agent, so that only nftables can drop
+// packets.
+func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
+	r := newRigWithoutMTA(t, noLogConfig)
+	nft := r.nftRunner()
+	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHooks, func(string) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`, "sh", root)
+	var output strings.Builder
+	hook.Stdout, hook.Stderr = &output, &output
+	in, err := hook.StdinPipe()
+	if err == nil {
+		err = hook.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	step := 0
+	apply := func(lines string) {
+		t.Helper()
+		step++
+		marker := fmt.Sprintf("192.0.2.%d", 200+step)
+		if _, err := io.WriteString(in, lines+"block "+marker+"/32 0 mx manual mx1 -\nnow\n"); err != nil {
+			t.Fatal(err)
+		}
+		r.eventually("nftables has the batch", func() bool { return strings.Contains(nft("list", "ruleset"), marker) })
+	}
+	expect := func(dropped bool, addresses ...string) {
+		t.Helper()
+		for _, s := range addresses {
+			a := netip.MustParseAddr(s)
+			if got := r.isDropping(a); got != dropped {
+				t.Errorf("step %d: %s is dropped: %v", step, a, got)
+			}
+		}
+	}
+
+	var networks strings.Builder
+	for i := range 5000 {
+		fmt.Fprintf(&networks, "block 100.%d.%d.0/24 3600 mx manual mx1 -\n", 64+i>>8, i&255)
+	}
+	apply("all\n" + networks.String() + `block 198.18.0.0/20 3600 all manual mx1 -
+allow 198.18.1.0/24 0 none manual mx1 -
+block 198.18.1.7/32 315360000 all manual mx1 ten years
+block 2001:db8:bad::/52 0 all manual mx1 -
+allow 2001:db8:bad::2/128 0 none manual mx1 -
+`)
+	expect(true, "198.18.0.1", "198.18.1.7", "2001:db8:bad::1")
+	expect(false, "198.18.1.8", "198.18.16.1", "2001:db8:bad::2")
+	if r.connectTimesOut(netip.MustParseAddr("198.18.0.1"), submissionAddr) {
+		t.Error("port 587 is closed too")
+	}
+	if rules := nft("list", "chain", "inet", "mxshield", "mail"); strings.Count(rules, "tcp dport 25 jump") != 1 || strings.Contains(rules, "drop") {
+		t.Errorf("other protocols may be dropped:\n%s", rules)
+	}
+	if set := nft("list", "set", "inet", "mxshield", "block4_20"); !strings.Contains(set, "timeout 1h") {
+		t.Errorf("a network has no timeout:\n%s", set)
+	}
+
+	apply("clear 198.18.0.0/20 0 none none mx1 -\nclear 198.18.99.0/26 0 none none mx1 -\nblock 198.18.1.0/24 60 mx manual mx1 -\n")
+	expect(false, "198.18.0.1")
+	expect(true, "198.18.1.8")
+	apply("all\n")
+	expect(false, "198.18.1.7", "198.18.1.8")
+
+	in.Close()
+	if err := hook.Wait(); err != nil || nft("list", "tables") != "" {
+		t.Errorf("the hook ended with %v and left %q\n%s", err, nft("list", "tables"), &output)
+	}
+}
+
+// nftFiles returns the files that add nft to the lab's Debian.
+func nftFiles(t *testing.T) map[string]string {
+	t.Helper()
+	if binDir == "" {
+		t.Skip("skipped: " + skipReason)
+	}
+	root, err := lab.Root(t.Context(), lab.CacheDir(), lab.KindHooks, func(s string) { t.Log(s) })
+	if err != nil {
+		t.Skip("skipped: no nft: ", err)
+	}
+	files := map[string]string{"/usr/sbin/nft": filepath.Join(root, "usr/sbin/nft")}
+	for _, library := range []string{"nftables", "nftnl", "jansson", "edit", "bsd"} {
+		found, _ := filepath.Glob(filepath.Join(root, "usr/lib/*/lib"+library+".so.*"))
+		for _, path := range found {
+			files["/usr/lib/"+filepath.Base(path)] = path
+		}
+	}
+	return files
+}
+
+// enableFirewallHook sets up nft.sh as the manual describes, and checks that off empties its table although the agent
+// hangs.
+func (m *systemdMachine) enableFirewallHook() {
+	m.t.Helper()
+	m.run("sh", "-ec", `install -D /usr/share/mxshield/hooks/nft.sh -t /etc/mxshield/hooks
+		mkdir /etc/systemd/system/mxshield-watch@nft.sh.service.d
+		printf '[Service]\nAmbientCapabilities=CAP_NET_ADMIN\n' >/etc/systemd/system/mxshield-watch@nft.sh.service.d/override.conf
+		systemctl enable --now mxshield-watch@nft.sh`)
+	drops := func() bool { return strings.Contains(m.run("nft", "list", "ruleset"), " drop") }
+	m.eventually("nftables drops", drops)
+	if status := m.run("mxshieldctl", "status"); !strings.Contains(status, "/etc/mxshield/hooks/nft.sh, pid") {
+		m.t.Errorf("status does not list the watcher:\n%s", status)
+	}
+	m.run("systemctl", "kill", "--signal=STOP", "mxshield-agent")
+	m.run("mxshieldctl", "off")
+	m.eventually("nftables drops nothing", func() bool { return !drops() })
+	m.run("systemctl", "kill", "--signal=CONT", "mxshield-agent")
+	m.run("mxshieldctl", "on")
+	m.eventually("nftables drops again", drops)
+}

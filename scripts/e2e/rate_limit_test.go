@@ -1,0 +1,112 @@
+//go:build linux
+
+package e2e
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// sendConnectAttempts sends n SYNs from one source, each from a different port, without waiting for a response.
+func (r *rig) sendConnectAttempts(from netip.Addr, to netip.AddrPort, n int) {
+	r.t.Helper()
+	err := r.topology.Net.Do(func() error {
+		for range n {
+			fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			err = unix.Bind(fd, &unix.SockaddrInet4{Addr: from.As4()})
+			if err == nil {
+				err = unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})
+			}
+			unix.Close(fd)
+			if err != nil && !errors.Is(err, unix.EINPROGRESS) {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// TestSYNRateLimitAppliesPerSource checks that a source is rate-limited only while it exceeds the connection rate. Its
+// open session continues, other sources can connect, allowlisted sources are exempt, and the limit causes no block.
+func TestSYNRateLimitAppliesPerSource(t *testing.T) {
+	runAlone(t)
+	r := newRig(t, lab.Options{ProcessLimit: 200}, "limits: {syn_per_source: 1, syn_total: 1000}\n")
+	r.start()
+	src := lab.Sources(lab.Attack4, 3)
+	open := r.openIdleSessions(1, src[0], mxAddr)
+	var refused atomic.Int32
+	var all sync.WaitGroup
+	for range 60 {
+		all.Go(func() {
+			if lab.ConnectTimesOut(t.Context(), r.topology.Net, src[0], mxAddr, 400*time.Millisecond) {
+				refused.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	// The limit allows a burst of five, one of which the open session has used, and then one connection per second.
+	if n := refused.Load(); n < 20 || n > 56 {
+		t.Errorf("%d of 60 connections were limited", n)
+	}
+	if !open[0].isAlive() {
+		t.Error("the open session is disturbed")
+	}
+	for _, other := range []netip.Addr{src[1], lab.Honest4} {
+		r.openIdleSessions(3, other, mxAddr)
+	}
+	s := r.status()
+	if s.Packets["drop_limited_source"] < 20 || s.Packets["drop_limited_total"] != 0 || s.Limits == nil || s.Limits.SourceBurst != 5 {
+		t.Errorf("status: %v, %+v", s.Packets, s.Limits)
+	}
+	if out := r.mustCtl("status"); !strings.Contains(out, "1 new connection/s per source (5 at once)") {
+		t.Errorf("status:\n%s", out)
+	}
+	if w := r.why(src[0]); w.Decision.Drop || w.Decision.By != nil {
+		t.Errorf("the limit made an entry: %+v", w.Decision)
+	}
+	r.mustCtl("allow", "add", src[0].String())
+	r.openIdleSessions(12, src[0], mxAddr)
+	r.mustCtl("allow", "remove", src[0].String())
+	r.eventually("it is limited again", func() bool {
+		return lab.ConnectTimesOut(t.Context(), r.topology.Net, src[0], mxAddr, 200*time.Millisecond)
+	})
+}
+
+func TestTopListsDroppedSource(t *testing.T) {
+	r := newRigWithoutMTA(t, noLogConfig)
+	r.start()
+	src := lab.Sources(lab.Attack4, 2)
+	if out := r.mustCtl("top"); !strings.Contains(out, "no packet was dropped in the last minute") {
+		t.Errorf("before:\n%s", out)
+	}
+	r.mustCtl("block", src[0].String())
+	var top control.Top
+	r.eventually("the source is in top", func() bool {
+		r.sendConnectAttempts(src[0], mxAddr, 3) // far too few packets to be sampled
+		top = ctlJSON[control.Top](r, "top")
+		return len(top.Talkers) > 0
+	})
+	k := top.Talkers[0]
+	if len(top.Talkers) != 1 || k.Source.Addr() != src[0] || k.Reasons["drop_exact"] <= 0 || k.Cause != "manual" || k.Drops < 3 {
+		t.Errorf("%+v", top)
+	}
+	if out := r.mustCtl("top"); !strings.Contains(out, src[0].String()) || !strings.Contains(out, "exact") {
+		t.Errorf("top:\n%s", out)
+	}
+}

@@ -1,0 +1,62 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// TestShippedAndCustomLogFormatsWorkUnderSystemd checks that the journal of a server with a shipped log format is found
+// without any config, and that the manual's first example format takes effect after a reload. Reloading an invalid
+// format must report its line number and change nothing.
+func TestShippedAndCustomLogFormatsWorkUnderSystemd(t *testing.T) {
+	m := bootMachineWithOptions(t, "attach: native\n", lab.SystemdOptions{
+		// This stub unit logs lines recorded from a real maddy 0.8.1.
+		Units: map[string]string{"maddy.service": "[Service]\nType=oneshot\nUser=maddy\nSyslogIdentifier=maddy\nExecStart=/bin/sh /run/say\n"},
+		Files: map[string]string{"/etc/passwd": readFile(t, "/etc/passwd") + "maddy:x:28999:65534::/:/bin/sh\n"},
+	})
+	const maddy = `for i in $(seq 15); do
+printf 'smtp: incoming message\t{"msg_id":"a%s","sender":"x@example.net","src_host":"x","src_ip":"198.18.1.1:51193"}\n' $i
+printf 'smtp: RCPT error\t{"effective_rcpt":"a%s@example.org","msg_id":"a%s","rcpt":"a%s@example.org","reason":"imap: user does not exist","smtp_code":501,"smtp_enchcode":"5.1.1","smtp_msg":"User does not exist","target":"imapsql"}\n' $i $i $i
+done; sleep 1`
+	m.run("sh", "-c", `printf '%s\n' "$1" >/run/say`, "sh", maddy)
+	m.run("systemctl", "start", "maddy")
+	m.run("systemctl", "restart", "mxshield-agent") // the maddy journal did not exist when the agent first started
+	m.eventually("an attacker of maddy is blocked", func() bool { return m.isBlocked(netip.MustParseAddr("198.18.1.1")) })
+
+	example := manualExample(t, "formats", "read /var/log/gateway.log\n") + "\n" + manualExample(t, "formats", "unknown_recipient {time}") + "\n" + manualExample(t, "formats", "2026-03-02 ")
+	m.run("sh", "-ec", `mkdir -p /etc/mxshield/formats; printf %s "$1" >/etc/mxshield/formats/gateway; : >/var/log/gateway.log`, "sh", example)
+	attack := func(from string) {
+		t.Helper()
+		var log strings.Builder
+		for i := range 15 {
+			fmt.Fprintf(&log, "%s refused %s: no such user x%d@example.org\n", m.run("date", "+%F %T"), from, i)
+		}
+		m.run("sh", "-c", `printf %s "$1" >>/var/log/gateway.log`, "sh", log.String())
+		m.eventually("the attacker is blocked", func() bool { return m.isBlocked(netip.MustParseAddr(from)) })
+	}
+	m.run("systemctl", "reload", "mxshield-agent")
+	m.eventually("the log is read", func() bool {
+		s, _ := m.status()
+		for _, in := range s.Inputs {
+			if in.ID == "file:/var/log/gateway.log" && in.State == "following" {
+				return true
+			}
+		}
+		return false
+	})
+	attack("198.18.1.2")
+	m.run("sh", "-c", "echo 'auth_fail {time} x {ip}' >>/etc/mxshield/formats/gateway")
+	if out, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
+		t.Errorf("a broken format is reloaded: %s", out)
+	}
+	if out, err := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check"); err == nil || !strings.Contains(err.Error(), `formats/gateway, line 10: "auth_fail" is no kind of event`) {
+		t.Errorf("%s, %v", out, err)
+	}
+	attack("198.18.1.3")
+}

@@ -1,0 +1,89 @@
+//go:build linux
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// whyWithStdin runs the why command with the file input as its standard input.
+func (r *rig) whyWithStdin(input, question string) string {
+	r.t.Helper()
+	in, err := os.Open(input)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer in.Close()
+	cmd := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", filepath.Join(r.dir, "sock"), "why", question)
+	cmd.Stdin = in
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		r.t.Fatalf("why %s: %v\n%s", question, err, out)
+	}
+	return string(out)
+}
+
+// TestWhyFindsBlockByDomainAddressOrBounce sets up a partner with three mail servers and a web site, and blocks one of
+// the mail servers. The helpdesk must be able to find that block from the partner's domain, an email address or a
+// bounce.
+func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
+	src := lab.Sources(lab.Attack4, 4)
+	good, blocked, listed, web := src[0], src[1], src[2], src[3]
+	r := newRig(t, lab.Options{Resolver: "127.0.0.1"}, "big_senders: false\nown_domains: [ours.example]\ndns: {resolvers: [127.0.0.1]}\n")
+	r.serveDNSRecords(
+		"partner.example. 300 IN A "+web.String(),
+		"partner.example. 300 IN MX 10 mail.partner.example.",
+		"mail.partner.example. 300 IN A "+good.String(),
+		"mail2.partner.example. 300 IN A "+blocked.String(),
+		fmt.Sprintf(`partner.example. 300 IN TXT "v=spf1 mx ip4:%s include:lists.example -all"`, blocked),
+		fmt.Sprintf(`lists.example. 300 IN TXT "v=spf1 ip4:%s redirect=partner.example"`, listed),
+		"ours.example. 300 IN MX 10 mx1.ours.example.",
+		"mx1.ours.example. 300 IN A "+mxAddr.Addr().String(),
+	)
+	r.start()
+	ctx := t.Context()
+	talk := longTimeouts
+	talk.From = "<News@partner.example>"
+	if h := lab.Honest(ctx, r.topology.Net, good, mxAddr, lab.HonestOptions{Talk: talk, Messages: 2}); h.Accepted != 2 {
+		t.Fatalf("%+v", h)
+	}
+	talk = shortTimeouts
+	talk.From = "<news@partner.example>"
+	lab.Dictionary(ctx, r.topology.Net, blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
+	r.awaitBlock(blocked)
+
+	bounce := filepath.Join(r.dir, "bounce")
+	text := "> <sales@ours.example>: connect to mx1.ours.example[" + mxAddr.Addr().String() + "]:25:\r\n>    Connection timed out\r\n> Reporting-MTA: dns; mail2.partner.example\r\n"
+	if err := os.WriteFile(bounce, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, question := range []string{"partner.example", "news@partner.example", "-"} {
+		out := r.whyWithStdin(bounce, question)
+		first, _, _ := strings.Cut(out, "\n")
+		if !strings.Contains(first, " is BLOCKED") || !strings.Contains(first, "mxshieldctl unblock "+blocked.String()) {
+			t.Errorf("why %s:\n%s", question, out)
+		}
+	}
+
+	second := time.Now().Unix()
+	r.eventually("the next second has started, so that the unblock is later than the accepted mail", func() bool { return time.Now().Unix() > second })
+	r.mustCtl("unblock", blocked.String())
+	a := ctlJSON[struct{ Answer control.Answer }](r, "why", "news@partner.example").Answer
+	if a.Result != control.ResultFree || a.LetIn.IsZero() || a.Passed == nil || a.Passed.Source != good || a.Refused == nil || a.Refused.Source != blocked || a.Refused.Words != "user unknown" {
+		t.Errorf("after the unblock: %+v", a)
+	}
+	if w := ctlJSON[struct {
+		control.Why
+		Answer control.Answer
+	}](r, "why", "mail.partner.example"); w.Prefix.Addr() != good || w.Answer.About != "mail.partner.example" {
+		t.Errorf("lookup by host name: %+v", w)
+	}
+}
