@@ -9,29 +9,30 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// CompleteWord is the first argument by which a completion script asks a program what may follow. Behind it stand the words that were
-// typed, the last of them as far as it was.
+// CompleteWord is the first argument with which a completion script runs a program to request completions. The
+// remaining arguments are the words typed so far; the last one may be incomplete.
 const CompleteWord = "__complete"
 
-// A Request is the command line up to the word that is being typed.
+// A Request describes the command line up to the word that is being completed.
 type Request struct {
-	Command string            // its words, such as "allow add"
-	Flags   map[string]string // that were given, by their first names
-	Args    []string          // of the command
-	Wants   string            // what the word stands for, as the help calls it: PREFIX, CAUSE; or the name of a flag
-	Typed   string            // what there is of the word
+	Command string            // full name of the command, such as "allow add"
+	Flags   map[string]string // values of the flags given so far, keyed by primary flag name
+	Args    []string          // positional arguments given so far
+	Wants   string            // placeholder to complete as named in the help (PREFIX, CAUSE), or a flag name
+	Typed   string            // typed part of the word that is being completed
 }
 
-// A Value is a word that may follow, and what it means.
+// A Value is a completion candidate: Word is the text to insert, and About is its description.
 type Value struct{ Word, About string }
 
-// Files and Folders, alone, have the shell complete the name of one.
+// Files and Directories are special results that make the shell complete a file or directory name. They cannot be
+// combined with other candidates.
 var (
 	Files   = []Value{{Word: ":files"}}
 	Folders = []Value{{Word: ":folders"}}
 )
 
-// Words are values that explain themselves.
+// Words returns completion candidates that have no description.
 func Words(list ...string) (values []Value) {
 	for _, w := range list {
 		values = append(values, Value{Word: w})
@@ -39,104 +40,107 @@ func Words(list ...string) (values []Value) {
 	return values
 }
 
-// Complete writes what may follow the words, one a line, with a tab before what it means. values knows the values of flags and arguments.
-func Complete(to io.Writer, app *cli.App, words []string, values func(*Request) []Value) {
+// Complete writes the completion candidates for words, one per line, with a tab between candidate and description. It
+// calls values to obtain the candidates for flag values and positional arguments.
+func Complete(w io.Writer, app *cli.App, words []string, values func(*Request) []Value) {
 	if len(words) == 0 {
 		words = []string{""}
 	}
-	for _, v := range follow(app, words, values) {
-		if harmless(v.Word) {
-			fmt.Fprintf(to, "%s\t%s\n", v.Word, strings.ReplaceAll(v.About, "`", ""))
+	for _, v := range completionCandidates(app, words, values) {
+		if isShellSafe(v.Word) {
+			fmt.Fprintf(w, "%s\t%s\n", v.Word, strings.ReplaceAll(v.About, "`", ""))
 		}
 	}
 }
 
-// harmless says whether a shell takes a word as it stands. Bash puts it into the line without quotes, and a name may be of another's making.
-func harmless(word string) bool {
+// isShellSafe reports whether a shell treats word literally. Bash inserts completions without quoting them, and a
+// candidate may come from untrusted input.
+func isShellSafe(word string) bool {
 	return strings.Trim(strings.ToLower(word), "abcdefghijklmnopqrstuvwxyz0123456789-_./:=,+@%") == ""
 }
 
-func follow(app *cli.App, words []string, values func(*Request) []Value) []Value {
+func completionCandidates(app *cli.App, words []string, values func(*Request) []Value) []Value {
 	last := len(words) - 1
 	r := &Request{Flags: map[string]string{}, Typed: words[last]}
-	known, commands, usage := app.Flags, app.Commands, ""
-	var open cli.DocGenerationFlag // waits for its value
+	flags, commands, usage := app.Flags, app.Commands, ""
+	var pendingFlag cli.DocGenerationFlag // flag whose value is the next word
 	onlyArgs := false
 	for _, w := range words[:last] {
 		switch {
-		case open != nil:
-			r.Flags[open.Names()[0]], open = w, nil
+		case pendingFlag != nil:
+			r.Flags[pendingFlag.Names()[0]], pendingFlag = w, nil
 		case w == "--":
 			onlyArgs = true
 		case !onlyArgs && len(w) > 1 && w[0] == '-':
 			name, value, joined := strings.Cut(strings.TrimLeft(w, "-"), "=")
-			f := flagOf(known, name)
+			f := findFlag(flags, name)
 			if f == nil {
 				break
 			}
 			if r.Flags[f.Names()[0]] = value; f.TakesValue() && !joined {
-				open = f
+				pendingFlag = f
 			}
 		default:
-			if c := commandOf(commands, w); c != nil && len(r.Args) == 0 {
+			if c := findCommand(commands, w); c != nil && len(r.Args) == 0 {
 				r.Command = strings.TrimSpace(r.Command + " " + c.Name)
-				known, commands, usage = slices.Concat(c.Flags, known), c.Subcommands, c.ArgsUsage
+				flags, commands, usage = slices.Concat(c.Flags, flags), c.Subcommands, c.ArgsUsage
 				break
 			}
 			r.Args = append(r.Args, w)
 		}
 	}
-	if open != nil {
-		return r.ask(wanted(open), values)
+	if pendingFlag != nil {
+		return r.candidatesFor(flagPlaceholder(pendingFlag), values)
 	}
 	if !onlyArgs && strings.HasPrefix(r.Typed, "-") {
 		if name, value, joined := strings.Cut(r.Typed, "="); joined {
-			if f := flagOf(known, strings.TrimLeft(name, "-")); f != nil && f.TakesValue() {
+			if f := findFlag(flags, strings.TrimLeft(name, "-")); f != nil && f.TakesValue() {
 				r.Typed = value
-				return prefixed(name+"=", r.ask(wanted(f), values))
+				return addPrefix(name+"=", r.candidatesFor(flagPlaceholder(f), values))
 			}
 		}
-		return r.matching(flagWords(known))
+		return r.filterByTyped(flagCandidates(flags))
 	}
 	if len(commands) > 0 && len(r.Args) == 0 {
-		return r.matching(commandWords(commands))
+		return r.filterByTyped(commandCandidates(commands))
 	}
-	if what := argument(usage, len(r.Args)); what != "" {
-		return r.ask(what, values)
+	if placeholder := argPlaceholder(usage, len(r.Args)); placeholder != "" {
+		return r.candidatesFor(placeholder, values)
 	}
 	return nil
 }
 
-func (r *Request) ask(what string, values func(*Request) []Value) []Value {
-	r.Wants = what
-	return r.matching(values(r))
+func (r *Request) candidatesFor(placeholder string, values func(*Request) []Value) []Value {
+	r.Wants = placeholder
+	return r.filterByTyped(values(r))
 }
 
-// matching leaves out what does not go on from what was typed. The shells do it again, by their own rules.
-func (r *Request) matching(list []Value) []Value {
+// filterByTyped removes the candidates that do not start with the typed text. The shells filter again by their own
+// rules.
+func (r *Request) filterByTyped(list []Value) []Value {
 	return slices.DeleteFunc(list, func(v Value) bool { return !strings.HasPrefix(v.Word, r.Typed) && !strings.HasPrefix(v.Word, ":") })
 }
 
-func prefixed(before string, list []Value) []Value {
+func addPrefix(prefix string, list []Value) []Value {
 	list = slices.Clone(list)
 	for i := range list {
 		if !strings.HasPrefix(list[i].Word, ":") {
-			list[i].Word = before + list[i].Word
+			list[i].Word = prefix + list[i].Word
 		}
 	}
 	return list
 }
 
-// wanted is what the value of a flag is called, or the flag's name if its value has none.
-func wanted(f cli.DocGenerationFlag) string {
-	if value, _ := valueOf(f); value != "VALUE" {
+// flagPlaceholder returns the placeholder for the value of f, or the name of f if its usage text has no placeholder.
+func flagPlaceholder(f cli.DocGenerationFlag) string {
+	if value, _ := parseFlagUsage(f); value != "VALUE" {
 		return value
 	}
 	return f.Names()[0]
 }
 
-// argument is what the help of a command calls its nth argument.
-func argument(usage string, n int) string {
+// argPlaceholder returns the placeholder for the nth positional argument in a command's usage string.
+func argPlaceholder(usage string, n int) string {
 	fields := strings.Fields(usage)
 	if len(fields) == 0 {
 		return ""
@@ -146,11 +150,11 @@ func argument(usage string, n int) string {
 			return ""
 		}
 	}
-	what, _, _ := strings.Cut(strings.Trim(fields[n], "[]"), "...")
-	return what
+	placeholder, _, _ := strings.Cut(strings.Trim(fields[n], "[]"), "...")
+	return placeholder
 }
 
-func flagOf(list []cli.Flag, name string) cli.DocGenerationFlag {
+func findFlag(list []cli.Flag, name string) cli.DocGenerationFlag {
 	for _, f := range list {
 		if slices.Contains(f.Names(), name) {
 			d, _ := f.(cli.DocGenerationFlag)
@@ -160,7 +164,7 @@ func flagOf(list []cli.Flag, name string) cli.DocGenerationFlag {
 	return nil
 }
 
-func flagWords(list []cli.Flag) (values []Value) {
+func flagCandidates(list []cli.Flag) (values []Value) {
 	for _, f := range list {
 		d, ok := f.(cli.DocGenerationFlag)
 		if v, can := f.(cli.VisibleFlag); !ok || can && !v.IsVisible() {
@@ -174,7 +178,7 @@ func flagWords(list []cli.Flag) (values []Value) {
 	return append(values, Value{"--help", "show help"})
 }
 
-func commandOf(list []*cli.Command, name string) *cli.Command {
+func findCommand(list []*cli.Command, name string) *cli.Command {
 	for _, c := range list {
 		if c.HasName(name) {
 			return c
@@ -183,7 +187,7 @@ func commandOf(list []*cli.Command, name string) *cli.Command {
 	return nil
 }
 
-func commandWords(list []*cli.Command) (values []Value) {
+func commandCandidates(list []*cli.Command) (values []Value) {
 	for _, c := range list {
 		if !c.Hidden {
 			values = append(values, Value{c.Name, c.Usage})

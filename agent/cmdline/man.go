@@ -7,59 +7,59 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Program begins the man page of a program: what it is, its flags and its commands.
+// NewProgramPage starts the man page of a program with its description, flags and commands.
 func Program(app *cli.App, section int) *Page {
 	p := NewPage(app.Name, section, app.Version, app.Usage)
 	p.Section("SYNOPSIS")
-	p.b.WriteString(usage(app.Name+" [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]") + "\n")
+	p.buf.WriteString(formatSynopsis(app.Name+" [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]") + "\n")
 	if app.Description != "" {
 		p.Section("DESCRIPTION")
 		p.Text(app.Description)
 	}
 	p.Section("OPTIONS")
-	p.flags(app.Flags)
+	p.writeFlags(app.Flags)
 	p.Section("COMMANDS")
-	p.commands(app.Commands, "", app.Flags)
+	p.writeCommands(app.Commands, "", app.Flags)
 	return p
 }
 
-func (p *Page) commands(list []*cli.Command, above string, known []cli.Flag) {
+func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags []cli.Flag) {
 	for _, c := range list {
 		if c.Hidden {
 			continue
 		}
-		name := above + c.Name
+		name := parentPath + c.Name
 		if len(c.Subcommands) > 0 {
-			p.commands(c.Subcommands, name+" ", known)
+			p.writeCommands(c.Subcommands, name+" ", globalFlags)
 			continue
 		}
-		p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capital(sentence(c.Usage))+" "+sentence(c.Description))
-		if own := without(c.Flags, known); len(own) > 0 {
-			p.Inside(func() { p.flags(own) })
+		p.Item(strings.TrimSpace(name+" "+c.ArgsUsage), capitalize(ensurePeriod(c.Usage))+" "+ensurePeriod(c.Description))
+		if own := excludeFlags(c.Flags, globalFlags); len(own) > 0 {
+			p.Inside(func() { p.writeFlags(own) })
 		}
 	}
 }
 
-// without returns the flags that are not among others, by name.
-func without(flags, others []cli.Flag) []cli.Flag {
+// excludeFlags returns the flags whose names do not occur in others.
+func excludeFlags(flags, others []cli.Flag) []cli.Flag {
 	return slices.DeleteFunc(slices.Clone(flags), func(f cli.Flag) bool {
 		return slices.ContainsFunc(others, func(o cli.Flag) bool { return o.Names()[0] == f.Names()[0] })
 	})
 }
 
-func (p *Page) flags(list []cli.Flag) {
+func (p *Page) writeFlags(list []cli.Flag) {
 	for _, f := range list {
 		d, ok := f.(cli.DocGenerationFlag)
 		if v, can := f.(cli.VisibleFlag); !ok || can && !v.IsVisible() {
 			continue
 		}
-		value, text := valueOf(d)
+		value, text := parseFlagUsage(d)
 		text = strings.TrimPrefix(text, value+": ")
 		if def := strings.Trim(d.GetDefaultText(), `"`); d.TakesValue() && def != "" && def != "0" {
 			text += " (default: " + def + ")"
 		}
 		if env := d.GetEnvVars(); len(env) > 0 {
-			text = sentence(text) + " $" + strings.Join(env, ", $") + " says the same."
+			text = ensurePeriod(text) + " $" + strings.Join(env, ", $") + " says the same."
 		}
 		names := f.Names()
 		for i, n := range names {
@@ -67,12 +67,13 @@ func (p *Page) flags(list []cli.Flag) {
 				names[i] = "-" + n
 			}
 		}
-		p.Item(strings.TrimSpace(strings.Join(names, ", ")+" "+value), capital(sentence(text)))
+		p.Item(strings.TrimSpace(strings.Join(names, ", ")+" "+value), capitalize(ensurePeriod(text)))
 	}
 }
 
-// valueOf returns the word for the value of a flag, which stands between backticks in its usage, and the usage without them.
-func valueOf(f cli.DocGenerationFlag) (value, text string) {
+// parseFlagUsage returns the placeholder for a flag's value, which its usage text encloses in backticks, and the usage
+// text without the backticks.
+func parseFlagUsage(f cli.DocGenerationFlag) (value, text string) {
 	text = f.GetUsage()
 	if !f.TakesValue() {
 		return "", text
@@ -85,16 +86,16 @@ func valueOf(f cli.DocGenerationFlag) (value, text string) {
 	return "VALUE", text
 }
 
-// sentence gives a text a full stop.
-func sentence(s string) string {
+// ensurePeriod appends a period to s unless s is empty or already ends with one.
+func ensurePeriod(s string) string {
 	if s = strings.TrimSpace(s); s == "" || strings.HasSuffix(s, ".") {
 		return s
 	}
 	return s + "."
 }
 
-// capital is for texts of one line, which begin small.
-func capital(s string) string {
+// capitalize converts the first letter of s to upper case. One-line usage texts start in lower case.
+func capitalize(s string) string {
 	if s == "" {
 		return s
 	}

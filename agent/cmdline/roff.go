@@ -1,5 +1,5 @@
-// Package cmdline makes what belongs to the command line of a program out of its commands and flags: man pages, and completion for bash,
-// zsh and fish. So none of them can be out of date.
+// Package cmdline generates man pages and shell completion for bash, zsh and fish from a program's command and flag
+// definitions, so that neither can become outdated.
 package cmdline
 
 import (
@@ -10,19 +10,21 @@ import (
 	"time"
 )
 
-// A Page is a man page as it is written, in the language of man(7). Its methods take plain text; words between backticks become bold.
-type Page struct{ b strings.Builder }
+// A Page builds a man page in the man(7) format. Its methods take plain text and set words between backticks in bold.
+type Page struct{ buf strings.Builder }
 
-// NewPage begins a page: the program's or file's name, the section of the manual, the version, and what it is in one line.
+// NewPage starts a man page for the named program or file, with the given manual section, version and one-line
+// description.
 func NewPage(name string, section int, version, about string) *Page {
 	p := new(Page)
-	fmt.Fprintf(&p.b, ".TH %s %d %s %s mxshield\n", quote(strings.ToUpper(name)), section, pageDate(), quote("mxshield "+version))
+	fmt.Fprintf(&p.buf, ".TH %s %d %s %s mxshield\n", quote(strings.ToUpper(name)), section, pageDate(), quote("mxshield "+version))
 	p.Section("NAME")
-	fmt.Fprintf(&p.b, "%s \\- %s\n", escape(name), escape(about))
+	fmt.Fprintf(&p.buf, "%s \\- %s\n", escape(name), escape(about))
 	return p
 }
 
-// pageDate is SOURCE_DATE_EPOCH, so that the same source makes the same page (reproducible-builds.org), else today.
+// pageDate returns the date for the page header. It uses SOURCE_DATE_EPOCH if set, which makes builds reproducible
+// (reproducible-builds.org), and today's date otherwise.
 func pageDate() string {
 	at := time.Now()
 	if n, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64); err == nil {
@@ -31,88 +33,88 @@ func pageDate() string {
 	return at.UTC().Format(time.DateOnly)
 }
 
-func (p *Page) String() string { return p.b.String() }
+func (p *Page) String() string { return p.buf.String() }
 
-// macro writes a line for roff: a macro, and arguments that are plain text.
-func (p *Page) macro(name string, args ...string) {
-	p.b.WriteString(name)
+// writeMacro writes a roff macro line, and quotes the plain-text arguments.
+func (p *Page) writeMacro(name string, args ...string) {
+	p.buf.WriteString(name)
 	for _, a := range args {
-		p.b.WriteString(" " + quote(a))
+		p.buf.WriteString(" " + quote(a))
 	}
-	p.b.WriteByte('\n')
+	p.buf.WriteByte('\n')
 }
 
 func quote(s string) string { return `"` + escape(s) + `"` }
 
-// Section begins a section.
-func (p *Page) Section(title string) { p.macro(".SH", title) }
+// Section starts a section with the given title.
+func (p *Page) Section(title string) { p.writeMacro(".SH", title) }
 
-// Text writes paragraphs, which empty lines divide.
+// Text writes s as paragraphs, which are separated by blank lines in s.
 func (p *Page) Text(s string) {
 	for i, part := range strings.Split(strings.TrimSpace(s), "\n\n") {
 		if i > 0 {
-			p.macro(".PP")
+			p.writeMacro(".PP")
 		}
-		p.fill(part)
+		p.writeFilled(part)
 	}
 }
 
-// Item writes a term and what it means. The term is bold but for what is in capitals, which people replace.
+// Item writes a term and its description. The term is set in bold, except for upper-case placeholders.
 func (p *Page) Item(term, text string) {
-	p.macro(".TP")
-	p.b.WriteString(usage(term) + "\n")
-	p.fill(text)
+	p.writeMacro(".TP")
+	p.buf.WriteString(formatSynopsis(term) + "\n")
+	p.writeFilled(text)
 }
 
-// Inside writes items that belong to the last one.
+// Indent calls f and nests the items that f writes under the previous item.
 func (p *Page) Inside(f func()) {
-	p.macro(".RS")
+	p.writeMacro(".RS")
 	f()
-	p.macro(".RE")
+	p.writeMacro(".RE")
 }
 
-// Example writes lines as they are.
+// Example writes lines verbatim, without filling them.
 func (p *Page) Example(lines ...string) {
-	p.macro(".PP")
-	p.macro(".nf")
+	p.writeMacro(".PP")
+	p.writeMacro(".nf")
 	for _, l := range lines {
-		p.b.WriteString(line(escape(l)) + "\n")
+		p.buf.WriteString(escapeLeadingDot(escape(l)) + "\n")
 	}
-	p.macro(".fi")
+	p.writeMacro(".fi")
 }
 
-// width is how long a line of the source may be.
-const width = 78
+// maxLineLength is the maximum length of a line of generated roff source.
+const maxLineLength = 78
 
-func (p *Page) fill(text string) {
-	at := 0
-	for _, word := range strings.Fields(strings.Join(bold(text), "")) {
-		if at > 0 && at+1+len(word) > width {
-			p.b.WriteByte('\n')
-			at = 0
+func (p *Page) writeFilled(text string) {
+	column := 0
+	for _, word := range strings.Fields(strings.Join(markupBackticks(text), "")) {
+		if column > 0 && column+1+len(word) > maxLineLength {
+			p.buf.WriteByte('\n')
+			column = 0
 		}
-		if at == 0 {
-			word = line(word)
+		if column == 0 {
+			word = escapeLeadingDot(word)
 		} else {
-			p.b.WriteByte(' ')
-			at++
+			p.buf.WriteByte(' ')
+			column++
 		}
-		p.b.WriteString(word)
-		at += len(word)
+		p.buf.WriteString(word)
+		column += len(word)
 	}
-	if at > 0 {
-		p.b.WriteByte('\n')
+	if column > 0 {
+		p.buf.WriteByte('\n')
 	}
 }
 
-// bold escapes a text, and makes bold what stands between backticks.
-func bold(text string) (parts []string) {
+// markupBackticks escapes text for roff and sets the parts between backticks in bold.
+func markupBackticks(text string) (parts []string) {
 	quoted := strings.Split(text, "`")
 	for i, part := range quoted {
 		switch {
 		case i%2 == 0:
 			parts = append(parts, escape(part))
-		case i == len(quoted)-1: // the last one has no partner
+		case i == len(quoted)-1: // unmatched final backtick
 			parts = append(parts, escape("`"+part))
 		default:
 			parts = append(parts, `\fB`+escape(part)+`\fR`)
@@ -121,8 +123,8 @@ func bold(text string) (parts []string) {
 	return parts
 }
 
-// usage is a term: words that people write as they are, bold, and those that they replace, in italics.
-func usage(term string) string {
+// formatSynopsis formats a term for roff, with literal words in bold and upper-case placeholders in italics.
+func formatSynopsis(term string) string {
 	words := strings.Fields(term)
 	for i, w := range words {
 		font := `\fB`
@@ -134,12 +136,12 @@ func usage(term string) string {
 	return strings.Join(words, " ")
 }
 
-// special are the characters that roff takes for something else (groff_char(7), "Basic Latin").
-var special = strings.NewReplacer(`\`, `\e`, `-`, `\-`, `'`, `\(aq`, `"`, `\(dq`, "`", `\(ga`, `^`, `\(ha`, `~`, `\(ti`)
+// roffEscaper escapes the characters that have a special meaning in roff (groff_char(7), "Basic Latin").
+var roffEscaper = strings.NewReplacer(`\`, `\e`, `-`, `\-`, `'`, `\(aq`, `"`, `\(dq`, "`", `\(ga`, `^`, `\(ha`, `~`, `\(ti`)
 
 func escape(s string) string {
 	var b strings.Builder
-	for _, r := range special.Replace(s) {
+	for _, r := range roffEscaper.Replace(s) {
 		if r < 0x80 {
 			b.WriteRune(r)
 		} else {
@@ -149,8 +151,8 @@ func escape(s string) string {
 	return b.String()
 }
 
-// line keeps a line that begins with a dot from being a macro.
-func line(s string) string {
+// escapeLeadingDot prevents roff from interpreting a line that starts with a dot as a macro.
+func escapeLeadingDot(s string) string {
 	if strings.HasPrefix(s, ".") {
 		return `\&` + s
 	}

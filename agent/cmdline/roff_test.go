@@ -8,8 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// TestTextStaysText: what means something to roff arrives as it was written.
-func TestTextStaysText(t *testing.T) {
+// TestPageEscapesRoffSyntax checks that characters with a special meaning in roff are rendered literally.
+func TestPageEscapesRoffSyntax(t *testing.T) {
 	p := NewPage("odd", 1, "v1", `it's "odd" \n`)
 	p.Section(`A "SECTION"`)
 	p.Text(".TH is no macro here, 'nor is this, \\fBnor\\fR this; ~ ^ - é; `bold words` and a lone `")
@@ -18,11 +18,11 @@ func TestTextStaysText(t *testing.T) {
 	source := p.String()
 	for l := range strings.Lines(source) {
 		if strings.HasPrefix(l, ".TH is") || strings.HasPrefix(l, "'") || strings.HasPrefix(l, ".so") || strings.HasPrefix(l, ".SH nothing") {
-			t.Errorf("a macro out of text: %q", l)
+			t.Errorf("text was emitted as a macro: %q", l)
 		}
 	}
 	if _, err := exec.LookPath("groff"); err != nil {
-		t.Skip("skipped: no groff to read it")
+		t.Skip("skipped: groff is not installed")
 	}
 	cmd := exec.Command("groff", "-ww", "-man", "-Tutf8", "-P-cbou")
 	cmd.Stdin = strings.NewReader(source)
@@ -36,13 +36,14 @@ func TestTextStaysText(t *testing.T) {
 		".SH nothing", `"quoted" \(co`,
 	} {
 		if !strings.Contains(got, want) {
-			t.Errorf("no %q in\n%s", want, out)
+			t.Errorf("%q is missing from\n%s", want, out)
 		}
 	}
 }
 
-// TestCompleteHarmless: a shell does not run what somebody else has called his node.
-func TestCompleteHarmless(t *testing.T) {
+// TestCompleteOmitsUnsafeWords checks that a shell cannot be made to execute an untrusted candidate, such as a peer's
+// node name.
+func TestCompleteOmitsUnsafeWords(t *testing.T) {
 	app := &cli.App{Commands: []*cli.Command{{Name: "get", ArgsUsage: "NODE"}}}
 	var out strings.Builder
 	Complete(&out, app, []string{"get", ""}, func(*Request) []Value { return Words("mx1.example.org", "$(reboot)", "a;b", "`x`", "a b", "a\nb") })
@@ -51,7 +52,7 @@ func TestCompleteHarmless(t *testing.T) {
 	}
 }
 
-func TestFollow(t *testing.T) {
+func TestCompletionCandidatesForPartialLines(t *testing.T) {
 	app := &cli.App{Name: "p", Flags: []cli.Flag{&cli.StringFlag{Name: "config", Usage: "a `FILE`"}}, Commands: []*cli.Command{
 		{Name: "get", Aliases: []string{"g"}, ArgsUsage: "KEY [PLACE]", Flags: []cli.Flag{&cli.StringFlag{Name: "as", Aliases: []string{"a"}}, &cli.BoolFlag{Name: "all"}}},
 		{Name: "put", ArgsUsage: "KEY...", Subcommands: nil}, {Name: "secret", Hidden: true},
@@ -76,7 +77,7 @@ func TestFollow(t *testing.T) {
 		"--unknown get --as=as": "--as=as/get//",
 	} {
 		var got []string
-		for _, v := range follow(app, strings.Split(line, " "), values) {
+		for _, v := range completionCandidates(app, strings.Split(line, " "), values) {
 			got = append(got, v.Word)
 		}
 		if strings.Join(got, " ") != want {

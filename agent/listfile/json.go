@@ -9,10 +9,11 @@ import (
 	"strings"
 )
 
-// addressKeys are the keys of JSON behind which lists have their addresses: of cscli, Spamhaus, AbuseIPDB, and of this program.
+// addressKeys are the JSON keys that hold addresses in the output of cscli, Spamhaus, AbuseIPDB and mxshield.
 var addressKeys = []string{"value", "cidr", "ipAddress", "prefix", "ip"}
 
-// readJSON reads one value or many. It reads word by word: a file of small objects would take fifty times its size as a whole.
+// readJSON reads one or more JSON values. It streams tokens, because decoding a file of small objects at once would use
+// fifty times the file's size in memory.
 func (l *List) readJSON(r io.Reader) error {
 	d := json.NewDecoder(r)
 	for {
@@ -21,7 +22,7 @@ func (l *List) readJSON(r io.Reader) error {
 			return nil
 		}
 		if err == nil {
-			err = l.value(d, t)
+			err = l.readValue(d, t)
 		}
 		var syntax *json.SyntaxError
 		if errors.Is(err, io.EOF) {
@@ -36,26 +37,26 @@ func (l *List) readJSON(r io.Reader) error {
 	}
 }
 
-// deepest is how deep values may lie in others: the functions below call each other.
-const deepest = 100
+// maxJSONDepth limits the nesting of JSON values, because the functions that read them are recursive.
+const maxJSONDepth = 100
 
-// value looks for addresses in the value that begins with t.
-func (l *List) value(d *json.Decoder, t json.Token) error {
-	if l.depth++; l.depth > deepest {
-		return fmt.Errorf("behind byte %d: more than %d brackets in each other", d.InputOffset(), deepest)
+// readValue collects the addresses in the JSON value that starts with token t.
+func (l *List) readValue(d *json.Decoder, t json.Token) error {
+	if l.jsonDepth++; l.jsonDepth > maxJSONDepth {
+		return fmt.Errorf("behind byte %d: more than %d brackets in each other", d.InputOffset(), maxJSONDepth)
 	}
-	defer func() { l.depth-- }()
+	defer func() { l.jsonDepth-- }()
 	switch t {
 	case json.Delim('['):
-		return l.array(d)
+		return l.readArray(d)
 	case json.Delim('{'):
-		return l.object(d)
+		return l.readObject(d)
 	}
 	return nil
 }
 
-// array reads a list, in which there may be addresses among other texts.
-func (l *List) array(d *json.Decoder) error {
+// readArray reads a JSON array. It adds the strings that are addresses and ignores other strings.
+func (l *List) readArray(d *json.Decoder) error {
 	for {
 		t, err := d.Token()
 		if err != nil || t == json.Delim(']') {
@@ -63,17 +64,17 @@ func (l *List) array(d *json.Decoder) error {
 		}
 		if text, ok := t.(string); ok {
 			_ = l.add(text)
-		} else if err := l.value(d, t); err != nil {
+		} else if err := l.readValue(d, t); err != nil {
 			return err
 		}
 	}
 }
 
-// object reads an object. Behind a known key there must be an address.
-func (l *List) object(d *json.Decoder) error {
+// readObject reads a JSON object. A string under one of addressKeys must be a valid address.
+func (l *List) readObject(d *json.Decoder) error {
 	var found []string
 	var kind, scope string
-	simulated, decisions, lasts := false, false, false
+	simulated, hasDecisions, hasDuration := false, false, false
 	for {
 		t, err := d.Token()
 		if err != nil {
@@ -87,8 +88,8 @@ func (l *List) object(d *json.Decoder) error {
 			return err
 		}
 		switch text, _ := t.(string); {
-		case t == json.Delim('{'): // CrowdSec's "source" says it again
-			if err := skip(d); err != nil {
+		case t == json.Delim('{'): // CrowdSec's "source" object repeats the address.
+			if err := skipObject(d); err != nil {
 				return err
 			}
 			continue
@@ -102,23 +103,24 @@ func (l *List) object(d *json.Decoder) error {
 		case key == "simulated":
 			simulated = t == true
 		}
-		decisions, lasts = decisions || key == "decisions", lasts || key == "duration"
-		if err := l.value(d, t); err != nil {
+		hasDecisions, hasDuration = hasDecisions || key == "decisions", hasDuration || key == "duration"
+		if err := l.readValue(d, t); err != nil {
 			return err
 		}
 	}
 	switch {
-	case scope != "" && !decisions && !strings.EqualFold(scope, "ip") && !strings.EqualFold(scope, "range"):
-		return nil // CrowdSec also decides about countries and users
-	case simulated, lasts && kind != "" && !strings.EqualFold(kind, "ban"): // ... and asks for captchas
+	case scope != "" && !hasDecisions && !strings.EqualFold(scope, "ip") && !strings.EqualFold(scope, "range"):
+		return nil // CrowdSec also has decisions for countries and users.
+	// Simulated decisions and decisions other than bans, such as captchas, are not blocks.
+	case simulated, hasDuration && kind != "" && !strings.EqualFold(kind, "ban"):
 		l.Spared += len(found)
 		return nil
 	}
 	return l.addAll(found)
 }
 
-// skip reads to the end of an object.
-func skip(d *json.Decoder) error {
+// skipObject discards tokens up to the end of the current JSON object.
+func skipObject(d *json.Decoder) error {
 	for depth := 1; depth > 0; {
 		t, err := d.Token()
 		if err != nil {

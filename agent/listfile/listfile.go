@@ -1,21 +1,22 @@
-// Package listfile reads lists of addresses as people and programs have them. A program that is to follow a list uses it as well as the
-// commands that take a file:
+// Package listfile parses lists of IP addresses in the formats that common tools produce. It is used both for feeds and
+// by the commands that take a file. The supported formats are:
 //
-//	198.51.100.0/24 ; SBL1                          plain lines, of blocklists and of this program
+//	198.51.100.0/24 ; SBL1                          plain lines, as in blocklists and mxshield's output
 //	192.0.2.1-192.0.2.9                             ranges
 //	"192.0.2.7","spam"                              tables with the address in the first column
 //	192.0.2.7 192.0.2.8                             fail2ban-client get JAIL banip
-//	192.0.2.7   2026-10-29 21:59:41 + 3600 = ...    the same --with-time
+//	192.0.2.7   2026-10-29 21:59:41 + 3600 = ...    the same command with --with-time
 //	`- Banned IP list:  192.0.2.7 192.0.2.8         fail2ban-client status JAIL
 //	[{'postfix': ['192.0.2.7', '192.0.2.8']}]       fail2ban-client banned
 //	add blocked 192.0.2.7 timeout 3000              ipset save
-//	192.0.2.7  REJECT spam                          access maps of mail servers
-//	tcp|in|d=25|s=192.0.2.7                         csf, sshguard and others: one address between bars
-//	[{"decisions": [{"value": "192.0.2.7", ...}]}]  cscli decisions list -o json; also other JSON, and JSON lines
+//	192.0.2.7  REJECT spam                          MTA access maps
+//	tcp|in|d=25|s=192.0.2.7                         csf, sshguard and others: one address among "|" fields
+//	[{"decisions": [{"value": "192.0.2.7", ...}]}]  cscli decisions list -o json, other JSON, JSON lines
 //
-// Some lists name exceptions too: "192.0.2.7 OK" in an access map, "nomatch" in an ipset. They are cut out of the wider networks.
+// Some formats also have exceptions, such as "192.0.2.7 OK" in an access map or "nomatch" in an ipset. Exceptions are
+// subtracted from the networks that contain them.
 //
-// A line that is none of these is an error: half a list, or a web page in its place, must not pass for a list.
+// A line in any other format is an error, so that a truncated list or an HTML page is not mistaken for a valid list.
 package listfile
 
 import (
@@ -37,45 +38,47 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// headings are names of a column with addresses.
-var headings = append([]string{"address", "ip_address", "network"}, addressKeys...)
+// addressColumnNames are the table headings that identify a column of addresses.
+var addressColumnNames = append([]string{"address", "ip_address", "network"}, addressKeys...)
 
-// nowhere are networks that no mail client comes from (RFC 6890, RFC 5771, RFC 4291). Some lists have them beside others.
-var nowhere = []netip.Prefix{
+// unroutablePrefixes are networks from which no mail client on the Internet connects (RFC 6890, RFC 5771, RFC 4291).
+// Some lists include them among public networks.
+var unroutablePrefixes = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("100.64.0.0/10"),
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("172.16.0.0/12"),
 	netip.MustParsePrefix("192.168.0.0/16"), netip.MustParsePrefix("224.0.0.0/3"),
 	netip.MustParsePrefix("::/8"), netip.MustParsePrefix("fc00::/7"), netip.MustParsePrefix("fe80::/10"), netip.MustParsePrefix("ff00::/8"),
 }
 
-// Nowhere reports whether no mail client can come from a prefix: it is private, loopback, multicast and the like.
+// IsUnroutable reports whether p lies in a private, loopback, multicast or similar range, from which no mail client on
+// the Internet connects.
 func Nowhere(p netip.Prefix) bool {
-	return slices.ContainsFunc(nowhere, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Contains(p.Addr()) })
+	return slices.ContainsFunc(unroutablePrefixes, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Contains(p.Addr()) })
 }
 
-// List is what a list holds.
+// List is the result of parsing an address list.
 type List struct {
 	Prefixes []netip.Prefix
-	LeftOut  int // how many are not in Prefixes because they are Nowhere
-	Spared   int // how many are not in Prefixes because the list spares them: exceptions, captchas and simulated decisions
+	LeftOut  int // number of prefixes omitted because they are private, loopback or otherwise unroutable
+	Spared   int // number of entries that the list itself exempts: exceptions, captchas and simulated decisions
 
-	except netipx.IPSetBuilder
-	depth  int // of the JSON value that is read
+	exceptions netipx.IPSetBuilder
+	jsonDepth  int // nesting depth of the JSON value being read
 }
 
-// spare adds an exception.
-func (l *List) spare(text string) error {
+// addException records the prefix in text as an exception to the list.
+func (l *List) addException(text string) error {
 	p, err := block.ParsePrefix(text)
 	if err == nil {
 		l.Spared++
-		l.except.AddPrefix(p)
+		l.exceptions.AddPrefix(p)
 	}
 	return err
 }
 
-// cut takes the exceptions out of the prefixes.
-func (l *List) cut() error {
-	except, err := l.except.IPSet()
+// subtractExceptions removes the exceptions from l.Prefixes, splitting prefixes where necessary.
+func (l *List) subtractExceptions() error {
+	except, err := l.exceptions.IPSet()
 	if err != nil || len(except.Ranges()) == 0 {
 		return err
 	}
@@ -99,7 +102,7 @@ func (l *List) cut() error {
 }
 
 func (l *List) add(text string) error {
-	if from, to, ok := rangeOf(text); ok {
+	if from, to, ok := parseRange(text); ok {
 		return l.addRange(from, to)
 	}
 	p, err := block.ParsePrefix(text)
@@ -109,7 +112,8 @@ func (l *List) add(text string) error {
 	return l.addPrefix(p)
 }
 
-// maxPrefixes bounds a list. One line may be a range of two hundred prefixes, so a short file could fill the memory.
+// maxPrefixes limits the size of a list. A range on a single line can expand to two hundred prefixes, so a short file
+// could otherwise exhaust memory.
 const maxPrefixes = 4 << 20
 
 func (l *List) addPrefix(p netip.Prefix) error {
@@ -124,8 +128,8 @@ func (l *List) addPrefix(p netip.Prefix) error {
 	return nil
 }
 
-// rangeOf reads 192.0.2.1-192.0.2.9.
-func rangeOf(text string) (from, to netip.Addr, ok bool) {
+// parseRange parses an address range such as 192.0.2.1-192.0.2.9.
+func parseRange(text string) (from, to netip.Addr, ok bool) {
 	first, last, ok := strings.Cut(text, "-")
 	if !ok {
 		return from, to, false
@@ -141,21 +145,21 @@ func (l *List) addRange(from, to netip.Addr) error {
 		return fmt.Errorf("%s-%s is no range of addresses", from, to)
 	}
 	for from.IsValid() && !to.Less(from) {
-		p := netip.PrefixFrom(from, from.BitLen()-zeros(from)) // the widest that begins here
-		for to.Less(lastOf(p)) {
+		p := netip.PrefixFrom(from, from.BitLen()-trailingZeroBits(from)) // widest prefix that starts at this address
+		for to.Less(lastAddr(p)) {
 			p = netip.PrefixFrom(from, p.Bits()+1)
 		}
 		if err := l.addPrefix(p); err != nil {
 			return err
 		}
-		from = lastOf(p).Next()
+		from = lastAddr(p).Next()
 	}
 	return nil
 }
 
-// zeros counts the bits at the end of an address that are 0.
-func zeros(a netip.Addr) (n int) {
-	b := a.As16() // in front of an IPv4 address are ones
+// trailingZeroBits returns the number of trailing zero bits in a.
+func trailingZeroBits(a netip.Addr) (n int) {
+	b := a.As16() // An IPv4 address is preceded by one bits, which end the count.
 	for i := len(b) - 1; i >= 0; i-- {
 		if b[i] != 0 {
 			return n + bits.TrailingZeros8(b[i])
@@ -165,8 +169,8 @@ func zeros(a netip.Addr) (n int) {
 	return n
 }
 
-// lastOf returns the last address of a prefix.
-func lastOf(p netip.Prefix) netip.Addr {
+// lastAddr returns the last address in p.
+func lastAddr(p netip.Prefix) netip.Addr {
 	b := p.Addr().As16()
 	host := p.Addr().BitLen() - p.Bits()
 	i := len(b) - 1
@@ -184,10 +188,11 @@ func lastOf(p netip.Prefix) netip.Addr {
 	return a
 }
 
-// maxListLine is the longest line in bytes: fail2ban-client prints all addresses on one.
-const maxListLine = 32 << 20
+// maxLineBytes is the maximum length of a line. It is large because fail2ban-client prints all addresses on one line.
+const maxLineBytes = 32 << 20
 
-// Read reads a list in one of the formats above, also as Windows saves it.
+// Read parses a list in any of the formats in the package documentation. It also accepts files saved on Windows, with a
+// byte order mark, UTF-16 or CRLF line endings.
 func Read(r io.Reader) (l List, err error) {
 	in := bufio.NewReaderSize(transform.NewReader(r, bom.BOMOverride(transform.Nop)), 64<<10)
 	for {
@@ -207,7 +212,7 @@ func Read(r io.Reader) (l List, err error) {
 	for n := 1; ; n++ {
 		line, err := nextLine(in)
 		if errors.Is(err, io.EOF) {
-			return l, l.cut()
+			return l, l.subtractExceptions()
 		}
 		if err == nil && (n > 1 || !isHeading(line)) {
 			err = l.readLine(line)
@@ -218,7 +223,8 @@ func Read(r io.Reader) (l List, err error) {
 	}
 }
 
-// nextLine returns the next line without its end. bufio.Scanner would look through a long line again and again.
+// nextLine returns the next line without its line ending. It avoids bufio.Scanner, which would rescan a long line
+// repeatedly.
 func nextLine(in *bufio.Reader) (string, error) {
 	var parts []string
 	for size := 0; ; {
@@ -226,8 +232,8 @@ func nextLine(in *bufio.Reader) (string, error) {
 		if errors.Is(err, io.EOF) && parts != nil {
 			return strings.Join(parts, ""), nil
 		}
-		if size += len(part); err == nil && size > maxListLine {
-			err = fmt.Errorf("it has more than %d MB", maxListLine>>20)
+		if size += len(part); err == nil && size > maxLineBytes {
+			err = fmt.Errorf("it has more than %d MB", maxLineBytes>>20)
 		}
 		if err != nil {
 			return "", err
@@ -238,7 +244,7 @@ func nextLine(in *bufio.Reader) (string, error) {
 	}
 }
 
-// looksLikeJSON tells JSON from what fail2ban prints, which has other quotes.
+// looksLikeJSON reports whether head is the start of JSON. The output of fail2ban is similar but uses single quotes.
 func looksLikeJSON(head string) bool {
 	head = strings.Map(func(r rune) rune {
 		if strings.ContainsRune(" \t\r\n", r) {
@@ -258,23 +264,24 @@ func (l *List) readLine(line string) error {
 	if strings.HasPrefix(line, "[{'") {
 		return l.addQuoted(line)
 	}
-	words := columns(line)
+	words := splitColumns(line)
 	switch {
 	case len(words) == 0, words[0] == "create":
 		return nil
-	case strings.ContainsAny(words[0][:1], "|`"), strings.HasPrefix(line, "Status for the jail"): // the rest of what fail2ban-client status prints
+	// Skip the other lines of "fail2ban-client status".
+	case strings.ContainsAny(words[0][:1], "|`"), strings.HasPrefix(line, "Status for the jail"):
 		return nil
 	case strings.Contains(line, "|"):
-		return l.addBetweenBars(line)
-	case words[0] == "add" && slices.Contains(words, "nomatch"): // ipset(8)
-		return l.spare(words[2])
+		return l.addPipeSeparated(line)
+	case words[0] == "add" && slices.Contains(words, "nomatch"): // exception in an ipset, see ipset(8)
+		return l.addException(words[2])
 	case words[0] == "add" && len(words) > 2:
 		return l.add(words[2])
-	case len(words) > 1 && slices.ContainsFunc(sparing, func(w string) bool { return strings.EqualFold(w, words[1]) }):
-		return l.spare(words[0])
+	case len(words) > 1 && slices.ContainsFunc(permitActions, func(w string) bool { return strings.EqualFold(w, words[1]) }):
+		return l.addException(words[0])
 	}
-	for n := 2; n <= min(3, len(words)); n++ { // a range may have spaces around its hyphen
-		if from, to, ok := rangeOf(strings.Join(words[:n], "")); ok {
+	for n := 2; n <= min(3, len(words)); n++ { // A range may have spaces around its hyphen.
+		if from, to, ok := parseRange(strings.Join(words[:n], "")); ok {
 			return l.addRange(from, to)
 		}
 	}
@@ -289,18 +296,20 @@ func (l *List) readLine(line string) error {
 	return l.add(words[0])
 }
 
-// sparing are words of access maps that let a client in: access(5) and cidr_table(5) of Postfix, and Sendmail's access_db.
-var sparing = []string{"OK", "PERMIT", "DUNNO", "RELAY", "SKIP"}
+// permitActions are the access map actions that let a client pass. See Postfix's access(5) and cidr_table(5), and
+// Sendmail's access_db.
+var permitActions = []string{"OK", "PERMIT", "DUNNO", "RELAY", "SKIP"}
 
-// mayBeRange reports whether a line that begins with two addresses may mean the ends of a network, or a network and its mask.
+// mayBeRange reports whether a line with two addresses could also mean the first and last address of a network, or a
+// network and its netmask.
 func mayBeRange(words []string) bool {
 	from, err1 := netip.ParseAddr(words[0])
 	to, err2 := netip.ParseAddr(words[1])
-	return len(words) == 2 && err1 == nil && err2 == nil && (zeros(from) >= 2 || strings.HasPrefix(words[1], "255.") || from.BitLen() != to.BitLen())
+	return len(words) == 2 && err1 == nil && err2 == nil && (trailingZeroBits(from) >= 2 || strings.HasPrefix(words[1], "255.") || from.BitLen() != to.BitLen())
 }
 
-// addBetweenBars takes the one address of a line such as "tcp|in|d=25|s=192.0.2.7".
-func (l *List) addBetweenBars(line string) error {
+// addPipeSeparated adds the single address in a line such as "tcp|in|d=25|s=192.0.2.7".
+func (l *List) addPipeSeparated(line string) error {
 	found := ""
 	for field := range strings.SplitSeq(line, "|") {
 		field = strings.TrimPrefix(strings.TrimSpace(field), "s=")
@@ -318,16 +327,16 @@ func (l *List) addBetweenBars(line string) error {
 	return l.add(found)
 }
 
-// columns returns the words of a line. Spaces, tabs and commas separate them, and they may have quotes.
-func columns(line string) []string {
+// splitColumns splits a line at whitespace and commas, and drops double quotes.
+func splitColumns(line string) []string {
 	return strings.FieldsFunc(line, func(r rune) bool { return unicode.IsSpace(r) || r == ',' || r == '"' })
 }
 
-// isHeading reports whether a line names the columns of a table, with the address in the first one.
+// isHeading reports whether line is the header row of a table whose first column holds addresses.
 func isHeading(line string) bool {
 	line, _, _ = strings.Cut(line, ";")
-	words := columns(line)
-	return len(words) > 0 && slices.ContainsFunc(headings, func(h string) bool { return strings.EqualFold(h, words[0]) })
+	words := splitColumns(line)
+	return len(words) > 0 && slices.ContainsFunc(addressColumnNames, func(h string) bool { return strings.EqualFold(h, words[0]) })
 }
 
 func (l *List) addAll(words []string) error {
@@ -339,7 +348,8 @@ func (l *List) addAll(words []string) error {
 	return nil
 }
 
-// addQuoted takes the addresses out of [{'postfix': ['192.0.2.7']}]. In front of a colon is the name of a jail.
+// addQuoted adds the addresses in a line such as [{'postfix': ['192.0.2.7']}]. A string before a colon is a jail name
+// and is skipped.
 func (l *List) addQuoted(line string) error {
 	parts := strings.Split(line, "'")
 	for i := 1; i+1 < len(parts); i += 2 {

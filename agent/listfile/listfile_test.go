@@ -11,8 +11,8 @@ import (
 	"unicode/utf16"
 )
 
-// TestLists: a list is read as the tools write it that people come from.
-func TestLists(t *testing.T) {
+// TestReadSupportedFormats checks that Read accepts the output of each supported tool and rejects malformed lists.
+func TestReadSupportedFormats(t *testing.T) {
 	const want = "198.51.100.0/24 198.51.100.7/32 2001:db8:1::/48"
 	windows := strings.ReplaceAll("198.51.100.0/24\n198.51.100.7\n2001:db8:1::/48\n", "\n", "\r\n")
 	wide := []byte{0xff, 0xfe}
@@ -48,7 +48,7 @@ func TestLists(t *testing.T) {
 			t.Errorf("%s: %s", name, got)
 		}
 	}
-	for text, why := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"198.51.100.7\nhello there\n":      "line 2",
 		"198.51.100.7/24\n":                "line 1",
 		`[{"value":"198.51.100.777"}]`:     "198.51.100.777",
@@ -61,14 +61,15 @@ func TestLists(t *testing.T) {
 		"198.51.100.9-2001:db8::1\n":       "no range",
 		"\x1f\x8b\x08\x00\x00\x00\x00\x00": "unpack",
 	} {
-		if _, err := Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), why) {
+		if _, err := Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
 }
 
-// TestExceptions: whom a list spares is not blocked, also inside a wider network, and is counted.
-func TestExceptions(t *testing.T) {
+// TestReadSubtractsExceptions checks that an exception is counted and excluded from the result, even inside a wider
+// network.
+func TestReadSubtractsExceptions(t *testing.T) {
 	for text, want := range map[string]string{
 		"192.0.2.50 OK\n203.0.113.7 REJECT spammer\n":             "203.0.113.7/32",
 		"192.0.2.1 permit\n192.0.2.0/30 reject\n":                 "192.0.2.0/32 192.0.2.2/31",
@@ -78,13 +79,14 @@ func TestExceptions(t *testing.T) {
 	} {
 		l, err := Read(strings.NewReader(text))
 		if got := strings.Trim(fmt.Sprint(l.Prefixes), "[]"); err != nil || got != want || l.Spared != 1 {
-			t.Errorf("%s: %s, %d spared, %v", text, got, l.Spared, err)
+			t.Errorf("%s: got %s with %d exceptions, %v", text, got, l.Spared, err)
 		}
 	}
 }
 
-// TestCost: no text of some megabytes takes much more memory or time than a list of that size.
-func TestCost(t *testing.T) {
+// TestReadBoundsMemoryUse checks that pathological input of several megabytes costs little more than a valid list of
+// the same size.
+func TestReadBoundsMemoryUse(t *testing.T) {
 	const size = 4 << 20
 	for _, text := range []string{"[" + strings.Repeat(`{"":0},`, size/7) + "0]", strings.Repeat("x", 10*size), `{"":` + strings.Repeat("[", size)} {
 		var before, after runtime.MemStats
@@ -92,13 +94,14 @@ func TestCost(t *testing.T) {
 		_, _ = Read(strings.NewReader(text))
 		runtime.ReadMemStats(&after)
 		if more := int64(after.HeapSys) - int64(before.HeapSys); more > 36*size {
-			t.Errorf("%.10q takes %d MB", text, more>>20)
+			t.Errorf("reading %.10q grew the heap by %d MB", text, more>>20)
 		}
 	}
 }
 
-// TestRanges: a range becomes the fewest prefixes that have exactly its addresses.
-func TestRanges(t *testing.T) {
+// TestReadConvertsRangesToPrefixes checks that a range becomes the smallest set of prefixes that covers exactly its
+// addresses.
+func TestReadConvertsRangesToPrefixes(t *testing.T) {
 	for text, want := range map[string]string{
 		"192.0.2.1 - 192.0.2.2 - spam":    "192.0.2.1/32 192.0.2.2/32",
 		"192.0.2.1 - spam":                "192.0.2.1/32",
@@ -113,12 +116,12 @@ func TestRanges(t *testing.T) {
 		}
 	}
 	if l, err := Read(strings.NewReader("255.255.255.0-255.255.255.255")); err != nil || l.LeftOut != 1 {
-		t.Errorf("the last range: %+v, %v", l, err)
+		t.Errorf("range at the end of the address space: %+v, %v", l, err)
 	}
 }
 
-// TestLongLine: fail2ban-client prints all addresses of a jail on one line.
-func TestLongLine(t *testing.T) {
+// TestReadAcceptsLongLine covers fail2ban-client, which prints all addresses of a jail on one line.
+func TestReadAcceptsLongLine(t *testing.T) {
 	const n = 20_000
 	l, err := Read(strings.NewReader("`- Banned IP list:\t" + strings.Repeat("198.51.100.7 ", n)))
 	if err != nil || len(l.Prefixes) != n {
@@ -126,7 +129,7 @@ func TestLongLine(t *testing.T) {
 	}
 }
 
-// FuzzRead: whatever a list has, reading it ends, and gives prefixes that mean something.
+// FuzzRead checks that Read terminates on any input and returns only valid, canonical, routable prefixes.
 func FuzzRead(f *testing.F) {
 	for _, text := range []string{
 		"198.51.100.0/24 ; SBL1\n", "192.0.2.1-192.0.2.9\n", "\"192.0.2.7\",\"spam\"\n", "`- Banned IP list:  192.0.2.7 192.0.2.8\n",
@@ -148,8 +151,8 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// TestBomb: a short file of long ranges does not fill the memory.
-func TestBomb(t *testing.T) {
+// TestReadLimitsPrefixCount checks that a short file of wide ranges cannot exhaust memory.
+func TestReadLimitsPrefixCount(t *testing.T) {
 	line := "2001:db8::1-2001:db8:ffff:ffff:ffff:ffff:ffff:fffe\n"
 	l, err := Read(strings.NewReader(strings.Repeat(line, 25_000)))
 	if err == nil || !strings.Contains(err.Error(), "more than") || len(l.Prefixes) > maxPrefixes {

@@ -1,10 +1,12 @@
-// Package offline does what people ask for while no agent answers, because it is dead or hangs. It knows what the agent has saved, from
-// the state file, and what the kernel drops, from the pinned tables.
+// Package offline serves control requests while the agent is stopped or hung. It reads the agent's saved entries from
+// the state file, and the enforced rules from the pinned BPF maps.
 //
-// What people change is an [Order]: a file beside the state file, which the agent carries out at its next start, before it fills the
-// kernel's tables. Until then the kernel ends what an unblock or an allow ends. Nothing new is dropped without an agent.
+// A manual change is saved as an [Order] in a file next to the state file. The agent applies it at its next start,
+// before it fills the BPF maps. Unblocks and allows also take effect in the kernel at once. New blocks are not enforced
+// until an agent runs.
 //
-// It does not know the config: an allow there is seen only by what the kernel lacks.
+// The package does not read the config file. An allowlist entry in the config is visible only indirectly, as a block
+// that is missing from the kernel.
 package offline
 
 import (
@@ -26,37 +28,41 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// StateFile is the name of the state file in its folder, unless the config has another.
+// StateFile is the default name of the state file in the state directory. The config can set another name.
 const StateFile = "state.db"
 
-// origin is the origin of blocks that only the kernel knows.
-const origin = "kernel"
+// kernelOrigin is the origin assigned to blocks that are in the BPF maps but not in the state file.
+const kernelOrigin = "kernel"
 
-// blockFor is how long a block by hand lasts if nobody says. An agent takes block.for of the config, which has this default.
-const blockFor = 72 * time.Hour
+// defaultBlockDuration is the duration of a manual block if none is given. It equals the default of block.for in the
+// config, which a running agent uses.
+const defaultBlockDuration = 72 * time.Hour
 
-// Agent answers list, why, ask, block, unblock, allow and disallow in the place of an agent. It is for one request after the other.
+// Agent serves the list, why, ask, block, unblock, allow and disallow requests instead of a running agent. It is not
+// safe for concurrent use.
 type Agent struct {
-	control.Agent // nil: all the rest takes an agent that lives
+	control.Agent // always nil; all other requests need a running agent
 
-	// Saved is when the state file was last written; zero: it could not be read, and Trouble says why.
+	// Saved is the time of the last write to the state file, or zero if the file could not be read. Trouble is the
+	// error, if any, from reading the saved state.
 	Saved   time.Time
 	Trouble error
 
-	dir, who string
-	node     string
-	now      func() time.Time
-	state    *store.Reader // nil: there is none
-	kernel   *kernel       // nil: nothing is pinned
-	table    *block.Table
-	reasons  map[netip.Prefix]string // of automatic blocks, when somebody has asked for a list
+	stateDir, user string
+	node           string
+	now            func() time.Time
+	state          *store.Reader // nil if there is no state file
+	kernel         *kernelSink   // nil if no BPF maps are pinned
+	table          *block.Table
+	reasons        map[netip.Prefix]string // reasons of automatic blocks, loaded by the first call to List
 }
 
-// Open reads what an agent has left in the folder of its state file and under its pins. who is who asks, for the history.
-func Open(stateDir, pins, who string) (*Agent, error) {
-	a := &Agent{dir: stateDir, who: who, now: time.Now, node: "this host"}
+// Open loads the state file in stateDir and the BPF maps pinned under pins. Changes are attributed to user in the audit
+// history.
+func Open(stateDir, pins, user string) (*Agent, error) {
+	a := &Agent{stateDir: stateDir, user: user, now: time.Now, node: "this host"}
 	var err error
-	if a.kernel, err = openKernel(pins); err != nil {
+	if a.kernel, err = openKernelSink(pins); err != nil {
 		return nil, err
 	}
 	if a.state, err = store.OpenReader(filepath.Join(stateDir, StateFile)); errors.Is(err, fs.ErrPermission) {
@@ -73,7 +79,7 @@ func Open(stateDir, pins, who string) (*Agent, error) {
 	return a, nil
 }
 
-// Close lets go of all that Open opened.
+// Close closes the state file and the BPF maps.
 func (a *Agent) Close() {
 	if a.state != nil {
 		a.state.Close()
@@ -83,50 +89,51 @@ func (a *Agent) Close() {
 	}
 }
 
-// tries is how often a file is read that changes meanwhile: an agent that starts, or wakes, writes to it.
-const tries = 5
+// maxLoadAttempts limits the attempts to read a state file that changes during the read. An agent that starts or
+// resumes writes to the file.
+const maxLoadAttempts = 5
 
 func (a *Agent) load() {
 	if a.state != nil {
 		if name, err := a.state.Node(); err == nil && name != "" {
 			a.node = name
 		}
-		for range tries {
-			a.newTable()
-			refusing := map[uint16]bool{} // the lists by which the mail server refuses, as the kernel shows
+		for range maxLoadAttempts {
+			a.resetTable()
+			rejectingLists := map[uint16]bool{} // DNSBLs by which the MTA rejects, inferred from the BPF maps
 			a.Trouble = a.state.Entries(func(e block.Entry) {
-				_, _ = a.table.Load(e) // one that the agent would refuse, too
-				if e.List != 0 && !refusing[e.List] {
-					_, refusing[e.List] = a.kernel.lookup(e.Prefix)
+				_, _ = a.table.Load(e) // The agent would reject an invalid entry too.
+				if e.List != 0 && !rejectingLists[e.List] {
+					_, rejectingLists[e.List] = a.kernel.lookup(e.Prefix)
 				}
 			})
-			maps.DeleteFunc(refusing, func(_ uint16, yes bool) bool { return !yes })
-			a.table.SetRefusing(slices.Collect(maps.Keys(refusing)), a.now())
+			maps.DeleteFunc(rejectingLists, func(_ uint16, yes bool) bool { return !yes })
+			a.table.SetRefusing(slices.Collect(maps.Keys(rejectingLists)), a.now())
 			if !errors.Is(a.Trouble, store.ErrWritten) {
 				break
 			}
 		}
 		a.Saved = a.state.Saved()
 	} else {
-		a.newTable()
+		a.resetTable()
 	}
 	a.loadFeeds()
 	if a.kernel != nil {
 		now := a.now()
-		a.kernel.eachDrop(now, func(r bpf.Rule) {
+		a.kernel.forEachDropRule(now, func(r bpf.Rule) {
 			if a.table.Decide(r.Prefix, now).Rule == block.RuleNone {
-				_, _ = a.table.Load(a.unknown(r))
+				_, _ = a.table.Load(a.kernelOnlyEntry(r))
 			}
 		})
 	}
-	a.recall()
+	a.replayPendingOrders()
 }
 
 func (a *Agent) loadFeeds() {
-	files, _ := filepath.Glob(filepath.Join(a.dir, store.FeedFolder, "*"+store.FeedSuffix))
+	files, _ := filepath.Glob(filepath.Join(a.stateDir, store.FeedFolder, "*"+store.FeedSuffix))
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
-		if err == nil && !over(list.Until, a.now()) {
+		if err == nil && !isExpired(list.Until, a.now()) {
 			err = a.table.LoadFeed(list)
 		}
 		if err != nil && a.Trouble == nil {
@@ -135,13 +142,14 @@ func (a *Agent) loadFeeds() {
 	}
 }
 
-// recall takes in the orders that wait. The kernel knows them already.
-func (a *Agent) recall() {
+// replayPendingOrders applies the saved orders to the block table. It leaves the BPF maps alone, which already reflect
+// them.
+func (a *Agent) replayPendingOrders() {
 	if a.kernel != nil {
-		a.kernel.told = true
-		defer func() { a.kernel.told = false }()
+		a.kernel.replaying = true
+		defer func() { a.kernel.replaying = false }()
 	}
-	list, _ := Orders(a.dir) // without them the answer is older, and no worse
+	list, _ := Orders(a.stateDir) // On error, responses are merely less up to date.
 	for _, w := range list {
 		if w.Err != nil {
 			continue
@@ -154,7 +162,7 @@ func (a *Agent) recall() {
 	}
 }
 
-func (a *Agent) newTable() {
+func (a *Agent) resetTable() {
 	o := block.Options{Origin: a.node}
 	if a.kernel != nil {
 		o.Sink = a.kernel
@@ -162,19 +170,19 @@ func (a *Agent) newTable() {
 	a.table = block.New(o)
 }
 
-// unknown is the entry for a block that only the kernel knows.
-func (a *Agent) unknown(r bpf.Rule) block.Entry {
+// kernelOnlyEntry returns an entry for a block that is in the BPF maps but not in the state file.
+func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
 	since := a.now()
 	return block.Entry{
-		Origin: origin, Prefix: r.Prefix, Kind: block.Block, Cause: block.Manual, Scope: max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
+		Origin: kernelOrigin, Prefix: r.Prefix, Kind: block.Block, Cause: block.Manual, Scope: max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
 		Since: since, Until: r.Until, Stamp: block.StampAt(since), Reason: "the kernel drops it, and the state file does not say why",
 	}
 }
 
-// Dropped says how many sources the kernel drops now.
-func (a *Agent) Dropped() int { return a.kernel.dropped(a.now()) }
+// Dropped returns the number of sources that the kernel currently drops.
+func (a *Agent) Dropped() int { return a.kernel.countDropRules(a.now()) }
 
-// Attached says where the programs of the kernel sit.
+// Attached returns the interfaces to which the eBPF program is attached.
 func (a *Agent) Attached() ([]bpf.Attachment, error) {
 	if a.kernel == nil {
 		return nil, nil
@@ -182,9 +190,9 @@ func (a *Agent) Attached() ([]bpf.Attachment, error) {
 	return a.kernel.maps.Attachments()
 }
 
-// Waiting says how many changes wait for the next agent.
+// PendingChanges returns the number of changes that the agent will apply at its next start.
 func (a *Agent) Waiting() (n int) {
-	list, _ := Orders(a.dir) // one that cannot be read is none that waits
+	list, _ := Orders(a.stateDir) // An unreadable order does not count as pending.
 	for _, w := range list {
 		for _, o := range w.Orders {
 			n += len(o.Prefixes)
@@ -193,14 +201,15 @@ func (a *Agent) Waiting() (n int) {
 	return n
 }
 
-// List answers list.
+// List implements the list command.
 func (a *Agent) List(q block.Query) control.List {
 	rows, total := a.table.List(q, a.now())
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
-	if a.reasons == nil { // a long list is asked for in parts
+	if a.reasons == nil { // Cache the reasons, because a long list is fetched in pages.
 		a.reasons = map[netip.Prefix]string{}
 		if a.state != nil {
-			_ = a.state.Evidence(func(p netip.Prefix, v []byte) { a.reasons[p] = evidence(v).Reason }) // a reason is missing, no more
+			// On error, only the reasons are missing from the list.
+			_ = a.state.Evidence(func(p netip.Prefix, v []byte) { a.reasons[p] = decodeEvidence(v).Reason })
 		}
 	}
 	for i, row := range rows {
@@ -215,30 +224,30 @@ func (a *Agent) List(q block.Query) control.List {
 	return l
 }
 
-func evidence(b []byte) *control.Evidence {
+func decodeEvidence(b []byte) *control.Evidence {
 	e := new(control.Evidence)
 	if json.Unmarshal(b, e) != nil {
-		return new(control.Evidence) // an edited file: the entry itself still explains the block
+		return new(control.Evidence) // The file was edited. The entry alone still explains the block.
 	}
 	return e
 }
 
-// Why answers why.
+// Why implements the why command, which explains the decision for p.
 func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	now := a.now()
 	w := control.Why{Prefix: p, Now: now.UTC(), Decision: a.table.Decide(p, now), Entries: a.table.About(p)}
 	d := &w.Decision
 	if a.state != nil {
-		a.remember(&w)
+		a.addEvidenceAndHistory(&w)
 	}
 	if d.Drop && d.By != nil {
 		r, found := a.kernel.lookup(d.By.Prefix)
-		if w.Drops = r.Drops; !found || over(r.Until, now) {
-			d.Drop, d.Unenforced = false, errAgent.Error()
+		if w.Drops = r.Drops; !found || isExpired(r.Until, now) {
+			d.Drop, d.Unenforced = false, errNotEnforced.Error()
 		}
 	}
-	w.Words = words(&w, now)
-	if off, err := control.ReadMarker(a.dir); err == nil && off != nil && d.Drop {
+	w.Words = describeDecision(&w, now)
+	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil && d.Drop {
 		w.Passes(true, false)
 	}
 	if d.Drop {
@@ -247,8 +256,8 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	return w, nil
 }
 
-// remember adds evidence and history.
-func (a *Agent) remember(w *control.Why) {
+// addEvidenceAndHistory adds the evidence and the audit history from the state file to w.
+func (a *Agent) addEvidenceAndHistory(w *control.Why) {
 	by := w.Decision.By
 	if by != nil {
 		w.Grounds = policy.GroundsOf(by, w.Prefix.Addr())
@@ -256,7 +265,7 @@ func (a *Agent) remember(w *control.Why) {
 	if by != nil && by.Automatic() && by.Origin == a.node && by.List == 0 {
 		_ = a.state.Evidence(func(p netip.Prefix, v []byte) {
 			if p == by.Prefix {
-				w.Evidence = evidence(v)
+				w.Evidence = decodeEvidence(v)
 			}
 		})
 	}

@@ -1,4 +1,5 @@
-// Package manual has the manual's pages. They are in the program, because who is locked out at night has no browser.
+// Package manual embeds the pages of the manual, searches them and renders them for a terminal. The pages are part of
+// the binary, because an operator in an emergency may have no browser.
 package manual
 
 import (
@@ -9,23 +10,23 @@ import (
 //go:embed *.md mxshield.yaml
 var files embed.FS
 
-// Page is a topic of the manual.
+// Page is the Markdown text of one topic of the manual.
 type Page struct {
 	Topic string `json:"topic"`
 	Title string `json:"title"`
 	Text  string `json:"text,omitempty"`
 }
 
-// Config returns the sample config, which names and explains all keys.
+// Config returns the sample config, which lists and explains all keys.
 func Config() string {
 	b, err := files.ReadFile("mxshield.yaml")
 	if err != nil {
-		panic(err) // the compiler has put it there
+		panic(err) // The file is embedded at build time.
 	}
 	return string(b)
 }
 
-// Pages returns all topics by name. The page about the config ends with the sample config.
+// Pages returns all pages, sorted by topic. The sample config is appended to the config page.
 func Pages() (all []Page, err error) {
 	found, err := files.ReadDir(".")
 	if err != nil {

@@ -7,26 +7,26 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// This file makes a page readable on a terminal. It knows the forms of Markdown that our pages use: headings, paragraphs, lists, tables, code
-// that is indented by four spaces, **bold**, `code` and [links](to.md).
+// This file renders a manual page for a terminal. It supports the subset of Markdown that the pages use: headings,
+// paragraphs, lists, tables, code indented by four spaces, **bold**, `code` and [links](to.md).
 
 const (
-	bold, plain = "\x1b[1m", "\x1b[m"
-	widest      = 100 // longer lines are hard to read
-	gap         = "  "
+	sgrBold, sgrReset = "\x1b[1m", "\x1b[m"
+	maxLineWidth      = 100 // Longer lines are hard to read.
+	columnGap         = "  "
 )
 
-// Terminal returns the page for a terminal of this width, in columns.
+// Terminal renders the page for a terminal that is width columns wide.
 func (p *Page) Terminal(width int) string {
-	r := renderer{width: max(20, min(width, widest))}
+	r := renderer{width: max(20, min(width, maxLineWidth))}
 	text, config := strings.CutSuffix(p.Text, Config())
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	for len(lines) > 0 {
-		lines = lines[r.block(lines):]
+		lines = lines[r.writeBlock(lines):]
 	}
 	if config {
 		r.out.WriteByte('\n')
-		r.config(Config())
+		r.writeConfig(Config())
 	}
 	return r.out.String()
 }
@@ -37,53 +37,53 @@ type renderer struct {
 }
 
 var (
-	item = regexp.MustCompile(`^(- |\d+\. )`)
-	link = regexp.MustCompile(`\[([^\]]*)\]\(([^)]*)\)`)
+	listItemRE = regexp.MustCompile(`^(- |\d+\. )`)
+	linkRE     = regexp.MustCompile(`\[([^\]]*)\]\(([^)]*)\)`)
 )
 
-// block writes the block that begins here, and returns how many lines it has.
-func (r *renderer) block(lines []string) int {
+// writeBlock renders the Markdown block at the start of lines, and returns the number of lines consumed.
+func (r *renderer) writeBlock(lines []string) int {
 	first := lines[0]
 	n := 1
-	for n < len(lines) && sameBlock(first, lines[n]) {
+	for n < len(lines) && continuesBlock(first, lines[n]) {
 		n++
 	}
 	text := strings.Join(lines[:n], " ")
-	switch mark := item.FindString(first); {
-	case first == "" || isCode(first):
+	switch marker := listItemRE.FindString(first); {
+	case first == "" || isCodeLine(first):
 		r.out.WriteString(first + "\n")
 		return 1
 	case first[0] == '#':
-		r.paragraph("", words("**"+strings.TrimLeft(first, "# ")+"**"))
+		r.writeParagraph("", parseInline("**"+strings.TrimLeft(first, "# ")+"**"))
 		return 1
 	case first[0] == '|':
-		r.table(lines[:n])
+		r.writeTable(lines[:n])
 	default:
-		r.paragraph(mark, words(text[len(mark):]))
+		r.writeParagraph(marker, parseInline(text[len(marker):]))
 	}
 	return n
 }
 
-func isCode(line string) bool { return strings.HasPrefix(line, "    ") }
+func isCodeLine(line string) bool { return strings.HasPrefix(line, "    ") }
 
-// sameBlock says whether a line goes on with what began with first.
-func sameBlock(first, line string) bool {
-	if first == "" || line == "" || first[0] == '#' || isCode(first) || isCode(line) {
+// continuesBlock reports whether line belongs to the Markdown block that starts with first.
+func continuesBlock(first, line string) bool {
+	if first == "" || line == "" || first[0] == '#' || isCodeLine(first) || isCodeLine(line) {
 		return false
 	}
-	return (first[0] == '|') == (line[0] == '|') && line[0] != '#' && !item.MatchString(line)
+	return (first[0] == '|') == (line[0] == '|') && line[0] != '#' && !listItemRE.MatchString(line)
 }
 
-// A word is what no line is broken in.
+// A word is a unit of text that is never split across lines.
 type word struct {
-	text  string // with what makes it bold
+	text  string // text including any escape sequences for bold
 	width int
 }
 
-// words reads the forms within a text.
-func words(text string) (list []word) {
-	text = link.ReplaceAllStringFunc(text, func(l string) string {
-		m := link.FindStringSubmatch(l)
+// parseInline splits text into words and applies the inline Markdown: links, bold and code.
+func parseInline(text string) (list []word) {
+	text = linkRE.ReplaceAllStringFunc(text, func(l string) string {
+		m := linkRE.FindStringSubmatch(l)
 		if strings.Contains(m[2], "://") {
 			return m[1] + " (" + m[2] + ")"
 		}
@@ -110,7 +110,7 @@ func words(text string) (list []word) {
 				end = len(w)
 			}
 			if strong || code {
-				b.WriteString(bold + w[:end] + plain)
+				b.WriteString(sgrBold + w[:end] + sgrReset)
 			} else {
 				b.WriteString(w[:end])
 			}
@@ -122,8 +122,8 @@ func words(text string) (list []word) {
 	return list
 }
 
-// wrap joins words to lines of at most so many columns. A longer word has a line of its own.
-func wrap(words []word, width int) (lines []word) {
+// wrapWords joins words into lines of at most width columns. A longer word gets a line of its own.
+func wrapWords(words []word, width int) (lines []word) {
 	for _, w := range words {
 		if n := len(lines) - 1; n >= 0 && lines[n].width+1+w.width <= width {
 			lines[n].text += " " + w.text
@@ -135,19 +135,20 @@ func wrap(words []word, width int) (lines []word) {
 	return lines
 }
 
-// paragraph writes a text. The mark of a list's item stands before its first line.
-func (r *renderer) paragraph(mark string, words []word) {
-	for _, l := range wrap(words, r.width-len(mark)) {
-		r.out.WriteString(mark + l.text + "\n")
-		mark = strings.Repeat(" ", len(mark))
+// writeParagraph writes words as wrapped lines. marker is the list item marker for the first line, and later lines are
+// indented to match.
+func (r *renderer) writeParagraph(marker string, words []word) {
+	for _, l := range wrapWords(words, r.width-len(marker)) {
+		r.out.WriteString(marker + l.text + "\n")
+		marker = strings.Repeat(" ", len(marker))
 	}
 }
 
-// config writes the sample config. Its comments are wrapped, and its keys stay as they are.
-func (r *renderer) config(text string) {
+// writeConfig writes the sample config. It rewraps the comments and leaves the keys unchanged.
+func (r *renderer) writeConfig(text string) {
 	var comment []word
 	flush := func() {
-		for _, l := range wrap(comment, r.width-2) {
+		for _, l := range wrapWords(comment, r.width-2) {
 			r.out.WriteString("# " + l.text + "\n")
 		}
 		comment = nil

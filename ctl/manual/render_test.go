@@ -8,10 +8,9 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-var looks = regexp.MustCompile("\x1b\\[1?m")
+var sgrRE = regexp.MustCompile("\x1b\\[1?m")
 
-// TestTerminal: each form as it stands on a terminal.
-func TestTerminal(t *testing.T) {
+func TestTerminalRendersMarkdownElements(t *testing.T) {
 	p := Page{Text: `# A title with ` + "`code`" + `
 
 A paragraph whose words go over
@@ -55,27 +54,27 @@ one  a cell that is longer than its column
 x
   <another_long_word> y
 `
-	got := strings.NewReplacer(bold, "<", plain, ">").Replace(p.Terminal(42))
+	got := strings.NewReplacer(sgrBold, "<", sgrReset, ">").Replace(p.Terminal(42))
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
-// TestPagesFit: on a terminal of 80 columns no page is wider, but for code, and no word is lost.
-func TestPagesFit(t *testing.T) {
+// TestPagesFitIn80Columns checks that no line other than code exceeds 80 columns, and that rendering loses no word.
+func TestPagesFitIn80Columns(t *testing.T) {
 	pages, err := Pages()
 	if err != nil {
 		t.Fatal(err)
 	}
-	letters := regexp.MustCompile(`[^\pL\pN]+`)
+	nonAlnum := regexp.MustCompile(`[^\pL\pN]+`)
 	for _, p := range pages {
-		text := looks.ReplaceAllString(p.Terminal(80), "")
+		text := sgrRE.ReplaceAllString(p.Terminal(80), "")
 		for line := range strings.Lines(text) {
-			if w := screen.Width(strings.TrimRight(line, "\n")); w > 80 && !isCode(line) && line[0] != '#' {
+			if w := screen.Width(strings.TrimRight(line, "\n")); w > 80 && !isCodeLine(line) && line[0] != '#' {
 				t.Errorf("%s: %d columns: %s", p.Topic, w, line)
 			}
 		}
-		for _, word := range strings.Fields(letters.ReplaceAllString(link.ReplaceAllString(p.Text, "$1"), " ")) {
+		for _, word := range strings.Fields(nonAlnum.ReplaceAllString(linkRE.ReplaceAllString(p.Text, "$1"), " ")) {
 			if !strings.Contains(text, word) {
 				t.Errorf("%s: %s is missing", p.Topic, word)
 			}

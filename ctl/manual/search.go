@@ -7,65 +7,65 @@ import (
 	"strings"
 )
 
-// A Place is where the manual speaks of something.
+// A Match is a section of the manual that contains a search term.
 type Place struct {
 	Topic   string `json:"topic"`
 	Heading string `json:"heading"`
-	Line    string `json:"line"` // which has the word in it
+	Line    string `json:"line"` // excerpt of the line that contains the term
 
 	weight int
 }
 
-// How much it says that the word stands there.
+// These weights rank a match by how the search term occurs.
 const (
-	inHeading = 100
-	asKey     = 50 // of the config: "word:"
-	asWord    = 2
-	asPart    = 1
+	weightHeading   = 100
+	weightConfigKey = 50 // the term is a config key, as in "term:"
+	weightWholeWord = 2
+	weightSubstring = 1
 )
 
-// Find returns where the pages speak of a word, the best place of each page, the best page first.
+// Find searches pages for text. It returns the best match of each page, sorted by relevance.
 func Find(pages []Page, text string) (found []Place) {
 	quoted := regexp.QuoteMeta(strings.TrimSpace(text))
 	part, whole := regexp.MustCompile("(?i)"+quoted), regexp.MustCompile(`(?i)\b`+quoted+`s?\b`)
 	key := regexp.MustCompile(`(?i)^\s+(- )?[^ :]*\{?` + quoted + `:`)
 	for _, p := range pages {
-		var best, now Place
-		end := func() {
-			if now.weight > best.weight {
-				best = now
+		var best, current Place
+		endSection := func() {
+			if current.weight > best.weight {
+				best = current
 			}
 		}
 		text, hasConfig := strings.CutSuffix(p.Text, Config())
-		if hasConfig { // its comments are no headings
+		if hasConfig { // Keep YAML comments from being parsed as headings.
 			text += strings.ReplaceAll("\n"+Config(), "\n#", "\n  ")
 		}
 		for line := range strings.Lines(text) {
 			line = strings.TrimRight(line, "\n")
 			heading := strings.HasPrefix(line, "#")
 			if heading {
-				end()
-				now = Place{Topic: p.Topic, Heading: strings.TrimLeft(line, "# ")}
+				endSection()
+				current = Place{Topic: p.Topic, Heading: strings.TrimLeft(line, "# ")}
 			}
 			weight := 0
 			switch {
 			case !part.MatchString(line):
 				continue
 			case heading:
-				weight = inHeading
+				weight = weightHeading
 			case key.MatchString(line):
-				weight = asKey
+				weight = weightConfigKey
 			case whole.MatchString(line):
-				weight = asWord
+				weight = weightWholeWord
 			default:
-				weight = asPart
+				weight = weightSubstring
 			}
-			if now.weight += weight; now.Line == "" || weight == asKey {
-				now.Line = excerpt(line, part)
+			if current.weight += weight; current.Line == "" || weight == weightConfigKey {
+				current.Line = excerpt(line, part)
 			}
 		}
-		end()
-		if hasConfig { // it names everything, and other pages say more
+		endSection()
+		if hasConfig { // The config mentions everything, and other pages have more detail.
 			best.weight = (best.weight + 1) / 2
 		}
 		if best.weight > 0 {
@@ -76,21 +76,21 @@ func Find(pages []Page, text string) (found []Place) {
 	return found
 }
 
-// excerpt is a part of a line around the word, without the signs of Markdown.
+// excerpt returns the part of line around the match of word, without Markdown syntax.
 func excerpt(line string, word *regexp.Regexp) string {
-	line = link.ReplaceAllString(strings.Trim(line, "# |"), "$1")
+	line = linkRE.ReplaceAllString(strings.Trim(line, "# |"), "$1")
 	line = strings.NewReplacer("`", "", "**", "", " | ", " ").Replace(line)
-	const before, most = 30, 70
+	const contextLen, maxLen = 30, 70
 	at := word.FindStringIndex(line)
-	if at == nil || len(line) <= most {
+	if at == nil || len(line) <= maxLen {
 		return line
 	}
 	from := 0
-	if at[0] > before {
-		from = at[0] - before + strings.IndexByte(line[at[0]-before:at[0]], ' ') + 1
+	if at[0] > contextLen {
+		from = at[0] - contextLen + strings.IndexByte(line[at[0]-contextLen:at[0]], ' ') + 1
 	}
-	if line = line[from:]; len(line) > most {
-		line = line[:max(0, strings.LastIndexByte(line[:most], ' '))] + " ..."
+	if line = line[from:]; len(line) > maxLen {
+		line = line[:max(0, strings.LastIndexByte(line[:maxLen], ' '))] + " ..."
 	}
 	if from > 0 {
 		line = "... " + line

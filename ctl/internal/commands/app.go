@@ -16,54 +16,54 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Exit codes, as in the package documentation.
+// These exit codes are described in the package documentation.
 const (
 	exitOK, exitFailed, exitUsage, exitNoAgent, exitRefused, exitBlocked = 0, 1, 2, 3, 4, 5
 )
 
-// errBlocked is no fault: it is how `why --exit-code` answers.
+// errBlocked makes `why --exit-code` exit with exitBlocked. It does not indicate a failure.
 var errBlocked = errors.New("blocked")
 
-// errNobody ends why after an answer about a name that stands for nobody.
-var errNobody = errors.New("nobody has this name")
+// errUnknownName makes the why command exit with exitUsage after it has reported that a name matches no sender.
+var errUnknownName = errors.New("nobody has this name")
 
-// usageError is a fault of the command line; newUsageError makes it.
+// usageError reports an invalid command line.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
-// newUsageError returns a fault of the command line, with a hint.
+// newUsageError returns a usageError with a formatted message and the hint help.
 func newUsageError(help, format string, args ...any) error {
 	return usageError{hint.New(help, format, args...)}
 }
 
-// ctl is what every command needs: where it prints, and whom it asks.
+// ctl holds what every command needs: the output terminal and the client for the agent.
 type ctl struct {
 	*terminal
 	*agentClient
-	// resolve returns the addresses of a host's name.
-	resolve func(ctx context.Context, name string) ([]string, error)
-	long    bool // why --long
+	// resolve returns the IP addresses of a host name.
+	resolve    func(ctx context.Context, name string) ([]string, error)
+	longOutput bool // whether why was called with --long
 }
 
 func newCtl(stdout, stderr io.Writer) *ctl {
 	to := newTerminal(stdout, stderr)
-	return &ctl{terminal: to, agentClient: &agentClient{to: to}, resolve: lookUp}
+	return &ctl{terminal: to, agentClient: &agentClient{term: to}, resolve: lookupHost}
 }
 
-// run is the whole program but for the process: tests call it too.
+// run executes the command line in args and returns the exit code. It does not exit the process, so tests can call it.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	c := newCtl(stdout, stderr)
-	app := c.app()
+	app := c.newApp()
 	if len(args) > 1 && args[1] == cmdline.CompleteWord {
-		cmdline.Complete(c.out, app, args[2:], completions(ctx))
+		cmdline.Complete(c.out, app, args[2:], newCompleter(ctx))
 		return exitOK
 	}
-	ordered, err := flagsFirst(app, args)
+	ordered, err := moveFlagsBeforeArgs(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, ordered)
 	}
-	defer c.leave()
+	defer c.closeFallback()
 	var health healthExit
 	switch {
 	case err == nil:
@@ -72,29 +72,30 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return int(health)
 	case errors.Is(err, errBlocked):
 		return exitBlocked
-	case errors.Is(err, errNobody):
+	case errors.Is(err, errUnknownName):
 		return exitUsage
 	}
 	control.PrintError(stderr, err)
 	var usage usageError
-	var answer *control.Error
+	var apiErr *control.Error
 	switch {
-	case slices.Contains(args, "status") && slices.Contains(args, "--check"): // to a monitoring system, exitUsage would mean CRITICAL
+	// A monitoring system would interpret exitUsage as CRITICAL.
+	case slices.Contains(args, "status") && slices.Contains(args, "--check"):
 		return int(control.HealthUnknown)
 	case errors.As(err, &usage):
 		return exitUsage
 	case errors.Is(err, control.ErrUnreachable):
-		c.tellDropped(err)
+		c.printStillDropped(err)
 		return exitNoAgent
-	case errors.As(err, &answer) && (answer.Status == http.StatusConflict || answer.Status == http.StatusForbidden):
+	case errors.As(err, &apiErr) && (apiErr.Status == http.StatusConflict || apiErr.Status == http.StatusForbidden):
 		return exitRefused
-	case errors.As(err, &answer) && answer.Status == http.StatusBadRequest:
+	case errors.As(err, &apiErr) && apiErr.Status == http.StatusBadRequest:
 		return exitUsage
 	}
 	return exitFailed
 }
 
-func (c *ctl) app() *cli.App {
+func (c *ctl) newApp() *cli.App {
 	output := &cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json"}
 	app := &cli.App{
 		Name:            "mxshieldctl",
@@ -105,47 +106,48 @@ func (c *ctl) app() *cli.App {
 			&cli.StringFlag{Name: "socket", Value: control.DefaultSocket, Usage: "control socket of the agent, a `FILE`", EnvVars: []string{"MXSHIELD_SOCKET"}},
 			&cli.DurationFlag{Name: "timeout", Value: 30 * time.Second, Usage: "`D`: how long to wait for the agent"},
 			output,
-		}, globalPlaces()...),
+		}, globalLocationFlags()...),
 		Writer: c.out, ErrWriter: c.err,
 		EnableBashCompletion: true,
-		ExitErrHandler:       func(*cli.Context, error) {}, // exits stand in main alone
+		ExitErrHandler:       func(*cli.Context, error) {}, // Only Main exits the process.
 		OnUsageError: func(x *cli.Context, err error, _ bool) error {
-			return usageError{hint.Add(err, helpOf(x))}
+			return usageError{hint.Add(err, helpHint(x))}
 		},
 		Before: func(x *cli.Context) error {
-			c.socket = socketFor(x)
-			c.client, c.waits = control.NewClient(c.socket, x.Duration("timeout")), x.IsSet("timeout")
+			c.socket = selectSocket(x)
+			c.client, c.explicitTimeout = control.NewClient(c.socket, x.Duration("timeout")), x.IsSet("timeout")
 			return nil
 		},
 		Action: func(x *cli.Context) error {
 			if x.NArg() > 0 {
-				return noCommand(x, x.App.Commands)
+				return unknownCommandError(x, x.App.Commands)
 			}
 			return cli.ShowAppHelp(x)
 		},
 		Commands: slices.Concat(
 			statusCommands(c), listCommands(c), []*cli.Command{whyCommand(c)}, lookupCommands(c), topCommands(c), []*cli.Command{watchCommand(c)},
 			blockCommands(c), allowCommands(c), feedCommands(c), []*cli.Command{fail2banCommand(c)},
-			accountCommands(c), complainCommands(c), []*cli.Command{reportCommand(c)}, notifyCommands(c), transferCommands(c),
-			clusterCommands(c), rescueCommands(c), webCommands(c), manualCommands(c), shellCommands(c),
+			accountCommands(c), complainCommands(c), []*cli.Command{reportCommand(c)}, notifyCommands(c), exportImportCommands(c),
+			clusterCommands(c), onOffCommands(c), webCommands(c), manualCommands(c), shellCommands(c),
 		),
 	}
 	for _, cmd := range app.Commands {
-		c.prepare(app, cmd, output)
+		c.addCommonFlags(app, cmd, output)
 	}
 	return app
 }
 
-// prepare gives a command the output flag, so that it may stand behind the command's name too.
-func (c *ctl) prepare(app *cli.App, cmd *cli.Command, output cli.Flag) {
+// addCommonFlags adds the output, pins and state-dir flags to cmd and its subcommands, so that they are also accepted
+// after the command name. It also installs the handlers for usage errors.
+func (c *ctl) addCommonFlags(app *cli.App, cmd *cli.Command, output cli.Flag) {
 	cmd.OnUsageError = app.OnUsageError
 	for _, sub := range cmd.Subcommands {
-		c.prepare(app, sub, output)
+		c.addCommonFlags(app, sub, output)
 	}
 	if cmd.Action == nil {
 		cmd.Action = func(x *cli.Context) error {
 			if x.NArg() > 0 {
-				return noCommand(x, cmd.Subcommands)
+				return unknownCommandError(x, cmd.Subcommands)
 			}
 			return cli.ShowSubcommandHelp(x)
 		}
@@ -153,18 +155,18 @@ func (c *ctl) prepare(app *cli.App, cmd *cli.Command, output cli.Flag) {
 	}
 	cmd.Flags = append(cmd.Flags, output)
 	if !slices.ContainsFunc(cmd.Flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), "pins") }) {
-		for _, f := range places() { // the program's own help shows them
+		for _, f := range locationFlags() { // The top-level help already lists these flags.
 			f.(*cli.StringFlag).Hidden = true
 			cmd.Flags = append(cmd.Flags, f)
 		}
 	}
 	act := cmd.Action
 	cmd.Action = func(x *cli.Context) error {
-		c.pins, c.stateDir = given(x, "pins"), given(x, "state-dir")
-		format := given(x, "output")
+		c.pins, c.stateDir = inheritedFlag(x, "pins"), inheritedFlag(x, "state-dir")
+		format := inheritedFlag(x, "output")
 		switch format {
 		case "json":
-			c.json = true
+			c.jsonMode = true
 		case "table":
 		default:
 			return newUsageError("table or json", "-o %.20q is unknown", format)
@@ -173,20 +175,20 @@ func (c *ctl) prepare(app *cli.App, cmd *cli.Command, output cli.Flag) {
 	}
 }
 
-// flagsFirst moves flags in front of the arguments of their command: people write `block 192.0.2.7 --for 3h`, and
-// the library stops looking for flags at the first argument. What follows `--` stays as it is.
-func flagsFirst(app *cli.App, args []string) ([]string, error) {
-	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // which must stay the last
+// moveFlagsBeforeArgs moves the flags of a command before its positional arguments. Users write `block 192.0.2.7 --for
+// 3h`, but the cli library stops parsing flags at the first argument. Arguments after `--` are not reordered.
+func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
+	if len(args) == 0 || args[len(args)-1] == "--generate-bash-completion" { // This flag must remain last.
 		return args, nil
 	}
 	out := []string{args[0]}
-	flags, commands, group := app.Flags, app.Commands, true // a group has commands and takes no arguments
-	var held []string                                       // arguments of the command at hand
+	flags, commands, group := app.Flags, app.Commands, true // A group has subcommands and takes no arguments.
+	var positional []string                                 // positional arguments of the current command
 	for i := 1; i < len(args); i++ {
 		a := args[i]
 		switch {
 		case a == "--":
-			return append(append(out, held...), args[i:]...), nil
+			return append(append(out, positional...), args[i:]...), nil
 		case len(a) > 1 && a[0] == '-':
 			out = append(out, a)
 			name, _, joined := strings.Cut(strings.TrimLeft(a, "-"), "=")
@@ -198,21 +200,22 @@ func flagsFirst(app *cli.App, args []string) ([]string, error) {
 				out = append(out, args[i])
 			}
 		default:
-			if cmd := find(commands, a); cmd != nil && len(held) == 0 {
+			if cmd := findCommand(commands, a); cmd != nil && len(positional) == 0 {
 				out = append(out, a)
 				flags, commands, group = cmd.Flags, cmd.Subcommands, len(cmd.Subcommands) > 0 && cmd.ArgsUsage == ""
 				continue
 			}
-			if len(held) == 0 && group {
-				return append(append(out, "--"), args[i:]...), nil // no command: noCommand gets what is behind it too, flags and all
+			if len(positional) == 0 && group {
+				// The command is unknown. Pass the rest of the line, including flags, to unknownCommandError.
+				return append(append(out, "--"), args[i:]...), nil
 			}
-			held = append(held, a)
+			positional = append(positional, a)
 		}
 	}
-	return append(out, held...), nil
+	return append(out, positional...), nil
 }
 
-func find(list []*cli.Command, name string) *cli.Command {
+func findCommand(list []*cli.Command, name string) *cli.Command {
 	for _, cmd := range list {
 		if cmd.HasName(name) {
 			return cmd
@@ -231,10 +234,11 @@ func takesValue(flags []cli.Flag, name string) bool {
 	return false
 }
 
-// args checks the number of arguments of a command.
-func args(x *cli.Context, min, max int, form string) error {
+// checkArgCount returns a usage error unless the command has between min and max arguments. A negative max means no
+// limit.
+func checkArgCount(x *cli.Context, min, max int, synopsis string) error {
 	if n := x.NArg(); n < min || max >= 0 && n > max {
-		return newUsageError(helpOf(x), "usage: mxshieldctl %s", form)
+		return newUsageError(helpHint(x), "usage: mxshieldctl %s", synopsis)
 	}
 	return nil
 }

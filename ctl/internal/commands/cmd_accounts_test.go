@@ -8,12 +8,13 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Accounts: anna's password is guessed, and her old telephone still tries.
-func (d *desk) Accounts(login string) (control.Accounts, error) {
+// Accounts returns an account, anna, that is under a brute-force attack and whose old phone still tries an outdated
+// password.
+func (d *fakeAgent) Accounts(login string) (control.Accounts, error) {
 	at := func(h int) time.Time { return time.Date(2026, 12, 1, h, 0, 0, 0, time.UTC) }
 	a := control.Accounts{Now: at(12), Days: 30, Known: 2}
 	if login == "-rf" {
-		return hackedAccount(login, at(12)), nil
+		return compromisedAccount(login, at(12)), nil
 	}
 	if login != "" && login != "anna" {
 		return a, nil
@@ -37,10 +38,10 @@ func (d *desk) Accounts(login string) (control.Accounts, error) {
 	return a, nil
 }
 
-func (d *desk) ClearAccount(_, login string, wasHim bool) (control.Done, error) {
+func (d *fakeAgent) ClearAccount(_, login string, wasHim bool) (control.Done, error) {
 	return control.Done{Words: fmt.Sprintf("%s is closed, it was him: %v", login, wasHim)}, nil
 }
 
-func (d *desk) ForgetAccount(_, login string) (control.Done, error) {
+func (d *fakeAgent) ForgetAccount(_, login string) (control.Done, error) {
 	return control.Done{Words: "nothing is known of " + login + " any more"}, nil
 }

@@ -26,10 +26,10 @@ func allowCommands(c *ctl) []*cli.Command {
 			{
 				Name: "remove", Usage: "take an allow back", ArgsUsage: "PREFIX|NAME",
 				Action: func(x *cli.Context) error {
-					if err := args(x, 1, 1, "allow remove PREFIX|NAME"); err != nil {
+					if err := checkArgCount(x, 1, 1, "allow remove PREFIX|NAME"); err != nil {
 						return err
 					}
-					return change(c, x, "/v1/disallow", control.BlockRequest{Prefix: address(x.Args().First())})
+					return postChange(c, x, "/v1/disallow", control.BlockRequest{Prefix: trimBrackets(x.Args().First())})
 				},
 			},
 			{
@@ -41,24 +41,24 @@ func allowCommands(c *ctl) []*cli.Command {
 	}}
 }
 
-// addAllow makes an allow of a prefix or name.
+// addAllow implements `allow add`, which adds prefixes or a name to the allowlist.
 func addAllow(c *ctl, x *cli.Context) error {
-	if many(x) {
-		return orderMany(c, x, "allow add", block.Allow, x.String("for"))
+	if isBulkChange(x) {
+		return runBulkChange(c, x, "allow add", block.Allow, x.String("for"))
 	}
-	if err := args(x, 1, 1, "allow add PREFIX|NAME [--for D] [--reason TEXT]"); err != nil {
+	if err := checkArgCount(x, 1, 1, "allow add PREFIX|NAME [--for D] [--reason TEXT]"); err != nil {
 		return err
 	}
-	what := address(x.Args().First())
-	if isName(what) {
+	what := trimBrackets(x.Args().First())
+	if isDomainName(what) {
 		help := fmt.Sprintf("host:%[1]s allows the addresses of this host, domain:%[1]s all hosts with names under it, spf:%[1]s those in its SPF record", what)
 		return newUsageError(help, "%q could be a host or a domain", what)
 	}
-	return change(c, x, "/v1/allow", control.BlockRequest{Prefix: what, For: x.String("for"), Reason: x.String("reason")})
+	return postChange(c, x, "/v1/allow", control.BlockRequest{Prefix: what, For: x.String("for"), Reason: x.String("reason")})
 }
 
-// printSender says what became of an allow by name.
-func printSender(to *terminal, path string, r *control.Sender) {
+// printNameAllowResult prints the result of adding or removing a DNS-based allowlist entry.
+func printNameAllowResult(to *terminal, path string, r *control.Sender) {
 	if path == "/v1/disallow" {
 		still := ""
 		if r.Preset || !r.Refreshed.IsZero() {
@@ -67,27 +67,28 @@ func printSender(to *terminal, path string, r *control.Sender) {
 		fmt.Fprintf(to.out, "%s is no longer allowed%s\n", r.Rule, still)
 		return
 	}
-	fmt.Fprintf(to.out, "%s is allowed %s: %s\n", r.Rule, endWords(r.Until), senderState(r))
+	fmt.Fprintf(to.out, "%s is allowed %s: %s\n", r.Rule, formatExpiry(r.Until), formatNameAllowState(r))
 	if r.Error != "" {
 		fmt.Fprintln(to.out, "  the agent asks the DNS again until it answers")
 	}
 }
 
-// tellOtherNodes says who does not hear of a change of allows by name.
-func tellOtherNodes(c *ctl, x *cli.Context) {
+// warnNotReplicated warns, if this node has peers, that a change to a DNS-based allowlist entry is not replicated to
+// them.
+func warnNotReplicated(c *ctl, x *cli.Context) {
 	var s control.Status
 	if c.get(x.Context, "/v1/status", nil, &s) == nil && s.Cluster != nil && s.Cluster.Peers > 0 {
 		fmt.Fprintln(c.out, "  this is so on this host only: the other hosts of the cluster need the same command")
 	}
 }
 
-// listAllows lists them.
+// listAllows implements `allow list`.
 func listAllows(c *ctl, x *cli.Context) error {
-	if err := args(x, 0, 0, "allow list [--all]"); err != nil {
+	if err := checkArgCount(x, 0, 0, "allow list [--all]"); err != nil {
 		return err
 	}
 	allows := []control.Listed{}
-	if _, err := c.entries(x.Context, url.Values{"kind": {"allow"}}, 0, func(part []control.Listed) error {
+	if _, err := c.fetchEntries(x.Context, url.Values{"kind": {"allow"}}, 0, func(part []control.Listed) error {
 		allows = append(allows, part...)
 		return nil
 	}); err != nil {
@@ -95,7 +96,7 @@ func listAllows(c *ctl, x *cli.Context) error {
 	}
 	var s control.Status
 	if err := c.get(x.Context, "/v1/status", nil, &s); err != nil {
-		if !c.stoodIn() {
+		if !c.isOffline() {
 			return err
 		}
 		fmt.Fprintln(c.err, "note: allows of the config file and by name are known to the agent alone")
@@ -111,7 +112,7 @@ func listAllows(c *ctl, x *cli.Context) error {
 		Senders []control.Sender `json:"senders"`
 		Allows  []control.Listed `json:"allows"`
 	}{config, s.Senders, allows}
-	return c.show(v, func() {
+	return c.render(v, func() {
 		if len(config)+len(allows)+len(s.Senders) == 0 {
 			fmt.Fprintln(c.out, "nothing is allowed beyond what is never blocked anyway (--all lists that)")
 			return
@@ -120,102 +121,103 @@ func listAllows(c *ctl, x *cli.Context) error {
 	})
 }
 
-// Allows are listed in the order of who made them.
+// Allowlist entries are listed in groups by their source, in this order.
 const (
-	byHand = iota
-	byConfig
-	byList  // large providers on the shipped list
-	builtIn // own addresses, private ranges, ...
+	allowSourceManual = iota
+	allowSourceConfig
+	allowSourceProviders // large providers on the list that ships with mxshield
+	allowSourceBuiltin   // this host's addresses, private ranges and similar
 )
 
-// printAllows prints what people have allowed. What ships with mxshield is only counted, unless all is asked for.
+// printAllows prints the allowlist. Unless all is set, the large providers that ship with mxshield are only counted.
 func printAllows(to *terminal, s *control.Status, allows []control.Listed, config []block.Never, all bool) {
-	var rows [builtIn + 1][]string
-	var doubts []string
+	var rows [allowSourceBuiltin + 1][]string
+	var reviewHints []string
 	for i := range allows {
 		e := &allows[i]
-		rows[byHand] = append(rows[byHand], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", short(e.Entry), column(e.Since), columnUntil(e.Until), e.Used, dash(e.By), e.Origin, remark(e.Reason)))
-		doubts = append(doubts, keepIt(short(e.Entry), e.Until, e.Used, s.Now))
+		rows[allowSourceManual] = append(rows[allowSourceManual], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", formatEntryPrefix(e.Entry), formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Used, dashIfEmpty(e.By), e.Origin, quoteIfNonEmpty(e.Reason)))
+		reviewHints = append(reviewHints, allowReviewHint(formatEntryPrefix(e.Entry), e.Until, e.Used, s.Now))
 	}
 	for i := range s.Senders {
-		r, from := &s.Senders[i], byConfig
+		r, from := &s.Senders[i], allowSourceConfig
 		if r.By != "" {
-			from = byHand
-			doubts = append(doubts, keepIt(r.Rule, r.Until, r.Used, s.Now))
+			from = allowSourceManual
+			reviewHints = append(reviewHints, allowReviewHint(r.Rule, r.Until, r.Used, s.Now))
 		} else if r.Preset {
-			from = byList
+			from = allowSourceProviders
 		}
 		since := r.Since
 		if since.IsZero() {
 			since = r.Refreshed
 		}
-		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, sinceColumn(since), columnUntil(r.Until), r.Used, dash(r.By), senderOrigin(r, s.Node), senderReason(r)))
+		rows[from] = append(rows[from], fmt.Sprintf("%s\t%s\t%s\t%d\t%s\t%s\t%s", r.Rule, formatSinceCell(since), formatExpiryCell(r.Until), r.Used, dashIfEmpty(r.By), nameAllowOrigin(r, s.Node), formatNameAllowReason(r)))
 	}
 	for _, n := range config {
-		from, by, used := builtIn, "built in", "-"
+		from, by, used := allowSourceBuiltin, "built in", "-"
 		if n.Config {
-			from, by, used = byConfig, "config", fmt.Sprint(s.Uses[n.Prefix.String()])
+			from, by, used = allowSourceConfig, "config", fmt.Sprint(s.Uses[n.Prefix.String()])
 		}
-		rows[from] = append(rows[from], fmt.Sprintf("%s\t-\t%s\t%s\t-\t%s\t%s", n.Prefix, noEnd, used, by, n.Rule))
+		rows[from] = append(rows[from], fmt.Sprintf("%s\t-\t%s\t%s\t-\t%s\t%s", n.Prefix, noExpiryText, used, by, n.Rule))
 	}
-	providers := len(rows[byList])
+	providers := len(rows[allowSourceProviders])
 	if !all {
-		rows[byList] = nil
+		rows[allowSourceProviders] = nil
 	}
 	if list := slices.Concat(rows[:]...); len(list) > 0 {
-		w := to.table()
-		fmt.Fprintln(w, zoned("PREFIX\tSINCE\tUNTIL\tUSED\tBY\tHOST\tREASON"))
+		w := to.newTable()
+		fmt.Fprintln(w, addZoneToHeader("PREFIX\tSINCE\tUNTIL\tUSED\tBY\tHOST\tREASON"))
 		fmt.Fprintln(w, strings.Join(list, "\n"))
 		w.Flush()
 	}
 	if providers > 0 && !all {
-		fmt.Fprintf(to.out, "%s allowed too, because of big_senders; --all lists them\n", count(providers, "large provider is", "large providers are"))
+		fmt.Fprintf(to.out, "%s allowed too, because of big_senders; --all lists them\n", pluralize(providers, "large provider is", "large providers are"))
 	}
-	printDoubts(to, doubts)
+	printReviewHints(to, reviewHints)
 }
 
-// An allow is asked about if it ends soon and was needed, or if it was needed so often that it may protect an attacker.
+// An allowlist entry is flagged for review if it was used and expires soon, or if it was used so often that it may be
+// protecting an attacker.
 const (
-	endsSoon  = 7 * 24 * time.Hour
-	usedOften = 100
+	reviewExpiryWindow = 7 * 24 * time.Hour
+	reviewUseThreshold = 100
 )
 
-// keepIt asks whether an allow is still right, "" if there is no reason to.
-func keepIt(name string, until time.Time, used uint64, now time.Time) string {
+// allowReviewHint returns a suggestion to review an allowlist entry, or "" if the entry needs no review.
+func allowReviewHint(name string, until time.Time, used uint64, now time.Time) string {
 	times := fmt.Sprintf("%s was used %d times", name, used)
 	if used == 1 {
 		times = name + " was used once"
 	}
 	switch {
-	case used > 0 && !until.IsZero() && until.Sub(now) < endsSoon:
+	case used > 0 && !until.IsZero() && until.Sub(now) < reviewExpiryWindow:
 		return fmt.Sprintf("%s and ends soon: keep it? mxshieldctl allow add %s --for 30d", times, name)
-	case used >= usedOften:
+	case used >= reviewUseThreshold:
 		return fmt.Sprintf("%s: keep it? If not: mxshieldctl allow remove %s", times, name)
 	}
 	return ""
 }
 
-const maxDoubts = 10
+const maxReviewHints = 10
 
-func printDoubts(to *terminal, doubts []string) {
+func printReviewHints(to *terminal, reviewHints []string) {
 	n := 0
-	for _, d := range doubts {
-		if d != "" && n < maxDoubts {
+	for _, d := range reviewHints {
+		if d != "" && n < maxReviewHints {
 			fmt.Fprintln(to.out, d)
 			n++
 		}
 	}
 }
 
-// sinceColumn is since when something holds or is known.
-func sinceColumn(t time.Time) string {
+// formatSinceCell formats a start time for a table cell. It returns "-" for the zero time.
+func formatSinceCell(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
-	return column(t)
+	return formatTimeCell(t)
 }
 
-func senderOrigin(r *control.Sender, node string) string {
+func nameAllowOrigin(r *control.Sender, node string) string {
 	switch {
 	case r.By != "":
 		return node
@@ -225,21 +227,22 @@ func senderOrigin(r *control.Sender, node string) string {
 	return "config"
 }
 
-func senderReason(r *control.Sender) string {
+func formatNameAllowReason(r *control.Sender) string {
 	if r.Reason != "" {
-		return quoted(r.Reason) + "; " + senderState(r)
+		return quoteText(r.Reason) + "; " + formatNameAllowState(r)
 	}
-	return senderState(r)
+	return formatNameAllowState(r)
 }
 
-// senderState says what is known of an allow by name.
-func senderState(r *control.Sender) string {
-	t := fmt.Sprintf("%s known", count(r.Ranges, "range", "ranges"))
+// formatNameAllowState returns how many ranges or addresses a DNS-based allowlist entry has resolved to, followed by
+// any lookup error.
+func formatNameAllowState(r *control.Sender) string {
+	t := fmt.Sprintf("%s known", pluralize(r.Ranges, "range", "ranges"))
 	switch {
 	case strings.HasPrefix(r.Rule, "domain:"):
-		t = fmt.Sprintf("%s proved", count(r.Ranges, "address", "addresses"))
+		t = fmt.Sprintf("%s proved", pluralize(r.Ranges, "address", "addresses"))
 	case strings.HasPrefix(r.Rule, "host:"):
-		t = fmt.Sprintf("%s known", count(r.Ranges, "address", "addresses"))
+		t = fmt.Sprintf("%s known", pluralize(r.Ranges, "address", "addresses"))
 	}
 	if r.Error != "" {
 		t += "; " + r.Error

@@ -21,13 +21,13 @@ func blockCommands(c *ctl) []*cli.Command {
 		{
 			Name: "block", Usage: "block addresses or CIDRs", ArgsUsage: "PREFIX...",
 			Description: "A bare IPv6 address blocks itself only; append /64 for the network. The default time is block.for of the config. A list of more than 1,000 becomes a feed of this host, see `mxshieldctl feed`.",
-			Flags:       []cli.Flag{forFlag, reasonFlag, fileFlag, dryFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asFlag, yesFlag},
+			Flags:       []cli.Flag{forFlag, reasonFlag, fileFlag, dryRunFlag, skipKnownFlag, &cli.StringFlag{Name: "name", Usage: "`NAME` of the feed that a long list becomes; default: that of the file"}, asFlag, yesFlag},
 			Action: func(x *cli.Context) error {
 				if x.IsSet("as") {
 					return blockAS(c, x)
 				}
-				if many(x) {
-					return orderMany(c, x, "block", block.Block, x.String("for"))
+				if isBulkChange(x) {
+					return runBulkChange(c, x, "block", block.Block, x.String("for"))
 				}
 				return blockOne(c, x, "block", "/v1/block")
 			},
@@ -36,23 +36,24 @@ func blockCommands(c *ctl) []*cli.Command {
 	}
 }
 
-// blockOne makes an entry for a prefix.
+// blockOne blocks the single prefix that is given as the command's argument.
 func blockOne(c *ctl, x *cli.Context, command, path string) error {
-	if err := args(x, 1, 1, command+" PREFIX [--for D] [--reason TEXT]"); err != nil {
+	if err := checkArgCount(x, 1, 1, command+" PREFIX [--for D] [--reason TEXT]"); err != nil {
 		return err
 	}
-	p, err := c.addresses(x.Context, command, x.Args().Slice())
+	p, err := c.requireAddrs(x.Context, command, x.Args().Slice())
 	if err != nil {
 		return err
 	}
-	if command == "block" && !c.mayClose(x, p[0]) {
+	if command == "block" && !c.confirmNetworkBlock(x, p[0]) {
 		return nil
 	}
-	return change(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
+	return postChange(c, x, path, control.BlockRequest{Prefix: p[0], For: x.String("for"), Reason: x.String("reason")})
 }
 
-// aftermath prints what a change means for the cluster, and warns if no packets are dropped. s is nil if the status is not known.
-func aftermath(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
+// printClusterAndWarnings prints the replication status of a change, and warns about a new block if no packets are
+// being dropped. s is nil if the agent's status is unavailable.
+func printClusterAndWarnings(c *ctl, s *control.Status, results []block.Result, confirmation *control.Confirmation) {
 	printConfirmation(c.terminal, confirmation)
 	if len(results) == 0 || s == nil {
 		return
@@ -82,8 +83,8 @@ func printConfirmation(to *terminal, c *control.Confirmation) {
 	}
 }
 
-// howThingsAre returns the status, or nil if there is no agent.
-func howThingsAre(c *ctl, x *cli.Context) *control.Status {
+// fetchStatus returns the agent's status, or nil if the request fails.
+func fetchStatus(c *ctl, x *cli.Context) *control.Status {
 	var s control.Status
 	if c.get(x.Context, "/v1/status", nil, &s) != nil {
 		return nil
@@ -91,36 +92,36 @@ func howThingsAre(c *ctl, x *cli.Context) *control.Status {
 	return &s
 }
 
-// change posts a request and prints what came of it.
-func change(c *ctl, x *cli.Context, path string, req any) error {
+// postChange sends a change request to the agent and prints the result.
+func postChange(c *ctl, x *cli.Context, path string, req any) error {
 	var d control.Done
 	if err := c.post(x.Context, c.client, path, req, &d); err != nil {
 		return err
 	}
-	return c.show(d, func() {
+	return c.render(d, func() {
 		if d.Words != "" {
 			fmt.Fprintln(c.out, d.Words)
 		}
-		var now *control.Status
+		var status *control.Status
 		if len(d.Results) > 0 {
-			now = howThingsAre(c, x)
+			status = fetchStatus(c, x)
 		}
 		for i := range d.Results {
-			printResult(c.terminal, &d.Results[i], now)
+			printResult(c.terminal, &d.Results[i], status)
 		}
 		for i := range d.Senders {
-			printSender(c.terminal, path, &d.Senders[i])
+			printNameAllowResult(c.terminal, path, &d.Senders[i])
 		}
 		if len(d.Senders) > 0 {
-			tellOtherNodes(c, x)
+			warnNotReplicated(c, x)
 		}
-		mentionAllows(c, x, d.Results)
-		aftermath(c, now, d.Results, d.Cluster)
+		printOverriddenAllows(c, x, d.Results)
+		printClusterAndWarnings(c, status, d.Results, d.Cluster)
 	})
 }
 
-// mentionAllows says which allows a block by hand overrules.
-func mentionAllows(c *ctl, x *cli.Context, results []block.Result) {
+// printOverriddenAllows prints the allowlist entries that a new manual block overrides.
+func printOverriddenAllows(c *ctl, x *cli.Context, results []block.Result) {
 	if len(results) != 1 || results[0].Entry.Kind != block.Block {
 		return
 	}
@@ -129,21 +130,21 @@ func mentionAllows(c *ctl, x *cli.Context, results []block.Result) {
 		return
 	}
 	for i := range w.Entries {
-		if e := &w.Entries[i]; e.Kind == block.Allow && w.Decision.Drop && !over(&w, e) {
-			fmt.Fprintf(c.out, "  allow %s (since %s) does not hold while this lasts\n", short(*e), when(e.Since))
+		if e := &w.Entries[i]; e.Kind == block.Allow && w.Decision.Drop && !isObsolete(&w, e) {
+			fmt.Fprintf(c.out, "  allow %s (since %s) does not hold while this lasts\n", formatEntryPrefix(*e), formatTime(e.Since))
 		}
 	}
 }
 
-func endWords(t time.Time) string {
+func formatExpiry(t time.Time) string {
 	if t.IsZero() {
 		return "without end"
 	}
-	return "until " + when(t)
+	return "until " + formatTime(t)
 }
 
-// printResult says what a change has done. now names the ports of this host; it may be nil.
-func printResult(to *terminal, r *block.Result, now *control.Status) {
+// printResult prints the effect of a change. status supplies this host's protected ports and may be nil.
+func printResult(to *terminal, r *block.Result, status *control.Status) {
 	e := &r.Entry
 	switch e.Kind {
 	case block.Block:
@@ -152,18 +153,18 @@ func printResult(to *terminal, r *block.Result, now *control.Status) {
 			verb = "was blocked already; now"
 		}
 		at := control.PortWords(e.Scope)
-		if now != nil {
-			at = now.Ports.ClosedBy(e.Scope)
+		if status != nil {
+			at = status.Ports.ClosedBy(e.Scope)
 		}
-		fmt.Fprintf(to.out, "%s %s %s, at %s\n", short(*e), verb, endWords(e.Until), at)
+		fmt.Fprintf(to.out, "%s %s %s, at %s\n", formatEntryPrefix(*e), verb, formatExpiry(e.Until), at)
 	case block.Allow:
 		verb := "is allowed"
 		if r.Already {
 			verb = "was allowed already, and stays so"
 		}
-		fmt.Fprintf(to.out, "%s %s %s\n", short(*e), verb, endWords(e.Until))
+		fmt.Fprintf(to.out, "%s %s %s\n", formatEntryPrefix(*e), verb, formatExpiry(e.Until))
 	case block.Disallow:
-		fmt.Fprintf(to.out, "%s is no longer allowed\n", short(*e))
+		fmt.Fprintf(to.out, "%s is no longer allowed\n", formatEntryPrefix(*e))
 	case block.Clear:
 		was, mail := "was not blocked here", ""
 		if r.CancelledTotal > 0 {
@@ -171,11 +172,11 @@ func printResult(to *terminal, r *block.Result, now *control.Status) {
 				mail = ". " + control.NextTry
 			}
 		}
-		again := "will not be blocked automatically before " + when(e.Until)
-		if e.Until.Sub(e.Since) <= time.Second { // the table rounds up
+		again := "will not be blocked automatically before " + formatTime(e.Until)
+		if e.Until.Sub(e.Since) <= time.Second { // The block table rounds the expiry up.
 			again = "can be blocked again at once"
 		}
-		fmt.Fprintf(to.out, "%s %s, and %s%s\n", short(*e), was, again, mail)
+		fmt.Fprintf(to.out, "%s %s, and %s%s\n", formatEntryPrefix(*e), was, again, mail)
 	}
 	printAffected(to, r.Cancelled, r.CancelledTotal, func(b *block.Entry) string {
 		if e.Prefix.Bits() > b.Prefix.Bits() {
@@ -186,10 +187,10 @@ func printResult(to *terminal, r *block.Result, now *control.Status) {
 	printAffected(to, r.Overridden, r.OverriddenTotal, func(*block.Entry) string { return "does not hold while this lasts; unblock ends it for good" })
 	printAffected(to, r.Remaining, r.RemainingTotal, func(*block.Entry) string { return "still holds: it is more specific; unblock ends it" })
 	if !r.Held.IsZero() && r.Held.After(e.Until) {
-		fmt.Fprintf(to.out, "  an earlier hold goes on until %s\n", when(r.Held))
+		fmt.Fprintf(to.out, "  an earlier hold goes on until %s\n", formatTime(r.Held))
 	}
 	if b := r.Then; b != nil {
-		fmt.Fprintf(to.out, "  then block %s (%s since %s) goes on %s; unblock ends both\n", b.Prefix, b.Cause, when(b.Since), endWords(b.Until))
+		fmt.Fprintf(to.out, "  then block %s (%s since %s) goes on %s; unblock ends both\n", b.Prefix, b.Cause, formatTime(b.Since), formatExpiry(b.Until))
 	}
 	for _, n := range r.Open {
 		fmt.Fprintf(to.out, "  %s inside it stays open: %s\n", n.Prefix, n.Rule)
@@ -199,14 +200,14 @@ func printResult(to *terminal, r *block.Result, now *control.Status) {
 	}
 }
 
-// printAffected prints the first ten of the blocks that a change touches, and what becomes of each.
-func printAffected(to *terminal, blocks []block.Entry, total int, fate func(*block.Entry) string) {
-	const most = 10
-	for i := range blocks[:min(len(blocks), most)] {
+// printAffected prints the first ten blocks that a change affects, each with the text that outcome returns for it.
+func printAffected(to *terminal, blocks []block.Entry, total int, outcome func(*block.Entry) string) {
+	const maxShown = 10
+	for i := range blocks[:min(len(blocks), maxShown)] {
 		b := &blocks[i]
-		fmt.Fprintf(to.out, "  block %s (%s since %s) %s\n", b.Prefix, b.Cause, when(b.Since), fate(b))
+		fmt.Fprintf(to.out, "  block %s (%s since %s) %s\n", b.Prefix, b.Cause, formatTime(b.Since), outcome(b))
 	}
-	if len(blocks) >= most && total > most {
-		fmt.Fprintf(to.out, "  and %d more\n", total-most)
+	if len(blocks) >= maxShown && total > maxShown {
+		fmt.Fprintf(to.out, "  and %d more\n", total-maxShown)
 	}
 }

@@ -17,14 +17,14 @@ func clusterCommands(c *ctl) []*cli.Command {
 			Name: "peers", Usage: "show the other hosts of the cluster",
 			Description: "ENTRIES is how many entries of a host this one has, LAG how many it lacks. CLOCK is how far the host's clock is ahead\nof this one's. WIRE is the version of the protocol that both speak.",
 			Action: func(x *cli.Context) error {
-				if err := args(x, 0, 0, "peers"); err != nil {
+				if err := checkArgCount(x, 0, 0, "peers"); err != nil {
 					return err
 				}
 				var p control.Peers
 				if err := c.get(x.Context, "/v1/peers", nil, &p); err != nil {
 					return err
 				}
-				return c.show(p, func() { printPeers(c.terminal, &p) })
+				return c.render(p, func() { printPeers(c.terminal, &p) })
 			},
 		},
 		{
@@ -50,10 +50,10 @@ func originCommand(c *ctl, do, usage string) *cli.Command {
 	return &cli.Command{
 		Name: do, Usage: usage, ArgsUsage: "NODE",
 		Action: func(x *cli.Context) error {
-			if err := args(x, 1, 1, "origin "+do+" HOST"); err != nil {
+			if err := checkArgCount(x, 1, 1, "origin "+do+" HOST"); err != nil {
 				return err
 			}
-			return change(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
+			return postChange(c, x, "/v1/origin", control.OriginRequest{Do: do, Node: x.Args().First()})
 		},
 	}
 }
@@ -64,10 +64,10 @@ func keyCommands(c *ctl) []*cli.Command {
 		return &cli.Command{
 			Name: do, Usage: usage, ArgsUsage: "ID", Flags: []cli.Flag{force},
 			Action: func(x *cli.Context) error {
-				if err := args(x, 1, 1, "cluster key "+do+" ID [--force]"); err != nil {
+				if err := checkArgCount(x, 1, 1, "cluster key "+do+" ID [--force]"); err != nil {
 					return err
 				}
-				return change(c, x, "/v1/cluster/key", control.KeyRequest{Do: do, ID: x.Args().First(), Force: x.Bool("force")})
+				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: do, ID: x.Args().First(), Force: x.Bool("force")})
 			},
 		}
 	}
@@ -77,14 +77,14 @@ func keyCommands(c *ctl) []*cli.Command {
 			Name: "add", Usage: "let this host accept one more key", ArgsUsage: "[FILE]",
 			Description: "The key is read from FILE, or from standard input: on the command line others could see it.",
 			Action: func(x *cli.Context) error {
-				if err := args(x, 0, 1, "cluster key add [FILE]"); err != nil {
+				if err := checkArgCount(x, 0, 1, "cluster key add [FILE]"); err != nil {
 					return err
 				}
 				k, err := readKey(c.terminal, x.Args().First())
 				if err != nil {
 					return err
 				}
-				return change(c, x, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: k})
+				return postChange(c, x, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: k})
 			},
 		},
 		byID("use", "encrypt the messages of this host with a key; refused until all hosts have it"),
@@ -92,14 +92,14 @@ func keyCommands(c *ctl) []*cli.Command {
 		{
 			Name: "list", Usage: "list the keys and who has them",
 			Action: func(x *cli.Context) error {
-				if err := args(x, 0, 0, "cluster key list"); err != nil {
+				if err := checkArgCount(x, 0, 0, "cluster key list"); err != nil {
 					return err
 				}
 				var k control.Keys
 				if err := c.get(x.Context, "/v1/cluster/keys", nil, &k); err != nil {
 					return err
 				}
-				return c.show(k, func() { printKeys(c.terminal, k.Keys) })
+				return c.render(k, func() { printKeys(c.terminal, k.Keys) })
 			},
 		},
 	}
@@ -110,7 +110,7 @@ func printKeys(to *terminal, list []control.Key) {
 		fmt.Fprintln(to.out, "this host's cluster has no key")
 		return
 	}
-	w := to.table()
+	w := to.newTable()
 	fmt.Fprintln(w, "KEY\tHERE\tHELD BY\tUSED BY\tMISSING ON")
 	for _, k := range list {
 		here := "no"
@@ -119,18 +119,18 @@ func printKeys(to *terminal, list []control.Key) {
 		} else if k.Held {
 			here = "held"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", k.ID, here, names(k.HeldBy), names(k.UsedBy), names(k.Missing))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", k.ID, here, formatNodeNames(k.HeldBy), formatNodeNames(k.UsedBy), formatNodeNames(k.Missing))
 	}
 	w.Flush()
 }
 
-func names(list []string) string {
-	const most = 8
+func formatNodeNames(list []string) string {
+	const maxShown = 8
 	switch {
 	case len(list) == 0:
 		return "-"
-	case len(list) > most:
-		return fmt.Sprintf("%s and %d more", strings.Join(list[:most], ","), len(list)-most)
+	case len(list) > maxShown:
+		return fmt.Sprintf("%s and %d more", strings.Join(list[:maxShown], ","), len(list)-maxShown)
 	}
 	return strings.Join(list, ",")
 }
@@ -140,7 +140,7 @@ func printPeers(to *terminal, p *control.Peers) {
 		fmt.Fprintln(to.out, "this host is alone: the config has no cluster")
 		return
 	}
-	w := to.table()
+	w := to.newTable()
 	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tENTRIES\tLAG\tCLOCK\tRTT\tKEY\tAGENT\tWIRE")
 	for _, m := range p.Members {
 		state := m.State
@@ -166,7 +166,7 @@ func printPeers(to *terminal, p *control.Peers) {
 		if m.Self {
 			lag = "-"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.Name, state, dash(m.Addr), m.Entries, lag, clock, rtt, dash(m.Key), dash(m.Version), wire)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.Name, state, dashIfEmpty(m.Addr), m.Entries, lag, clock, rtt, dashIfEmpty(m.Key), dashIfEmpty(m.Version), wire)
 	}
 	w.Flush()
 	if p.Addr == "" {
@@ -175,21 +175,21 @@ func printPeers(to *terminal, p *control.Peers) {
 	if !p.Encrypted {
 		fmt.Fprintln(to.out, "not encrypted: loopback only")
 	}
-	var odd []string
+	var errorCounts []string
 	for _, k := range []string{"refused", "malformed", "crashed", "stranger", "busy", "inbox_full", "queue_full", "unsent", "messages_malformed", "entries_refused", "entries_early", "unknown_version", "unknown_kind", "unknown_records", "conflicts", "evidence_dropped"} {
 		if n := p.Counters[k]; n > 0 {
-			odd = append(odd, fmt.Sprintf("%s %d", k, n))
+			errorCounts = append(errorCounts, fmt.Sprintf("%s %d", k, n))
 		}
 	}
-	if len(odd) > 0 {
-		fmt.Fprintf(to.out, "since the agent started: %s\n", strings.Join(odd, ", "))
+	if len(errorCounts) > 0 {
+		fmt.Fprintf(to.out, "since the agent started: %s\n", strings.Join(errorCounts, ", "))
 	}
 	for w := range slices.Values(p.Warnings) {
 		fmt.Fprintf(to.out, "WARNING: %s\n", w)
 	}
 }
 
-func dash(s string) string {
+func dashIfEmpty(s string) string {
 	if s == "" {
 		return "-"
 	}

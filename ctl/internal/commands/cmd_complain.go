@@ -33,15 +33,15 @@ func complainCommands(c *ctl) []*cli.Command {
 			&cli.BoolFlag{Name: "later", Usage: "do not wait until the log is searched"},
 		},
 		Action: func(x *cli.Context) error {
-			if err := args(x, 0, 1, "complain [ADDR|FILE|-] [--reporter NAME] [--not-spam] [--later]"); err != nil {
+			if err := checkArgCount(x, 0, 1, "complain [ADDR|FILE|-] [--reporter NAME] [--not-spam] [--later]"); err != nil {
 				return err
 			}
-			return complain(c, x)
+			return runComplain(c, x)
 		},
 	}}
 }
 
-func complain(c *ctl, x *cli.Context) error {
+func runComplain(c *ctl, x *cli.Context) error {
 	q := url.Values{}
 	if r := x.String("reporter"); r != "" {
 		q.Set("reporter", r)
@@ -54,46 +54,47 @@ func complain(c *ctl, x *cli.Context) error {
 	var text []byte
 	var err error
 	if what := x.Args().First(); isAddress(what) {
-		q.Set("address", address(what))
-	} else if text, err = complaintFrom(what, c.terminal); err != nil {
+		q.Set("address", trimBrackets(what))
+	} else if text, err = readMessage(what, c.terminal); err != nil {
 		return err
 	}
 	c.useComplainSocket(x)
-	if x.Bool("later") && !x.IsSet("timeout") { // somebody sorts his mail, and his mail server waits
-		c.client, c.waits = control.NewClient(c.socket, patience), true
+	// The mail server waits for this command while a user moves mail, so use a short timeout.
+	if x.Bool("later") && !x.IsSet("timeout") {
+		c.client, c.explicitTimeout = control.NewClient(c.socket, slowRequestTimeout), true
 	}
 	var done control.Complained
 	send := func() error { return c.send(x.Context, http.MethodPost, "/v1/complain", q, text, &done) }
 	err = send()
-	for end := time.Now().Add(patience); cutOff(err) && time.Now().Before(end); err = send() {
-		time.Sleep(rand.N(patience / 10))
-		c.away = nil
+	for end := time.Now().Add(slowRequestTimeout); isConnectionDropped(err) && time.Now().Before(end); err = send() {
+		time.Sleep(rand.N(slowRequestTimeout / 10))
+		c.fallback = nil
 	}
 	if err != nil {
 		return err
 	}
-	return c.show(done, func() { fmt.Fprintln(c.out, done.Words) })
+	return c.render(done, func() { fmt.Fprintln(c.out, done.Words) })
 }
 
-// cutOff says whether there is an agent that ended the connection. It does so when somebody moves hundreds of mails at once and all places are
-// taken. To complain twice does no harm.
-func cutOff(err error) bool {
-	none := []error{syscall.ENOENT, syscall.ECONNREFUSED, syscall.EACCES}
-	return errors.Is(err, control.ErrUnreachable) && !slices.ContainsFunc(none, func(e error) bool { return errors.Is(err, e) })
+// isConnectionDropped reports whether a running agent closed the connection. That happens when a user moves hundreds of
+// messages at once and all connection slots are in use. Retrying is safe, because a duplicate complaint does no harm.
+func isConnectionDropped(err error) bool {
+	connectErrors := []error{syscall.ENOENT, syscall.ECONNREFUSED, syscall.EACCES}
+	return errors.Is(err, control.ErrUnreachable) && !slices.ContainsFunc(connectErrors, func(e error) bool { return errors.Is(err, e) })
 }
 
-// complaintWords say what became of complaints since the agent started.
-func complaintWords(k *control.Complaints) string {
-	t := fmt.Sprintf("%d counted; %s complained about within a day", k.Counted, count(k.Sources, "source", "sources"))
+// formatComplaintStats summarizes the complaints received since the agent started.
+func formatComplaintStats(k *control.Complaints) string {
+	t := fmt.Sprintf("%d counted; %s complained about within a day", k.Counted, pluralize(k.Sources, "source", "sources"))
 	if k.Reports > 0 {
-		t += fmt.Sprintf("; %s of providers about your own users (mxshieldctl accounts)", count(k.Reports, "report", "reports"))
+		t += fmt.Sprintf("; %s of providers about your own users (mxshieldctl accounts)", pluralize(k.Reports, "report", "reports"))
 	}
-	var not []string
+	var uncounted []string
 	for _, cause := range slices.Sorted(maps.Keys(k.Refused)) {
-		not = append(not, fmt.Sprintf("%s %d", cause, k.Refused[cause]))
+		uncounted = append(uncounted, fmt.Sprintf("%s %d", cause, k.Refused[cause]))
 	}
-	if not != nil {
-		t += "; not counted: " + strings.Join(not, ", ")
+	if uncounted != nil {
+		t += "; not counted: " + strings.Join(uncounted, ", ")
 	}
 	if k.Waiting > 0 {
 		t += fmt.Sprintf("; %d wait for the log", k.Waiting)
@@ -102,12 +103,13 @@ func complaintWords(k *control.Complaints) string {
 }
 
 func isAddress(s string) bool {
-	_, err := block.ParsePrefix(address(s))
+	_, err := block.ParsePrefix(trimBrackets(s))
 	return err == nil
 }
 
-// complaintFrom reads a mail from a file, or from standard input. It reads all of it, so that the program that writes it sees no error.
-func complaintFrom(name string, to *terminal) ([]byte, error) {
+// readMessage reads an email from the named file, or from standard input. It drains the input beyond the size limit, so
+// that the writing program does not get an error.
+func readMessage(name string, to *terminal) ([]byte, error) {
 	in := os.Stdin
 	if name != "" && name != "-" {
 		f, err := os.Open(name)
@@ -135,7 +137,7 @@ func complaintFrom(name string, to *terminal) ([]byte, error) {
 	return text, nil
 }
 
-// useComplainSocket takes the socket for complaints if this user may not use the control socket.
+// useComplainSocket switches to the complaint socket if the current user has no access to the control socket.
 func (c *ctl) useComplainSocket(x *cli.Context) {
 	usual := x.String("socket")
 	own := control.ComplainSocket(usual).Path

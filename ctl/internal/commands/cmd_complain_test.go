@@ -13,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *desk) Complain(_ context.Context, _ string, c control.Complaint) (control.Complained, error) {
+func (d *fakeAgent) Complain(_ context.Context, _ string, c control.Complaint) (control.Complained, error) {
 	who, does, what, when := "this user", "complains about", fmt.Sprintf("a mail of %d bytes", len(c.Text)), ""
 	if c.Reporter != "" {
 		who = c.Reporter
@@ -30,23 +30,24 @@ func (d *desk) Complain(_ context.Context, _ string, c control.Complaint) (contr
 	return control.Complained{Words: who + " " + does + " " + what + when}, nil
 }
 
-// crowded closes the first connections, as an agent does that has no place left.
-type crowded struct {
+// overloadedListener closes the first connections, like an agent that has no free connection slot.
+type overloadedListener struct {
 	net.Listener
-	closes int
+	remainingDrops int
 }
 
-func (l *crowded) Accept() (net.Conn, error) {
+func (l *overloadedListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	for ; err == nil && l.closes > 0; l.closes-- {
+	for ; err == nil && l.remainingDrops > 0; l.remainingDrops-- {
 		c.Close()
 		c, err = l.Listener.Accept()
 	}
 	return c, err
 }
 
-// TestComplainInACrowd: somebody moves hundreds of mails to Junk at once, and no complaint is lost.
-func TestComplainInACrowd(t *testing.T) {
+// TestComplainRetriesDroppedConnections checks that no complaint is lost when a user moves hundreds of messages to Junk
+// at once.
+func TestComplainRetriesDroppedConnections(t *testing.T) {
 	socket, mail := filepath.Join(t.TempDir(), "sock"), filepath.Join(t.TempDir(), "mail")
 	if err := os.WriteFile(mail, bytes.Repeat([]byte("Subject: spam\n"), 1<<15), 0o600); err != nil {
 		t.Fatal(err)
@@ -58,7 +59,7 @@ func TestComplainInACrowd(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		done <- control.NewServer(newDesk(), slog.New(slog.DiscardHandler)).Run(ctx, &crowded{l, 3})
+		done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(ctx, &overloadedListener{l, 3})
 	}()
 	t.Cleanup(func() {
 		cancel()

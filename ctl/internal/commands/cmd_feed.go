@@ -22,15 +22,15 @@ func feedCommands(c *ctl) []*cli.Command {
 			{
 				Name: "set", Usage: "block what is on a list; it replaces the feed of the same name", ArgsUsage: "NAME",
 				Description: "A feed blocks port 25 on this host alone, for a week unless --for says else: replace it daily. It does not block senders whose mail was accepted before.",
-				Flags:       []cli.Flag{fileFlag, forFlag, reasonFlag, dryFlag},
+				Flags:       []cli.Flag{fileFlag, forFlag, reasonFlag, dryRunFlag},
 				Action: func(x *cli.Context) error {
-					if err := args(x, 1, 1, "feed set NAME --file FILE"); err != nil {
+					if err := checkArgCount(x, 1, 1, "feed set NAME --file FILE"); err != nil {
 						return err
 					}
 					if x.String("file") == "" {
 						return newUsageError("mxshieldctl feed set drop --file drop.txt; --file - reads standard input", "feed set needs a list")
 					}
-					list, err := prefixesOfFile(c.terminal, x)
+					list, err := readPrefixFile(c.terminal, x)
 					if err != nil {
 						return err
 					}
@@ -40,41 +40,41 @@ func feedCommands(c *ctl) []*cli.Command {
 			{
 				Name: "list", Usage: "list the feeds",
 				Action: func(x *cli.Context) error {
-					if err := args(x, 0, 0, "feed list"); err != nil {
+					if err := checkArgCount(x, 0, 0, "feed list"); err != nil {
 						return err
 					}
 					var all []control.Feed
 					if err := c.get(x.Context, "/v1/feeds", nil, &all); err != nil {
-						return tooOld(err)
+						return wrapOldAgentError(err)
 					}
-					return c.show(all, func() { printFeeds(c.terminal, all) })
+					return c.render(all, func() { printFeeds(c.terminal, all) })
 				},
 			},
 			{
 				Name: "accept", Usage: "accept a new list that waits for you", ArgsUsage: "NAME",
 				Description: "The agent does not use a new list at once if it has many known senders, or differs much from the old one. `feed list` says why it waits.",
 				Action: func(x *cli.Context) error {
-					if err := args(x, 1, 1, "feed accept NAME"); err != nil {
+					if err := checkArgCount(x, 1, 1, "feed accept NAME"); err != nil {
 						return err
 					}
 					var d control.Done
 					if err := c.send(x.Context, http.MethodPost, "/v1/feeds/"+url.PathEscape(x.Args().First())+"/accept", nil, nil, &d); err != nil {
-						return tooOld(err)
+						return wrapOldAgentError(err)
 					}
-					return c.show(d, func() { fmt.Fprintln(c.out, d.Words) })
+					return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 				},
 			},
 			{
 				Name: "remove", Usage: "end a feed", ArgsUsage: "NAME",
 				Action: func(x *cli.Context) error {
-					if err := args(x, 1, 1, "feed remove NAME"); err != nil {
+					if err := checkArgCount(x, 1, 1, "feed remove NAME"); err != nil {
 						return err
 					}
 					var d control.Done
 					if err := c.send(x.Context, http.MethodDelete, "/v1/feeds/"+url.PathEscape(x.Args().First()), nil, nil, &d); err != nil {
-						return tooOld(err)
+						return wrapOldAgentError(err)
 					}
-					return c.show(d, func() { fmt.Fprintln(c.out, d.Words) })
+					return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
 				},
 			},
 		},
@@ -86,53 +86,54 @@ func printFeeds(to *terminal, all []control.Feed) {
 		fmt.Fprintln(to.out, "there is no feed; `feeds` in the config names some, and `mxshieldctl feed set NAME --file FILE` makes one")
 		return
 	}
-	w := to.table()
-	fmt.Fprintln(w, zoned("NAME\tPREFIXES\tKNOWN SENDERS SPARED\tSINCE\tUNTIL\tAGE\tREASON"))
+	w := to.newTable()
+	fmt.Fprintln(w, addZoneToHeader("NAME\tPREFIXES\tKNOWN SENDERS SPARED\tSINCE\tUNTIL\tAGE\tREASON"))
 	for _, f := range all {
 		if f.Since.IsZero() {
-			fmt.Fprintf(w, "%s\t-\t-\t-\t-\t-\t%s\n", f.Name, remark(f.From))
+			fmt.Fprintf(w, "%s\t-\t-\t-\t-\t-\t%s\n", f.Name, quoteIfNonEmpty(f.From))
 			continue
 		}
-		age := "-" // of a list by hand nobody knows it
+		age := "-" // The age of a manually set feed is unknown.
 		if f.From != "" {
-			age = ago(time.Since(f.Checked))
+			age = formatDuration(time.Since(f.Checked))
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\t%s\n", f.Name, f.Prefixes, f.Known, column(f.Since), columnUntil(f.Until), age, remark(f.Reason))
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\t%s\n", f.Name, f.Prefixes, f.Known, formatTimeCell(f.Since), formatExpiryCell(f.Until), age, quoteIfNonEmpty(f.Reason))
 	}
 	w.Flush()
 	for i := range all {
-		for _, line := range feedNews(&all[i]) {
+		for _, line := range feedNotices(&all[i]) {
 			fmt.Fprintf(to.out, "%s: %s\n", all[i].Name, line)
 		}
 	}
 }
 
-// feedNews says what is to be known of a feed beside its figures.
-func feedNews(f *control.Feed) (lines []string) {
+// feedNotices returns messages about a feed's exempted known senders, its update that awaits approval, and its last
+// error.
+func feedNotices(f *control.Feed) (lines []string) {
 	if f.Known > 0 {
-		lines = append(lines, fmt.Sprintf("it would have blocked %s whose mail was accepted, and spares them: %s", count(f.Known, "sender", "senders"), firstOf(f.Senders, f.Known)))
+		lines = append(lines, fmt.Sprintf("it would have blocked %s whose mail was accepted, and spares them: %s", pluralize(f.Known, "sender", "senders"), formatFirstPrefixes(f.Senders, f.Known)))
 	}
 	if w := f.Waiting; w != nil {
-		lines = append(lines, fmt.Sprintf("a new list with %s waits since %s, because %s", count(w.Prefixes, "prefix", "prefixes"), when(w.Since), w.Why))
+		lines = append(lines, fmt.Sprintf("a new list with %s waits since %s, because %s", pluralize(w.Prefixes, "prefix", "prefixes"), formatTime(w.Since), w.Why))
 		if w.Known > 0 {
-			lines = append(lines, fmt.Sprintf("it would have blocked %s, and would spare them: %s", count(w.Known, "sender", "senders"), firstOf(w.Senders, w.Known)))
+			lines = append(lines, fmt.Sprintf("it would have blocked %s, and would spare them: %s", pluralize(w.Known, "sender", "senders"), formatFirstPrefixes(w.Senders, w.Known)))
 		}
 		lines = append(lines, fmt.Sprintf("`mxshieldctl feed accept %s` brings it into force", f.Name))
 	}
 	if f.Problem != "" {
-		lines = append(lines, feedProblem(f))
+		lines = append(lines, formatFeedError(f))
 	}
 	return lines
 }
 
-func feedProblem(f *control.Feed) string {
+func formatFeedError(f *control.Feed) string {
 	if f.Next.IsZero() {
 		return f.Problem
 	}
-	return f.Problem + "; it is asked again at " + when(f.Next)
+	return f.Problem + "; it is asked again at " + formatTime(f.Next)
 }
 
-// putFeed sends a feed and says what came of it.
+// putFeed uploads a list of prefixes as the named feed and prints the result.
 func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 	var body bytes.Buffer
 	for _, p := range list {
@@ -145,31 +146,32 @@ func putFeed(c *ctl, x *cli.Context, name string, list []netip.Prefix) error {
 	}
 	var d control.FeedDone
 	if err := c.send(x.Context, http.MethodPut, "/v1/feeds/"+url.PathEscape(name), q, body.Bytes(), &d); err != nil {
-		return tooOld(err)
+		return wrapOldAgentError(err)
 	}
-	return c.show(d, func() {
+	return c.render(d, func() {
 		f := d.Feed
 		if x.Bool("dry-run") {
-			fmt.Fprintf(c.out, "dry run, nothing is blocked: the list has %s", count(f.Prefixes, "prefix", "prefixes"))
+			fmt.Fprintf(c.out, "dry run, nothing is blocked: the list has %s", pluralize(f.Prefixes, "prefix", "prefixes"))
 		} else {
-			fmt.Fprintf(c.out, "feed %s blocks %s %s, on port 25 of this host alone", f.Name, count(f.Prefixes, "prefix", "prefixes"), endWords(f.Until))
+			fmt.Fprintf(c.out, "feed %s blocks %s %s, on port 25 of this host alone", f.Name, pluralize(f.Prefixes, "prefix", "prefixes"), formatExpiry(f.Until))
 		}
 		fmt.Fprintln(c.out)
 		if f.Known > 0 {
-			spared := "  not blocked: "
-			if x.Bool("dry-run") { // a short list is blocked as it is, and only a feed spares them
-				spared = "  on it: "
+			label := "  not blocked: "
+			// Only a feed exempts known senders. A short list would be blocked in full.
+			if x.Bool("dry-run") {
+				label = "  on it: "
 			}
-			fmt.Fprintf(c.out, "%s%s whose mail was accepted before: %s\n", spared, count(f.Known, "sender", "senders"), firstOf(d.Known, f.Known))
+			fmt.Fprintf(c.out, "%s%s whose mail was accepted before: %s\n", label, pluralize(f.Known, "sender", "senders"), formatFirstPrefixes(d.Known, f.Known))
 		}
 	})
 }
 
-// firstOf names the first ten of some prefixes.
-func firstOf(list []netip.Prefix, total int) string {
+// formatFirstPrefixes formats up to ten prefixes, followed by "..." if there are more in total.
+func formatFirstPrefixes(list []netip.Prefix, total int) string {
 	var t []string
 	for _, p := range list[:min(10, len(list))] {
-		t = append(t, short(block.Entry{Prefix: p}))
+		t = append(t, formatEntryPrefix(block.Entry{Prefix: p}))
 	}
 	words := strings.Join(t, " ")
 	if total > len(t) {

@@ -11,8 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestFeedNews: who looks at his feeds reads whom they would have blocked, what is wrong, and what to do.
-func TestFeedNews(t *testing.T) {
+// TestFeedOutputShowsSendersErrorsAndHints checks that `feed list` and status report exempted known senders, pending
+// updates and download errors.
+func TestFeedOutputShowsSendersErrorsAndHints(t *testing.T) {
 	senders := []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32"), netip.MustParsePrefix("198.18.0.2/32")}
 	now := time.Now()
 	all := []control.Feed{
@@ -23,18 +24,19 @@ func TestFeedNews(t *testing.T) {
 	var list, status bytes.Buffer
 	printFeeds(&terminal{out: &list}, all)
 	to := &terminal{out: &status}
-	feedLines(&control.Status{Feeds: all, Now: now}, to.lines("", 12))
+	printFeedStatus(&control.Status{Feeds: all, Now: now}, to.newFieldPrinter("", 12))
 	for out, words := range map[*bytes.Buffer][]string{
 		&list: {
 			"3h", "it would have blocked 14 senders whose mail was accepted, and spares them: 198.18.0.1 198.18.0.2 ...",
 			"a new list with 900 prefixes waits since ", "because it has 60 of the 200 senders", "`mxshieldctl feed accept bad`",
 			"it answers 404 Not Found; it is asked again at ",
 		},
-		&status: {"bad, 500 prefixes, checked 3h00m ago, spares 14 known senders", "it answers 404 Not Found; it is asked again at "}, // its warnings have the rest
+		// The status command reports the other details as warnings.
+		&status: {"bad, 500 prefixes, checked 3h00m ago, spares 14 known senders", "it answers 404 Not Found; it is asked again at "},
 	} {
 		for _, want := range words {
 			if !strings.Contains(out.String(), want) {
-				t.Errorf("no %q in:\n%s", want, out)
+				t.Errorf("%q is missing from:\n%s", want, out)
 			}
 		}
 	}

@@ -33,12 +33,12 @@ func listCommands(c *ctl) []*cli.Command {
 }
 
 func runList(c *ctl, x *cli.Context) error {
-	if err := args(x, 0, 1, "list [PREFIX]"); err != nil {
+	if err := checkArgCount(x, 0, 1, "list [PREFIX]"); err != nil {
 		return err
 	}
 	q := url.Values{"cause": {x.String("cause")}, "origin": {x.String("origin")}}
 	if x.NArg() == 1 {
-		q.Set("within", address(x.Args().First()))
+		q.Set("within", trimBrackets(x.Args().First()))
 	}
 	if x.Bool("all") {
 		q.Set("all", "1")
@@ -46,44 +46,44 @@ func runList(c *ctl, x *cli.Context) error {
 	if x.IsSet("by") {
 		return listGroups(c, x, q)
 	}
-	less, ok := orders[x.String("sort")]
+	less, ok := listComparators[x.String("sort")]
 	if !ok {
 		return newUsageError("since, until, drops, hits or prefix", "--sort %.40q is no column", x.String("sort"))
 	}
-	rows := &listing{to: c.terminal, all: x.Bool("all")}
-	sum, err := c.sortedEntries(x.Context, q, x.Int("limit"), less, rows.print)
+	rows := &listPrinter{term: c.terminal, includeInactive: x.Bool("all")}
+	sum, err := c.fetchSortedEntries(x.Context, q, x.Int("limit"), less, rows.printRows)
 	if err != nil {
 		return err
 	}
-	if c.json {
+	if c.jsonMode {
 		return rows.endJSON(sum)
 	}
 	filtered := x.NArg() > 0 || x.IsSet("cause") || x.IsSet("origin")
 	switch {
-	case sum.listed == 0 && filtered:
+	case sum.returned == 0 && filtered:
 		fmt.Fprintln(c.out, "no block matches")
-	case sum.old:
-		fmt.Fprintf(c.out, "%d more, which this agent cannot list: it is older than this program; systemctl restart mxshield-agent\n", sum.leftOut)
-	case sum.leftOut > 0:
-		fmt.Fprintf(c.out, "%d more; --limit 0 lists all\n", sum.leftOut)
+	case sum.agentTooOld:
+		fmt.Fprintf(c.out, "%d more, which this agent cannot list: it is older than this program; systemctl restart mxshield-agent\n", sum.omitted)
+	case sum.omitted > 0:
+		fmt.Fprintf(c.out, "%d more; --limit 0 lists all\n", sum.omitted)
 	}
 	if filtered {
 		return nil
 	}
-	// What feeds block is not listed unless somebody asks: there may be a million.
-	if n := fed(c, x); n > 0 {
-		fmt.Fprintf(c.out, "feeds block %s: mxshieldctl list --cause feed\n", count(n, "prefix", "prefixes"))
-	} else if sum.listed == 0 {
+	// Feed entries are listed only on request, because there may be a million of them.
+	if n := countFeedPrefixes(c, x); n > 0 {
+		fmt.Fprintf(c.out, "feeds block %s: mxshieldctl list --cause feed\n", pluralize(n, "prefix", "prefixes"))
+	} else if sum.returned == 0 {
 		fmt.Fprintln(c.out, "nothing is blocked")
 	}
 	return nil
 }
 
-// fed is how many prefixes feeds block.
-func fed(c *ctl, x *cli.Context) (n int) {
+// countFeedPrefixes returns the total number of prefixes in all feeds.
+func countFeedPrefixes(c *ctl, x *cli.Context) (n int) {
 	var feeds []block.FeedInfo
 	if c.get(x.Context, "/v1/feeds", nil, &feeds) != nil {
-		return 0 // an older agent, or none
+		return 0 // The agent is unreachable or too old to support feeds.
 	}
 	for _, f := range feeds {
 		n += f.Prefixes
@@ -91,11 +91,12 @@ func fed(c *ctl, x *cli.Context) (n int) {
 	return n
 }
 
-// orders of list, the first row first; since is the agent's own.
-var orders = map[string]func(a, b control.Listed) int{
+// listComparators maps each value of `list --sort` to its comparison function. "since" needs none, because the agent
+// returns that order.
+var listComparators = map[string]func(a, b control.Listed) int{
 	"since": nil,
 	"until": func(a, b control.Listed) int {
-		if a.Until.IsZero() != b.Until.IsZero() { // no end is last
+		if a.Until.IsZero() != b.Until.IsZero() { // Entries that never expire sort last.
 			return -a.Until.Compare(b.Until)
 		}
 		return a.Until.Compare(b.Until)
@@ -105,34 +106,34 @@ var orders = map[string]func(a, b control.Listed) int{
 	"prefix": func(a, b control.Listed) int { return a.Prefix.Compare(b.Prefix) },
 }
 
-// listing prints the rows of list as they come.
-type listing struct {
-	to    *terminal
-	all   bool // also those that do not hold
-	table *table
-	begun bool // of JSON
+// listPrinter prints the rows of the list command incrementally, as a table or as JSON.
+type listPrinter struct {
+	term            *terminal
+	includeInactive bool // whether the list includes blocks that are not in effect
+	table           *table
+	jsonStarted     bool // whether the opening of the JSON object has been written
 }
 
-func (l *listing) print(rows []control.Listed) error {
+func (l *listPrinter) printRows(rows []control.Listed) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	if l.to.json {
+	if l.term.jsonMode {
 		return l.printJSON(rows)
 	}
 	if l.table == nil {
-		l.table = l.to.table()
-		head := zoned("PREFIX\tCAUSE\tSCOPE\tSINCE\tUNTIL\tHITS\tDROPS\tHOST\tREASON")
-		if l.all {
+		l.table = l.term.newTable()
+		head := addZoneToHeader("PREFIX\tCAUSE\tSCOPE\tSINCE\tUNTIL\tHITS\tDROPS\tHOST\tREASON")
+		if l.includeInactive {
 			head += "\tHOLDS"
 		}
 		fmt.Fprintln(l.table, head)
 	}
 	for i := range rows {
 		e := &rows[i]
-		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s", short(e.Entry), e.Cause, e.Scope, column(e.Since), columnUntil(e.Until), e.Hits, e.Drops, e.Origin, rowReason(e))
-		if l.all {
-			fmt.Fprint(l.table, "\t"+holds(e))
+		fmt.Fprintf(l.table, "%s\t%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s", formatEntryPrefix(e.Entry), e.Cause, e.Scope, formatTimeCell(e.Since), formatExpiryCell(e.Until), e.Hits, e.Drops, e.Origin, formatEntryReason(e))
+		if l.includeInactive {
+			fmt.Fprint(l.table, "\t"+formatEffective(e))
 		}
 		fmt.Fprintln(l.table)
 	}
@@ -140,23 +141,24 @@ func (l *listing) print(rows []control.Listed) error {
 	return nil
 }
 
-// rowReason is why something is blocked: the rules behind it, in the agent's words, or what somebody wrote.
-func rowReason(e *control.Listed) string {
+// formatEntryReason formats the reason of a block: the matched rules for an automatic block, or the operator's comment
+// for a manual one.
+func formatEntryReason(e *control.Listed) string {
 	if e.Automatic() {
-		return rules(e.Reason)
+		return quoteRuleNames(e.Reason)
 	}
-	return remark(e.Reason)
+	return quoteIfNonEmpty(e.Reason)
 }
 
-func holds(e *control.Listed) string {
+func formatEffective(e *control.Listed) string {
 	if e.Effective {
 		return "yes"
 	}
 	return "no (" + string(e.Rule) + ")"
 }
 
-// printJSON prints rows as show prints a control.List.
-func (l *listing) printJSON(rows []control.Listed) error {
+// printJSON prints rows in the same format that terminal.render uses for a control.List.
+func (l *listPrinter) printJSON(rows []control.Listed) error {
 	var b bytes.Buffer
 	for i := range rows {
 		text, err := json.MarshalIndent(&rows[i], "    ", "  ")
@@ -164,25 +166,25 @@ func (l *listing) printJSON(rows []control.Listed) error {
 			return err
 		}
 		before := ",\n    "
-		if !l.begun {
-			before, l.begun = "{\n  \"entries\": [\n    ", true
+		if !l.jsonStarted {
+			before, l.jsonStarted = "{\n  \"entries\": [\n    ", true
 		}
 		b.WriteString(before)
 		b.Write(text)
 	}
-	_, err := l.to.out.Write(b.Bytes())
+	_, err := l.term.out.Write(b.Bytes())
 	return err
 }
 
-func (l *listing) endJSON(sum listed) error {
+func (l *listPrinter) endJSON(sum listSummary) error {
 	end := "\n  ]"
-	if !l.begun {
+	if !l.jsonStarted {
 		end = "{\n  \"entries\": []"
 	}
-	end += fmt.Sprintf(",\n  \"total\": %d", sum.listed+sum.leftOut)
-	if sum.leftOut > 0 {
-		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.leftOut)
+	end += fmt.Sprintf(",\n  \"total\": %d", sum.returned+sum.omitted)
+	if sum.omitted > 0 {
+		end += fmt.Sprintf(",\n  \"left_out\": %d", sum.omitted)
 	}
-	_, err := io.WriteString(l.to.out, end+"\n}\n")
+	_, err := io.WriteString(l.term.out, end+"\n}\n")
 	return err
 }

@@ -17,22 +17,22 @@ func lookupCommands(c *ctl) []*cli.Command {
 			"reverse names and whether they lead back, by which rule it is allowed, and what the shield does with it.\n" +
 			"The lists are those of the config (dns.lists). If it names none, they are those by which the mail server refuses.",
 		Action: func(x *cli.Context) error {
-			if err := args(x, 1, -1, "lookup ADDR..."); err != nil {
+			if err := checkArgCount(x, 1, -1, "lookup ADDR..."); err != nil {
 				return err
 			}
-			return c.each(x, func(a string) error {
+			return c.forEachAddrArg(x, func(a string) error {
 				var l control.Lookup
 				if err := c.get(x.Context, "/v1/lookup", url.Values{"address": {a}}, &l); err != nil {
 					return err
 				}
-				return c.show(l, func() { printLookup(c.terminal, &l) })
+				return c.render(l, func() { printLookup(c.terminal, &l) })
 			})
 		},
 	}, reputationCommand(c)}
 }
 
 func printLookup(to *terminal, l *control.Lookup) {
-	p := to.lines("", 10)
+	p := to.newFieldPrinter("", 10)
 	p("address", "%s, asked by %s at %s", l.Address, l.Node, l.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
 	p("shield", "%s", l.Words)
 	if l.Allowed != "" {
@@ -41,9 +41,9 @@ func printLookup(to *terminal, l *control.Lookup) {
 	if l.Owner != nil {
 		p("network", "%s", l.Owner.Words())
 	}
-	printNames(p, l.Names, l.RDNS)
+	printPTRNames(p, l.Names, l.RDNS)
 	for _, r := range l.Lists {
-		t := plain(r.Zone) + ": "
+		t := quoteIfUnsafe(r.Zone) + ": "
 		switch r.Says {
 		case "clean":
 			t += "not listed"
@@ -56,40 +56,40 @@ func printLookup(to *terminal, l *control.Lookup) {
 			for _, a := range r.Codes {
 				codes = append(codes, a.String())
 			}
-			says := map[string]string{"listed": "LISTED", "welcome": "welcome", "neutral": "neutral"}[r.Says]
-			t += fmt.Sprintf("%s, %s", says, strings.Join(codes, " "))
+			result := map[string]string{"listed": "LISTED", "welcome": "welcome", "neutral": "neutral"}[r.Says]
+			t += fmt.Sprintf("%s, %s", result, strings.Join(codes, " "))
 			if r.Words != "" {
 				t += " (" + r.Words + ")"
 			}
-			t += ", " + points(r.Points)
+			t += ", " + formatPoints(r.Points)
 		}
 		p("list", "%s", t)
 		if r.TXT != "" {
-			p("", "%s", quoted(r.TXT))
+			p("", "%s", quoteText(r.TXT))
 		}
 		if r.Page != "" {
 			p("", "see %s", r.Page)
 		}
 	}
 	if len(l.Lists) > 0 {
-		p("sum", "%s of the %g that block", points(l.Sum), l.Threshold)
+		p("sum", "%s of the %g that block", formatPoints(l.Sum), l.Threshold)
 	}
 	if l.AbuseIPDB != nil {
-		p("abuseipdb", "%s", abuseIPDBWords(l.AbuseIPDB))
+		p("abuseipdb", "%s", formatAbuseIPDBResult(l.AbuseIPDB))
 	}
 	for _, w := range l.Warnings {
 		p("note", "%s", w)
 	}
 }
 
-func printNames(p line, names []control.Name, state string) {
+func printPTRNames(p fieldPrinter, names []control.Name, state string) {
 	head := "name"
 	for _, n := range names {
 		text := "leads back to the address"
 		if !n.Verified {
 			text = "DOES NOT lead back to the address"
 		}
-		p(head, "%s, %s", plain(n.Name), text)
+		p(head, "%s, %s", quoteIfUnsafe(n.Name), text)
 		head = ""
 	}
 	switch {
@@ -100,7 +100,7 @@ func printNames(p line, names []control.Name, state string) {
 	}
 }
 
-func points(n float64) string {
+func formatPoints(n float64) string {
 	if n == 0 {
 		return "0 points"
 	}

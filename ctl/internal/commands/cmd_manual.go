@@ -17,7 +17,7 @@ func manualCommands(c *ctl) []*cli.Command {
 		Name: "manual", Usage: "show the manual, or where it speaks of a word", ArgsUsage: "[TOPIC]",
 		Description: "Without TOPIC the list of all topics. Any other word is looked for in all pages. On a terminal, $PAGER shows a page.",
 		Action: func(x *cli.Context) error {
-			if err := args(x, 0, 1, "manual [TOPIC]"); err != nil {
+			if err := checkArgCount(x, 0, 1, "manual [TOPIC]"); err != nil {
 				return err
 			}
 			all, err := manual.Pages()
@@ -28,12 +28,12 @@ func manualCommands(c *ctl) []*cli.Command {
 				for i := range all {
 					all[i].Text = ""
 				}
-				return c.show(all, func() { printTopics(c.terminal, all) })
+				return c.render(all, func() { printTopics(c.terminal, all) })
 			}
 			topic := strings.TrimSuffix(strings.ToLower(x.Args().First()), ".md")
 			for _, p := range all {
 				if p.Topic == topic {
-					return c.show(p, func() { printPage(c.terminal, &p) })
+					return c.render(p, func() { printManualPage(c.terminal, &p) })
 				}
 			}
 			return findInManual(c.terminal, all, topic)
@@ -41,29 +41,30 @@ func manualCommands(c *ctl) []*cli.Command {
 	}}
 }
 
-func printPage(to *terminal, p *manual.Page) {
+func printManualPage(to *terminal, p *manual.Page) {
 	if to.file == nil || !term.IsTerminal(int(to.file.Fd())) || os.Getenv("TERM") == "dumb" {
 		fmt.Fprint(to.out, p.Text)
 		return
 	}
-	to.page(p.Terminal(cmp.Or(to.width(), 80))) // a serial console has no width
+	to.showInPager(p.Terminal(cmp.Or(to.width(), 80))) // A serial console reports a width of 0.
 }
 
-// mostPlaces bounds the pages that are named for a word.
-const mostPlaces = 8
+// maxSearchResults is the maximum number of pages listed by a search of the manual.
+const maxSearchResults = 8
 
-// findInManual says where the manual speaks of a word. The words of other tools stand for ours if it has none of its own.
+// findInManual prints the pages of the manual that mention word. If there are none and word is another tool's name for
+// a command, it searches for the mxshieldctl command instead.
 func findInManual(to *terminal, all []manual.Page, word string) error {
 	found := manual.Find(all, word)
-	if other := otherWords[word]; len(found) == 0 && other != "" {
+	if other := commandSynonyms[word]; len(found) == 0 && other != "" {
 		found = manual.Find(all, "mxshieldctl "+other)
 	}
 	if len(found) == 0 {
 		return newUsageError("mxshieldctl manual lists all topics", "the manual has no topic %.40q, and the word stands nowhere in it", word)
 	}
-	found = found[:min(len(found), mostPlaces)]
-	return to.show(found, func() {
-		w := to.table()
+	found = found[:min(len(found), maxSearchResults)]
+	return to.render(found, func() {
+		w := to.newTable()
 		for _, p := range found {
 			fmt.Fprintf(w, "mxshieldctl manual %s\t%s\t%s\n", p.Topic, p.Heading, p.Line)
 		}
@@ -72,7 +73,7 @@ func findInManual(to *terminal, all []manual.Page, word string) error {
 }
 
 func printTopics(to *terminal, all []manual.Page) {
-	w := to.table()
+	w := to.newTable()
 	for _, p := range all {
 		fmt.Fprintf(w, "mxshieldctl manual %s\t%s\n", p.Topic, p.Title)
 	}

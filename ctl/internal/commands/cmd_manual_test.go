@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// readAll returns the README and the pages of the manual by their paths.
-func readAll(t *testing.T) map[string]string {
+// readDocs returns the contents of the README, the changelog and the manual pages, keyed by path.
+func readDocs(t *testing.T) map[string]string {
 	t.Helper()
 	paths, err := filepath.Glob("../../manual/*.md")
 	if err != nil || len(paths) < 10 {
@@ -30,8 +30,9 @@ func readAll(t *testing.T) map[string]string {
 	return all
 }
 
-// TestLinks: each link of the README and the manual leads somewhere, and so does each topic that is named.
-func TestLinks(t *testing.T) {
+// TestDocLinksResolve checks that every link in the README and the manual has a target, and that every topic named in
+// the sample config exists.
+func TestDocLinksResolve(t *testing.T) {
 	link, heading := regexp.MustCompile(`\]\(([^)#\s]*)(#[^)]*)?\)`), regexp.MustCompile(`(?m)^#+ (.*)$`)
 	anchors := func(text string) string {
 		var all strings.Builder
@@ -41,7 +42,7 @@ func TestLinks(t *testing.T) {
 		}
 		return all.String()
 	}
-	all := readAll(t)
+	all := readDocs(t)
 	for from, text := range all {
 		for _, l := range link.FindAllStringSubmatch(text, -1) {
 			if strings.Contains(l[1], "://") {
@@ -68,24 +69,24 @@ func TestLinks(t *testing.T) {
 		}
 	}
 	if n := len(all["../../../README.md"]); n > 8000 {
-		t.Errorf("the README has %d bytes", n)
+		t.Errorf("the README has %d bytes, want at most 8000", n)
 	}
 }
 
-// TestManualCommands runs each command of mxshieldctl that stands in the README or the manual. The agent behind it has a table and nothing
-// else, so that some are refused; but the words are right.
-func TestManualCommands(t *testing.T) {
+// TestDocumentedCommandsHaveValidSyntax runs every mxshieldctl command in the README and the manual. The fake agent
+// rejects some of them, but none may cause a usage error.
+func TestDocumentedCommandsHaveValidSyntax(t *testing.T) {
 	dir := t.TempDir()
 	l, err := control.Listen(filepath.Join(dir, "sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	done := make(chan error, 1)
-	go func() { done <- control.NewServer(newDesk(), slog.New(slog.DiscardHandler)).Run(t.Context(), l) }()
+	go func() { done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(t.Context(), l) }()
 	t.Cleanup(func() { <-done })
 	command := regexp.MustCompile(`(?m)^    (?:sudo )?(mxshieldctl .*)$`)
 	n := 0
-	for from, text := range readAll(t) {
+	for from, text := range readDocs(t) {
 		for _, m := range command.FindAllStringSubmatch(text, -1) {
 			line, _, _ := strings.Cut(m[1], " #")
 			line, _, _ = strings.Cut(line, " >")
@@ -94,7 +95,7 @@ func TestManualCommands(t *testing.T) {
 				if args[1] == "off" || args[1] == "on" {
 					args = append(args, "--state-dir", filepath.Join(dir, "state"), "--pins", filepath.Join(dir, "pins"))
 				}
-				if args[1] == "watch" { // it has no end of its own
+				if args[1] == "watch" { // Without a hook that exits, watch would run forever.
 					args = append(args, "--", "head", "-n1")
 				}
 				var out, errs bytes.Buffer
@@ -107,12 +108,11 @@ func TestManualCommands(t *testing.T) {
 		}
 	}
 	if n < 20 {
-		t.Errorf("only %d commands", n)
+		t.Errorf("found only %d commands", n)
 	}
 }
 
-// TestManualPages: each topic of the list can be shown.
-func TestManualPages(t *testing.T) {
+func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 	show := func(args ...string) string {
 		var out, errs bytes.Buffer
 		if code := run(t.Context(), append([]string{"mxshieldctl", "manual"}, args...), &out, &errs); code != exitOK {
@@ -128,7 +128,7 @@ func TestManualPages(t *testing.T) {
 		}
 	}
 	if !strings.Contains(show("config"), "#interfaces: [auto]") {
-		t.Error("the page about the config has no keys")
+		t.Error("the config page does not include the sample config")
 	}
 	var errs bytes.Buffer
 	if code := run(t.Context(), []string{"mxshieldctl", "manual", "sneezing"}, &errs, &errs); code != exitUsage {
@@ -143,15 +143,16 @@ func TestManualPages(t *testing.T) {
 	}
 }
 
-// TestPager: on a terminal a page is wrapped and goes through $PAGER, unless there is none.
-func TestPager(t *testing.T) {
+// TestManualUsesPagerOnTerminal checks that a page is formatted for the terminal and piped through $PAGER, if a pager
+// is available.
+func TestManualUsesPagerOnTerminal(t *testing.T) {
 	t.Setenv("TERM", "xterm")
 	for pager, want := range map[string]string{
 		"sed s/^/paged:/": "paged:\x1b[1mLimits", "cat": "\x1b[1mLimits", "": "\x1b[1mLimits", "/none/such": "\x1b[1mLimits",
 	} {
 		t.Setenv("PAGER", pager)
-		shown := atTerminal(t, "", "mxshieldctl", "manual", "limits")
-		if _, errors, found := strings.Cut(shown, "not found\r\n"); found { // the shell's, about the pager
+		shown := runInPTY(t, "", "mxshieldctl", "manual", "limits")
+		if _, errors, found := strings.Cut(shown, "not found\r\n"); found { // Skip the shell's error about the missing pager.
 			shown = errors
 		}
 		if !strings.HasPrefix(shown, want) {
@@ -159,7 +160,7 @@ func TestPager(t *testing.T) {
 		}
 	}
 	t.Setenv("TERM", "dumb")
-	if shown := atTerminal(t, "", "mxshieldctl", "manual", "limits"); !strings.HasPrefix(shown, "# Limits") {
-		t.Errorf("a dumb terminal: %.200q", shown)
+	if shown := runInPTY(t, "", "mxshieldctl", "manual", "limits"); !strings.HasPrefix(shown, "# Limits") {
+		t.Errorf("on a dumb terminal: %.200q", shown)
 	}
 }

@@ -15,14 +15,14 @@ func notifyCommands(c *ctl) []*cli.Command {
 		Subcommands: []*cli.Command{{
 			Name: "test", Usage: "send a test message to everybody whom the config names",
 			Action: func(x *cli.Context) error {
-				if err := args(x, 0, 0, "notify test"); err != nil {
+				if err := checkArgCount(x, 0, 0, "notify test"); err != nil {
 					return err
 				}
 				var t control.NotifyTest
 				if err := c.post(x.Context, c.client, "/v1/notify/test", struct{}{}, &t); err != nil {
 					return err
 				}
-				if err := c.show(t, func() { printAnswers(c.terminal, t.Answers) }); err != nil {
+				if err := c.render(t, func() { printNotifyTestResults(c.terminal, t.Answers) }); err != nil {
 					return err
 				}
 				for _, a := range t.Answers {
@@ -36,8 +36,8 @@ func notifyCommands(c *ctl) []*cli.Command {
 	}}
 }
 
-func printAnswers(to *terminal, list []control.NotifyAnswer) {
-	p := to.lines("", 12)
+func printNotifyTestResults(to *terminal, list []control.NotifyAnswer) {
+	p := to.newFieldPrinter("", 12)
 	for _, a := range list {
 		if a.Error != "" {
 			p(a.Way, "%s: NOT TAKEN: %s", a.To, a.Error)
@@ -50,9 +50,9 @@ func printAnswers(to *terminal, list []control.NotifyAnswer) {
 	}
 }
 
-// notifyLines say who gets messages.
-func notifyLines(ways []control.NotifyWay, p line) {
-	for _, w := range ways {
+// printNotifyStatus prints a status line for each notification channel.
+func printNotifyStatus(channels []control.NotifyWay, p fieldPrinter) {
+	for _, w := range channels {
 		t := fmt.Sprintf("by %s to %s, %d sent", w.Way, w.To, w.Sent)
 		if w.Waiting > 0 {
 			t += fmt.Sprintf(", %d waiting", w.Waiting)

@@ -6,9 +6,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *desk) TestNotify(context.Context) (control.NotifyTest, error) {
+func (d *fakeAgent) TestNotify(context.Context) (control.NotifyTest, error) {
 	answers := []control.NotifyAnswer{{Way: "mail", To: "postmaster@example.org", Says: "250 OK: queued"}, {Way: "webhook", To: "chat.example.org", Says: "200 OK", Shows: "a chat should show it"}}
-	if len(d.names) > 0 {
+	if len(d.nameAllows) > 0 {
 		answers[1].Says, answers[1].Shows, answers[1].Error = "", "", "it answers 404 Not Found"
 	}
 	return control.NotifyTest{Answers: answers}, nil

@@ -9,14 +9,14 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// TestThousandsOfAddresses: a hoster sees those of his addresses that are listed, and not a screen for each hundred others.
-func TestThousandsOfAddresses(t *testing.T) {
+// TestReputationSummarizesCleanAddresses checks that, with thousands of own addresses, only the listed ones get a row.
+func TestReputationSummarizesCleanAddresses(t *testing.T) {
 	r := control.Reputation{}
 	a := netip.MustParseAddr("198.18.0.0")
 	for i := range 4096 {
 		o := control.OwnAddress{Address: a}
 		if i < 4000 {
-			o.Asked = frozen
+			o.Asked = fixedNow
 			o.Lists = []control.OwnStanding{{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}}}
 		}
 		if i == 7 {

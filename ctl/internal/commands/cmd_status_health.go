@@ -24,12 +24,13 @@ type healthReport struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// checkHealth implements `status --check`. It prints one line with the state and performance data, and then one line for each warning.
+// checkHealth implements `status --check`. It prints one line with the state and performance data, and then one line
+// for each warning.
 func checkHealth(ctx context.Context, c *ctl) error {
 	var s control.Status
 	var health control.Health
 	var summary, perfData string
-	switch err := c.tame(c.client.Get(ctx, "/v1/status", nil, &s), &s); {
+	switch err := c.sanitizeResponse(c.client.Get(ctx, "/v1/status", nil, &s), &s); {
 	case err == nil:
 		health, summary = s.Health()
 		perfData = fmt.Sprintf(" | blocks=%d warnings=%d", s.Blocks.Blocks, len(s.Warnings))
@@ -40,7 +41,7 @@ func checkHealth(ctx context.Context, c *ctl) error {
 	}
 	// In a plugin's output, "|" starts the performance data.
 	oneLine := strings.NewReplacer("|", "/", "\n", " ").Replace
-	err := c.show(healthReport{health.String(), int(health), summary, s.Warnings}, func() {
+	err := c.render(healthReport{health.String(), int(health), summary, s.Warnings}, func() {
 		fmt.Fprintf(c.out, "MXSHIELD %s - %s%s\n", health, oneLine(summary), perfData)
 		for _, w := range s.Warnings {
 			fmt.Fprintln(c.out, oneLine(w))

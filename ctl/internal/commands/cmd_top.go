@@ -25,11 +25,11 @@ func topCommands(c *ctl) []*cli.Command {
 			"Rates are averages of some ten seconds. Those of blocks are counted. Those of limits and floods are estimates, out of one of some 1024 dropped packets.\nDROPS is of the whole block.",
 		Flags: []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "at most `N` rows"}},
 		Action: func(x *cli.Context) error {
-			if err := args(x, 0, 0, "top"); err != nil {
+			if err := checkArgCount(x, 0, 0, "top"); err != nil {
 				return err
 			}
 			q := url.Values{"limit": {strconv.Itoa(x.Int("limit"))}}
-			draw := !c.json && !x.IsSet("limit") && screen.Usable(os.Stdin, c.file)
+			draw := !c.jsonMode && !x.IsSet("limit") && screen.IsInteractive(os.Stdin, c.file)
 			if draw {
 				q.Set("newest", strconv.Itoa(block.MaxLatest))
 			}
@@ -37,10 +37,10 @@ func topCommands(c *ctl) []*cli.Command {
 			if err := c.get(x.Context, "/v1/top", q, &t); err != nil {
 				return err
 			}
-			if draw && t.Live != nil { // an older agent has nothing to draw
-				return watch(x, c, &t)
+			if draw && t.Live != nil { // An older agent sends no data for the live view.
+				return runInteractiveTop(x, c, &t)
 			}
-			return c.show(t, func() { printTop(c.terminal, &t) })
+			return c.render(t, func() { printTop(c.terminal, &t) })
 		},
 	}}
 }
@@ -50,7 +50,7 @@ func printTop(to *terminal, t *control.Top) {
 		fmt.Fprintln(to.out, "no packet was dropped in the last minute, as far as is known; `mxshieldctl list` counts the drops of each block")
 		return
 	}
-	w := to.table()
+	w := to.newTable()
 	fmt.Fprintln(w, "SOURCE\tPACKETS/S\tREASON\tPORTS\tLAST\tDROPS\tBLOCK")
 	for _, k := range t.Talkers {
 		var names []string
@@ -61,29 +61,30 @@ func printTop(to *terminal, t *control.Top) {
 		if k.Block.IsValid() {
 			block, drops = control.ShortPrefix(k.Block)+" "+k.Cause, strconv.FormatUint(k.Drops, 10)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), rate(k.Rate), rates(k.Reasons), cmp.Or(strings.Join(names, ","), "-"), ago(t.Now.Sub(k.Last)), drops, block)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s ago\t%s\t%s\n", control.ShortPrefix(k.Source), formatRate(k.Rate), formatDropReasons(k.Reasons), cmp.Or(strings.Join(names, ","), "-"), formatDuration(t.Now.Sub(k.Last)), drops, block)
 	}
 	w.Flush()
 	sum := 0.0
 	for _, rate := range t.Reasons {
 		sum += rate
 	}
-	fmt.Fprintf(to.out, "all together %s packets/s: %s\n", rate(sum), rates(t.Reasons))
+	fmt.Fprintf(to.out, "all together %s packets/s: %s\n", formatRate(sum), formatDropReasons(t.Reasons))
 	if t.Lost > 0 {
-		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", count(t.Lost, "sample was", "samples were"))
+		fmt.Fprintf(to.out, "%s lost because the agent was busy\n", pluralize(t.Lost, "sample was", "samples were"))
 	}
 }
 
-// rate writes packets per second. Who tries again each minute is dropped all the same, so it is never 0.
-func rate(n float64) string {
+// formatRate formats a rate in packets per second. The result is at least 0.1, so that a source that retries once a
+// minute does not show as 0.
+func formatRate(n float64) string {
 	if n < 9.95 {
 		return strings.TrimSuffix(fmt.Sprintf("%.1f", max(n, 0.1)), ".0")
 	}
 	return fmt.Sprintf("%.0f", n)
 }
 
-// rates prints reasons, the most frequent first.
-func rates(m map[string]float64) string {
+// formatDropReasons formats drop reasons with their rates, highest rate first.
+func formatDropReasons(m map[string]float64) string {
 	keys := slices.SortedFunc(maps.Keys(m), func(a, b string) int {
 		if r := cmp.Compare(m[b], m[a]); r != 0 {
 			return r
@@ -94,7 +95,7 @@ func rates(m map[string]float64) string {
 		name := strings.TrimPrefix(k, "drop_")
 		keys[i] = name
 		if len(m) > 1 {
-			keys[i] = name + " " + rate(m[k])
+			keys[i] = name + " " + formatRate(m[k])
 		}
 	}
 	return strings.Join(keys, ", ")

@@ -21,83 +21,84 @@ DROPPED NOW are the sources whose packets are dropped at the moment, the loudest
 
 NEWEST BLOCKS are those of all hosts of the cluster, without those of feeds.`
 
-// quit is what press returns when the user wants to leave.
+// quit is the value that handleKey returns when the user closes the view.
 const quit = true
 
-// press does what a key means, and says whether that is to quit. It may leave an order to carry out.
-func (p *topPage) press(k screen.Key, height int) bool {
+// handleKey processes a key press and reports whether to quit. It may set p.pendingArgs to a command for the caller to
+// run.
+func (p *topPage) handleKey(k screen.Key, height int) bool {
 	switch {
-	case p.text != nil:
-		if p.text.press(k, height) {
-			p.text = nil
+	case p.textView != nil:
+		if p.textView.handleKey(k, height) {
+			p.textView = nil
 		}
-	case p.question != nil:
-		p.reply(k)
+	case p.prompt != nil:
+		p.handlePromptKey(k)
 	default:
-		return p.command(k)
+		return p.handleCommandKey(k)
 	}
 	return !quit
 }
 
-func (p *topPage) command(k screen.Key) bool {
-	p.touched = true
+func (p *topPage) handleCommandKey(k screen.Key) bool {
+	p.keyPressed = true
 	switch k {
 	case 'q':
 		return quit
 	case 'k', screen.Up:
-		p.selected = max(p.selected-1, 0)
+		p.selectedRow = max(p.selectedRow-1, 0)
 	case 'j', screen.Down:
-		p.selected = max(min(p.selected+1, len(p.rows)-1), 0)
+		p.selectedRow = max(min(p.selectedRow+1, len(p.rows)-1), 0)
 	case ' ':
 		p.paused = !p.paused
 	case 's':
-		p.order = []string{"status"}
+		p.pendingArgs = []string{"status"}
 	case 'h', '?':
-		p.text = newTextPage("mxshieldctl top", topHelp)
+		p.textView = newTextPage("mxshieldctl top", topHelp)
 	}
-	if p.selected >= len(p.rows) {
+	if p.selectedRow >= len(p.rows) {
 		return !quit
 	}
-	source := control.ShortPrefix(p.rows[p.selected].prefix)
+	source := control.ShortPrefix(p.rows[p.selectedRow].prefix)
 	switch k {
 	case 'w', screen.Enter:
-		p.order = []string{"why", source}
+		p.pendingArgs = []string{"why", source}
 	case 'u':
-		p.question = p.newQuestion(fmt.Sprintf("Unblock %s, on all hosts?", source), "unblock", source)
+		p.prompt = p.newPrompt(fmt.Sprintf("Unblock %s, on all hosts?", source), "unblock", source)
 	case 'a':
-		p.question = p.newQuestion(fmt.Sprintf("Never block %s automatically?", source), "allow", "add", source)
-		if p.helpdesk {
-			p.question = p.newQuestion(fmt.Sprintf("Let %s in for 30 days?", source), "unblock", source, "--allow=30d")
+		p.prompt = p.newPrompt(fmt.Sprintf("Never block %s automatically?", source), "allow", "add", source)
+		if p.isHelpdesk {
+			p.prompt = p.newPrompt(fmt.Sprintf("Let %s in for 30 days?", source), "unblock", source, "--allow=30d")
 		}
 	}
 	return !quit
 }
 
-func (p *topPage) newQuestion(words string, order ...string) *question {
-	q := &question{words: words, order: order}
-	if p.helpdesk {
+func (p *topPage) newPrompt(text string, args ...string) *prompt {
+	q := &prompt{text: text, commandArgs: args}
+	if p.isHelpdesk {
 		q.ticket = new(string)
 	}
 	return q
 }
 
-// reply takes a key as the answer to the question, or as a part of it.
-func (p *topPage) reply(k screen.Key) {
-	q := p.question
+// handlePromptKey processes a key press while a prompt is open, either as a yes/no reply or as part of a ticket number.
+func (p *topPage) handlePromptKey(k screen.Key) {
+	q := p.prompt
 	if q.ticket == nil {
 		if k == 'y' || k == 'Y' {
-			p.order = q.order
+			p.pendingArgs = q.commandArgs
 		}
-		p.question = nil
+		p.prompt = nil
 		return
 	}
-	const backspace, del = '\b', '\x7f' // terminals send one or the other
+	const backspace, del = '\b', '\x7f' // Terminals send either code for the backspace key.
 	switch typed := []rune(*q.ticket); {
 	case k == screen.Escape || k == screen.Enter:
 		if t := strings.TrimSpace(*q.ticket); k == screen.Enter && t != "" {
-			p.order = append(q.order, "--ticket="+t)
+			p.pendingArgs = append(q.commandArgs, "--ticket="+t)
 		}
-		p.question = nil
+		p.prompt = nil
 	case k == backspace || k == del:
 		*q.ticket = string(typed[:max(len(typed)-1, 0)])
 	case k > 0 && unicode.IsPrint(rune(k)):

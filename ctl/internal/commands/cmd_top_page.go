@@ -12,80 +12,80 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// topPage is what top shows on a terminal.
+// topPage holds the state of the interactive view of the top command.
 type topPage struct {
-	answer  *control.Top // the last one
-	at      time.Time    // when it came, by the clock of this host
-	rate    float64      // dropped packets per second between the last two answers; less than 0: not known yet
-	trouble error        // why there is no newer answer
+	latest     *control.Top // most recent response from the agent
+	receivedAt time.Time    // local time at which the latest response arrived
+	dropRate   float64      // dropped packets per second between the last two responses; negative if unknown
+	refreshErr error        // error of the last refresh, or nil
 
-	rows     []topRow // as they were drawn last
-	selected int
-	touched  bool // somebody has pressed a key: the selected source stays so. Before that it is the first one
-	paused   bool
-	helpdesk bool // has fewer rights, and must name a ticket
-	question *question
-	order    []string  // the arguments of a command to carry out
-	text     *textPage // in front of it all
+	rows        []topRow // rows of the most recent frame
+	selectedRow int
+	keyPressed  bool // After the first key press, the selection follows its source instead of the row.
+	paused      bool
+	isHelpdesk  bool // whether the user is on the helpdesk socket, with fewer rights and mandatory tickets
+	prompt      *prompt
+	pendingArgs []string  // arguments of the command to run next
+	textView    *textPage // text view that covers the page, or nil
 }
 
-// topRow is a source that can be selected.
+// topRow is a selectable row that shows one source.
 type topRow struct {
-	prefix netip.Prefix
-	newest bool // in the list of the newest blocks
-	cells  []string
+	prefix       netip.Prefix
+	inNewestList bool // whether the row belongs to the list of newest blocks
+	cells        []string
 }
 
-// question is asked before something is changed.
-type question struct {
-	words  string
-	order  []string
-	ticket *string // what was typed of the ticket number that the helpdesk must give; nil: yes or no is the answer
+// prompt requests confirmation before the top command makes a change.
+type prompt struct {
+	text        string
+	commandArgs []string
+	ticket      *string // ticket number typed so far by a helpdesk user; nil for a yes/no prompt
 }
 
-func (q *question) line() string {
+func (q *prompt) displayText() string {
 	if q.ticket != nil {
-		return q.words + " Ticket number: " + *q.ticket
+		return q.text + " Ticket number: " + *q.ticket
 	}
-	return q.words + " [y/N] "
+	return q.text + " [y/N] "
 }
 
-// answered takes over new figures.
-func (p *topPage) answered(t *control.Top, now time.Time) {
+// update stores a new response from the agent and recomputes the drop rate, unless the view is paused.
+func (p *topPage) update(t *control.Top, now time.Time) {
 	if p.paused {
-		p.at = now
+		p.receivedAt = now
 		return
 	}
 	rate := -1.
-	if old := p.answer; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
+	if old := p.latest; old != nil && t.Now.After(old.Now) && t.Live.Dropped >= old.Live.Dropped {
 		rate = float64(t.Live.Dropped-old.Live.Dropped) / t.Now.Sub(old.Now).Seconds()
 	}
-	p.answer, p.at, p.rate = t, now, rate
+	p.latest, p.receivedAt, p.dropRate = t, now, rate
 }
 
-const topKeys = "w why  u unblock  a allow  s status  space pause  h help  q quit"
+const topKeyHelp = "w why  u unblock  a allow  s status  space pause  h help  q quit"
 
-// draw returns the page for a screen of some size.
+// draw returns the lines of the page for a screen of the given size.
 func (p *topPage) draw(width, height int, now time.Time) []screen.Line {
-	if p.text != nil {
-		return p.text.draw(width, height)
+	if p.textView != nil {
+		return p.textView.draw(width, height)
 	}
-	page := append(p.head(width, height/3, now), screen.Line{})
-	p.choose(height - len(page) - 4) // two heads, a line between the lists, and the keys
-	page = append(page, p.lists()...)
+	page := append(p.headerLines(width, height/3, now), screen.Line{})
+	p.layoutRows(height - len(page) - 4) // Reserve lines for two headings, a separator and the key help.
+	page = append(page, p.tableLines()...)
 	page = page[:min(len(page), max(height-1, 0))]
 	for len(page) < height-1 {
 		page = append(page, screen.Line{})
 	}
-	if p.question != nil {
-		return append(page, screen.Line{Text: p.question.line(), Look: screen.Bold})
+	if p.prompt != nil {
+		return append(page, screen.Line{Text: p.prompt.displayText(), Style: screen.Bold})
 	}
-	return append(page, screen.Line{Text: topKeys + " "})
+	return append(page, screen.Line{Text: topKeyHelp + " "})
 }
 
-// head says how the shield is, and what is wrong, in not many more lines than most.
-func (p *topPage) head(width, most int, now time.Time) (page []screen.Line) {
-	t, l := p.answer, p.answer.Live
+// headerLines returns the state of the shield and any problems. It stops adding problems once it has maxLines lines.
+func (p *topPage) headerLines(width, maxLines int, now time.Time) (page []screen.Line) {
+	t, l := p.latest, p.latest.Live
 	state := "on"
 	switch {
 	case l.Off != nil:
@@ -98,12 +98,12 @@ func (p *topPage) head(width, most int, now time.Time) (page []screen.Line) {
 		title += "  PAUSED: space goes on"
 	}
 	rate := "..."
-	if p.rate >= 0 {
-		rate = fmt.Sprintf("%.0f", p.rate)
+	if p.dropRate >= 0 {
+		rate = fmt.Sprintf("%.0f", p.dropRate)
 	}
-	page = []screen.Line{{Text: title, Look: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, count(l.Blocks, "source", "sources"))}}
-	for _, text := range p.wrong(now) {
-		if len(page) >= most {
+	page = []screen.Line{{Text: title, Style: screen.Bold}, {Text: fmt.Sprintf("%s packets/s dropped, %s blocked", rate, pluralize(l.Blocks, "source", "sources"))}}
+	for _, text := range p.problems(now) {
+		if len(page) >= maxLines {
 			return append(page, screen.Line{Text: "There is more: s shows it."})
 		}
 		for _, part := range screen.Wrap(text, width) {
@@ -113,50 +113,50 @@ func (p *topPage) head(width, most int, now time.Time) (page []screen.Line) {
 	return page
 }
 
-// wrong lists what somebody should look at, the most important first.
-func (p *topPage) wrong(now time.Time) (list []string) {
-	if old := now.Sub(p.at); p.trouble != nil {
-		list = append(list, fmt.Sprintf("NOTHING NEW for %s: %v. What is blocked stays blocked.", ago(old), p.trouble))
+// problems returns the conditions that need the operator's attention, most important first.
+func (p *topPage) problems(now time.Time) (list []string) {
+	if old := now.Sub(p.receivedAt); p.refreshErr != nil {
+		list = append(list, fmt.Sprintf("NOTHING NEW for %s: %v. What is blocked stays blocked.", formatDuration(old), p.refreshErr))
 	} else if old > 5*time.Second {
-		list = append(list, fmt.Sprintf("NOTHING NEW for %s: the agent does not answer. What is blocked stays blocked.", ago(old)))
+		list = append(list, fmt.Sprintf("NOTHING NEW for %s: the agent does not answer. What is blocked stays blocked.", formatDuration(old)))
 	}
-	for _, i := range p.answer.Live.Behind {
-		list = append(list, behindWords(&i))
+	for _, i := range p.latest.Live.Behind {
+		list = append(list, formatInputLag(&i))
 	}
-	for _, w := range p.answer.Live.Warnings {
+	for _, w := range p.latest.Live.Warnings {
 		list = append(list, "WARNING "+w)
 	}
 	return list
 }
 
-func behindWords(i *control.Input) string {
+func formatInputLag(i *control.Input) string {
 	if i.LastError != "" {
 		return fmt.Sprintf("NOT READ %s: %s", i.ID, i.LastError)
 	}
-	return fmt.Sprintf("BEHIND %s: %s, %s", i.ID, ago(time.Duration(i.LagSeconds*float64(time.Second))), count(i.Lag, "byte", "bytes"))
+	return fmt.Sprintf("BEHIND %s: %s, %s", i.ID, formatDuration(time.Duration(i.LagSeconds*float64(time.Second))), pluralize(i.Lag, "byte", "bytes"))
 }
 
-// choose takes as many rows as there is room for: a third for the loudest sources, the rest for the newest blocks. The source that was
-// selected stays so, if it is still there.
-func (p *topPage) choose(room int) {
-	t, was := p.answer, topRow{}
-	if p.selected < len(p.rows) {
-		was = p.rows[p.selected]
+// layoutRows fills up to maxRows rows: a third with the top talkers and the rest with the newest blocks. The selected
+// source stays selected if it is still shown.
+func (p *topPage) layoutRows(maxRows int) {
+	t, previous := p.latest, topRow{}
+	if p.selectedRow < len(p.rows) {
+		previous = p.rows[p.selectedRow]
 	}
-	room = max(room, 0)
-	loud := min(len(t.Talkers), max(room/3, room-len(t.Live.Newest)))
+	maxRows = max(maxRows, 0)
+	talkerCount := min(len(t.Talkers), max(maxRows/3, maxRows-len(t.Live.Newest)))
 	p.rows = nil
-	for i := range t.Talkers[:loud] {
+	for i := range t.Talkers[:talkerCount] {
 		p.rows = append(p.rows, talkerRow(&t.Talkers[i]))
 	}
-	rest := max(room-max(loud, 1), 0) // "none" takes a line too
+	rest := max(maxRows-max(talkerCount, 1), 0) // An empty list needs one line for its placeholder.
 	for i := range t.Live.Newest[:min(len(t.Live.Newest), rest)] {
-		p.rows = append(p.rows, newestRow(t.Now, &t.Live.Newest[i]))
+		p.rows = append(p.rows, newestBlockRow(t.Now, &t.Live.Newest[i]))
 	}
-	if i := slices.IndexFunc(p.rows, func(r topRow) bool { return r.prefix == was.prefix && r.newest == was.newest }); i >= 0 && p.touched {
-		p.selected = i
+	if i := slices.IndexFunc(p.rows, func(r topRow) bool { return r.prefix == previous.prefix && r.inNewestList == previous.inNewestList }); i >= 0 && p.keyPressed {
+		p.selectedRow = i
 	}
-	p.selected = max(0, min(p.selected, len(p.rows)-1))
+	p.selectedRow = max(0, min(p.selectedRow, len(p.rows)-1))
 }
 
 func talkerRow(k *control.Talker) topRow {
@@ -164,7 +164,7 @@ func talkerRow(k *control.Talker) topRow {
 	if k.Block.IsValid() {
 		drops = strconv.FormatUint(k.Drops, 10)
 	} else {
-		why = rates(k.Reasons)
+		why = formatDropReasons(k.Reasons)
 	}
 	var ports []string
 	for _, port := range k.Ports {
@@ -173,25 +173,25 @@ func talkerRow(k *control.Talker) topRow {
 	if len(ports) > 0 {
 		why += ", port " + strings.Join(ports, ",")
 	}
-	return topRow{k.Source, false, []string{control.ShortPrefix(k.Source), rate(k.Rate), drops, why}}
+	return topRow{k.Source, false, []string{control.ShortPrefix(k.Source), formatRate(k.Rate), drops, why}}
 }
 
-func newestRow(now time.Time, e *control.Listed) topRow {
+func newestBlockRow(now time.Time, e *control.Listed) topRow {
 	why := e.Cause.String()
 	if e.Reason != "" {
-		why += ": " + rules(e.Reason)
+		why += ": " + quoteRuleNames(e.Reason)
 	}
-	return topRow{e.Prefix, true, []string{control.ShortPrefix(e.Prefix), ago(now.Sub(e.Since)), strconv.FormatUint(e.Drops, 10), why}}
+	return topRow{e.Prefix, true, []string{control.ShortPrefix(e.Prefix), formatDuration(now.Sub(e.Since)), strconv.FormatUint(e.Drops, 10), why}}
 }
 
-// lists returns the rows in their columns, under their heads.
-func (p *topPage) lists() (page []screen.Line) {
-	loud := slices.IndexFunc(p.rows, func(r topRow) bool { return r.newest })
-	if loud < 0 {
-		loud = len(p.rows)
+// tableLines returns both lists with their headings, aligned in columns.
+func (p *topPage) tableLines() (page []screen.Line) {
+	talkerCount := slices.IndexFunc(p.rows, func(r topRow) bool { return r.inNewestList })
+	if talkerCount < 0 {
+		talkerCount = len(p.rows)
 	}
 	heads := [][]string{{"DROPPED NOW", "PACKETS/S", "DROPS", "CAUSE"}, {"NEWEST BLOCKS", "SINCE", "DROPS", "CAUSE"}}
-	widths := make([]int, len(heads[0])-1) // the last column is as wide as it is
+	widths := make([]int, len(heads[0])-1) // The last column is not padded.
 	for i := range widths {
 		for _, cells := range heads {
 			widths[i] = max(widths[i], screen.Width(cells[i]))
@@ -200,8 +200,8 @@ func (p *topPage) lists() (page []screen.Line) {
 			widths[i] = max(widths[i], screen.Width(r.cells[i]))
 		}
 	}
-	line := func(mark string, cells []string) string {
-		text := mark + screen.Pad(cells[0], widths[0])
+	line := func(marker string, cells []string) string {
+		text := marker + screen.Pad(cells[0], widths[0])
 		for i, cell := range cells[1:len(widths)] {
 			text += "  " + screen.PadLeft(cell, widths[i+1])
 		}
@@ -210,18 +210,18 @@ func (p *topPage) lists() (page []screen.Line) {
 	add := func(rows []topRow, from int) {
 		for i, r := range rows {
 			l := screen.Line{Text: line("  ", r.cells)}
-			if from+i == p.selected {
-				l = screen.Line{Text: line("> ", r.cells), Look: screen.Reverse}
+			if from+i == p.selectedRow {
+				l = screen.Line{Text: line("> ", r.cells), Style: screen.Reverse}
 			}
 			page = append(page, l)
 		}
 	}
-	page = append(page, screen.Line{Text: line("  ", heads[0]), Look: screen.Bold})
-	if add(p.rows[:loud], 0); loud == 0 {
+	page = append(page, screen.Line{Text: line("  ", heads[0]), Style: screen.Bold})
+	if add(p.rows[:talkerCount], 0); talkerCount == 0 {
 		page = append(page, screen.Line{Text: "  nobody in the last minute, as far as is known"})
 	}
-	page = append(page, screen.Line{}, screen.Line{Text: line("  ", heads[1]), Look: screen.Bold})
-	if add(p.rows[loud:], loud); loud == len(p.rows) {
+	page = append(page, screen.Line{}, screen.Line{Text: line("  ", heads[1]), Style: screen.Bold})
+	if add(p.rows[talkerCount:], talkerCount); talkerCount == len(p.rows) {
 		page = append(page, screen.Line{Text: "  none"})
 	}
 	return page

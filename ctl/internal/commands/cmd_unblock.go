@@ -45,22 +45,22 @@ func runUnblock(c *ctl, x *cli.Context) error {
 		if req.Ticket != "" {
 			return newUsageError("write the ticket into --reason", "--file does not go with --ticket")
 		}
-		return orderMany(c, x, "unblock", block.Clear, req.Hold)
+		return runBulkChange(c, x, "unblock", block.Clear, req.Hold)
 	}
-	err := args(x, 1, -1, "unblock PREFIX... [--hold D] [--allow D] [--reason TEXT] [--ticket NUMBER], or --cause C, --since TIME, --all")
+	err := checkArgCount(x, 1, -1, "unblock PREFIX... [--hold D] [--allow D] [--reason TEXT] [--ticket NUMBER], or --cause C, --since TIME, --all")
 	if err != nil {
 		return err
 	}
-	if req.Prefixes, err = c.addresses(x.Context, "unblock", x.Args().Slice()); err != nil {
+	if req.Prefixes, err = c.requireAddrs(x.Context, "unblock", x.Args().Slice()); err != nil {
 		return err
 	}
-	return change(c, x, "/v1/unblock", req)
+	return postChange(c, x, "/v1/unblock", req)
 }
 
-// unblockAll ends all blocks of a kind, after a question.
+// unblockAll ends all blocks selected by --cause, --since or --all. It prompts for confirmation unless --yes is given.
 func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) {
 	if x.NArg() > 0 || req.Allow != "" {
-		return newUsageError(helpOf(x), "--cause, --since and --all go with neither PREFIX nor --allow")
+		return newUsageError(helpHint(x), "--cause, --since and --all go with neither PREFIX nor --allow")
 	}
 	req.Cause, req.All = x.String("cause"), x.Bool("all")
 	if x.IsSet("since") {
@@ -75,7 +75,7 @@ func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) 
 			return err
 		}
 		if d.Total > 0 {
-			if yes, err := confirm(c.terminal, d.Total); err != nil || !yes {
+			if yes, err := confirmUnblock(c.terminal, d.Total); err != nil || !yes {
 				return err
 			}
 		}
@@ -87,42 +87,43 @@ func unblockAll(c *ctl, x *cli.Context, req control.UnblockRequest) (err error) 
 			return err
 		}
 	}
-	return c.show(d, func() {
+	return c.render(d, func() {
 		if d.Total == 0 {
 			fmt.Fprintln(c.out, "no block matches")
 			return
 		}
-		fmt.Fprintf(c.out, "%s ended, and these addresses will not be blocked automatically for %s\n", blocks(d.Total), req.Hold)
-		aftermath(c, howThingsAre(c, x), []block.Result{{Entry: block.Entry{Kind: block.Clear}}}, d.Cluster)
+		fmt.Fprintf(c.out, "%s ended, and these addresses will not be blocked automatically for %s\n", formatBlockCount(d.Total), req.Hold)
+		printClusterAndWarnings(c, fetchStatus(c, x), []block.Result{{Entry: block.Entry{Kind: block.Clear}}}, d.Cluster)
 	})
 }
 
-// confirm asks whether n blocks are to be ended. Where nobody can be asked, that is a no with an error.
-func confirm(to *terminal, n int) (bool, error) {
+// confirmUnblock prompts whether to end n blocks. It returns false and an error if standard input is not a terminal.
+func confirmUnblock(to *terminal, n int) (bool, error) {
 	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return false, newUsageError("--yes unblocks them without a question", "nothing was unblocked: %s would end, and there is no terminal to ask on", blocks(n))
+		return false, newUsageError("--yes unblocks them without a question", "nothing was unblocked: %s would end, and there is no terminal to ask on", formatBlockCount(n))
 	}
-	yes, err := ask(to, "This ends "+blocks(n)+". Go on?")
+	yes, err := promptYesNo(to, "This ends "+formatBlockCount(n)+". Go on?")
 	if err == nil && !yes {
 		fmt.Fprintln(to.err, "Nothing was unblocked.")
 	}
 	return yes, err
 }
 
-// ask asks a question on the terminal.
-func ask(to *terminal, question string) (yes bool, err error) {
+// promptYesNo prints question and reports whether the user replied yes.
+func promptYesNo(to *terminal, question string) (yes bool, err error) {
 	fmt.Fprintf(to.err, "%s [y/N] ", question)
-	answer, err := bufio.NewReader(os.Stdin).ReadString('\n')
+	reply, err := bufio.NewReader(os.Stdin).ReadString('\n')
 	if err != nil && err != io.EOF {
 		return false, err
 	}
-	answer = strings.ToLower(strings.TrimSpace(answer))
-	return answer == "y" || answer == "yes", nil
+	reply = strings.ToLower(strings.TrimSpace(reply))
+	return reply == "y" || reply == "yes", nil
 }
 
-func blocks(n int) string { return count(n, "block", "blocks") }
+func formatBlockCount(n int) string { return pluralize(n, "block", "blocks") }
 
-// parseSince reads a time: how long ago, or when, by the clock of this terminal.
+// parseSince parses the value of --since, which is either a duration before now or a point in time in the local time
+// zone.
 func parseSince(s string, now time.Time) (time.Time, error) {
 	if d, err := block.ParseDuration(s); err == nil {
 		return now.Add(-d), nil

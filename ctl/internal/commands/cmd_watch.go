@@ -35,18 +35,20 @@ func watchCommand(c *ctl) *cli.Command {
 			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
 			defer stop()
 			if x.NArg() == 0 {
-				return c.follow(ctx, x.String("after"), "", c.out)
+				return c.streamChanges(ctx, x.String("after"), "", c.out)
 			}
 			program := x.Args().First()
-			report := func(reason string) { // if the agent does not take it, the reason is still printed
+			report := func(reason string) { // Errors are ignored, because the reason is also printed.
 				failure := control.WatchFailure{Program: program, Error: reason}
-				_ = control.NewClient(watchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
+				_ = control.NewClient(selectWatchSocket(c.socket), time.Second).Post(x.Context, "/v1/watch/failure", failure, new(control.Done))
 			}
-			h := watchHook{args: x.Args().Slice(), stdout: c.out, stderr: c.err, stallTimeout: hookStallTimeout, stalled: func() {
+			h := watchHook{args: x.Args().Slice(), stdout: c.out, stderr: c.err, stallTimeout: hookStallTimeout, onStall: func() {
 				fmt.Fprintln(c.err, program, "does not read its input")
 				report("it does not read its input, so its blocks are out of date")
 			}}
-			err := h.run(ctx, func(ctx context.Context, to io.Writer) error { return c.follow(ctx, x.String("after"), program, to) })
+			err := h.run(ctx, func(ctx context.Context, to io.Writer) error {
+				return c.streamChanges(ctx, x.String("after"), program, to)
+			})
 			if err != nil && !errors.Is(err, control.ErrUnreachable) {
 				report(strings.TrimPrefix(err.Error(), program+" ended: "))
 			}
@@ -56,28 +58,29 @@ func watchCommand(c *ctl) *cli.Command {
 }
 
 const (
-	watchWaits    = 50 * time.Second       // for a change
-	watchAgain    = time.Second            // between attempts to reach the agent
-	pauseInterval = 250 * time.Millisecond // between checks whether `off` has paused the watchers
+	watchPollTimeout   = 50 * time.Second       // how long one long poll waits for a change
+	watchRetryInterval = time.Second            // delay between attempts to reach the agent
+	pauseCheckInterval = 250 * time.Millisecond // interval of the check whether `off` has paused the watchers
 )
 
-// follow writes changes until ctx ends or the reader goes away. It reports an empty set while `off` has paused the watchers, which it does
-// if the agent does not answer. program is the name of the hook, for the agent's status.
-func (c *ctl) follow(ctx context.Context, place, program string, to io.Writer) error {
-	f := follower{ctl: c, out: bufio.NewWriter(to), program: program}
-	for ; ctx.Err() == nil; place = "" {
+// streamChanges writes blocklist changes until ctx is done or a write fails. It reports an empty set while `off` has
+// paused the watchers, which `off` does if the agent is unreachable. program is the name of the hook, which the agent
+// shows in its status.
+func (c *ctl) streamChanges(ctx context.Context, cursor, program string, to io.Writer) error {
+	s := changeStreamer{ctl: c, out: bufio.NewWriter(to), program: program}
+	for ; ctx.Err() == nil; cursor = "" {
 		paused := control.WatchersPaused(c.socket)
 		phase, cancel := context.WithCancel(ctx)
 		go func() {
-			for sleep(phase, pauseInterval) && control.WatchersPaused(c.socket) == paused {
+			for sleep(phase, pauseCheckInterval) && control.WatchersPaused(c.socket) == paused {
 			}
 			cancel()
 		}()
 		var err error
 		if paused {
-			err = f.writeEmptySet(phase)
+			err = s.writeEmptySet(phase)
 		} else {
-			err = f.poll(phase, place)
+			err = s.poll(phase, cursor)
 		}
 		if cancel(); err != nil {
 			return err
@@ -86,7 +89,7 @@ func (c *ctl) follow(ctx context.Context, place, program string, to io.Writer) e
 	return nil
 }
 
-// sleep reports whether d has passed before ctx ended.
+// sleep waits for d and reports whether d elapsed before ctx was done.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -96,65 +99,65 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-type follower struct {
+type changeStreamer struct {
 	*ctl
 	out     *bufio.Writer
 	program string
-	started bool // it has written a set, so it waits for an agent that does not answer
+	started bool // set after the first write; from then on, an unreachable agent is retried
 }
 
-// writeEmptySet writes the empty set and waits until ctx ends.
-func (f *follower) writeEmptySet(ctx context.Context) error {
+// writeEmptySet writes an empty set of blocks and waits until ctx is done.
+func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
 	now := time.Now().UTC()
-	err := f.write(&control.Watched{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
+	err := s.writeChanges(&control.Watched{Changes: []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}})
 	if err == nil {
 		<-ctx.Done()
 	}
 	return err
 }
 
-// poll writes the agent's changes after place until ctx ends.
-func (f *follower) poll(ctx context.Context, place string) error {
-	client := control.NewClient(watchSocket(f.socket), watchWaits+10*time.Second)
+// poll long-polls the agent and writes the changes after cursor, until ctx is done.
+func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
+	client := control.NewClient(selectWatchSocket(s.socket), watchPollTimeout+10*time.Second)
 	for lost := false; ; {
 		var w control.Watched
-		query := url.Values{"after": {place}, "wait": {fmt.Sprint(int(watchWaits.Seconds()))}, "program": {f.program}}
-		err := f.tame(client.Get(ctx, "/v1/watch", query, &w), &w)
-		var answer *control.Error
+		query := url.Values{"after": {cursor}, "wait": {fmt.Sprint(int(watchPollTimeout.Seconds()))}, "program": {s.program}}
+		err := s.sanitizeResponse(client.Get(ctx, "/v1/watch", query, &w), &w)
+		var apiErr *control.Error
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case f.started && errors.Is(err, control.ErrUnreachable), errors.As(err, &answer) && answer.Status == http.StatusServiceUnavailable:
+		case s.started && errors.Is(err, control.ErrUnreachable), errors.As(err, &apiErr) && apiErr.Status == http.StatusServiceUnavailable:
 			if !lost {
-				fmt.Fprintln(f.err, "no agent answers; waiting for one")
+				fmt.Fprintln(s.err, "no agent answers; waiting for one")
 			}
 			lost = true
-			sleep(ctx, watchAgain)
+			sleep(ctx, watchRetryInterval)
 			continue
-		case errors.As(err, &answer) && answer.Status == http.StatusNotFound:
+		case errors.As(err, &apiErr) && apiErr.Status == http.StatusNotFound:
 			return hint.New("systemctl restart mxshield-agent", "the agent is older than this program, and cannot be watched")
 		case err != nil:
 			return err
 		}
-		if err := f.write(&w); err != nil {
+		if err := s.writeChanges(&w); err != nil {
 			return err
 		}
-		place, lost = w.Place, false
+		cursor, lost = w.Place, false
 	}
 }
 
-func (f *follower) write(w *control.Watched) error {
-	f.started = true
+func (s *changeStreamer) writeChanges(w *control.Watched) error {
+	s.started = true
 	for i := range w.Changes {
-		if err := f.writeChange(f.out, &w.Changes[i], w.Now); err != nil {
+		if err := s.writeChange(s.out, &w.Changes[i], w.Now); err != nil {
 			return err
 		}
 	}
-	return f.out.Flush()
+	return s.out.Flush()
 }
 
-// watchSocket is the socket for watching, if this user may not use the given one.
-func watchSocket(path string) string {
+// selectWatchSocket returns the watch socket if the current user can access it but not path. Otherwise it returns path.
+func selectWatchSocket(path string) string {
 	if watch := control.WatchSocket(path).Path; unix.Access(path, unix.W_OK) == unix.EACCES && unix.Access(watch, unix.W_OK) == nil {
 		return watch
 	}
@@ -162,7 +165,7 @@ func watchSocket(path string) string {
 }
 
 func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error {
-	if c.json {
+	if c.jsonMode {
 		b, err := json.Marshal(ch)
 		if err != nil {
 			return err
@@ -172,7 +175,7 @@ func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error
 	}
 	if ch.Listed == nil {
 		if ch.What == block.WatchFeed {
-			return nil // its prefixes are not told, and a line is about one
+			return nil // Each line describes one prefix, and a feed's prefixes are not sent.
 		}
 		_, err := fmt.Fprintln(to, ch.What)
 		return err
@@ -181,6 +184,6 @@ func (c *ctl) writeChange(to io.Writer, ch *control.Change, now time.Time) error
 	if !e.Until.IsZero() {
 		seconds = max(1, int64(e.Until.Sub(now).Round(time.Second)/time.Second))
 	}
-	_, err := fmt.Fprintf(to, "%s %s %d %s %s %s %s\n", ch.What, e.Prefix, seconds, e.Scope, e.Cause, plain(e.Origin), cmp.Or(rowReason(e), "-"))
+	_, err := fmt.Fprintf(to, "%s %s %d %s %s %s %s\n", ch.What, e.Prefix, seconds, e.Scope, e.Cause, quoteIfUnsafe(e.Origin), cmp.Or(formatEntryReason(e), "-"))
 	return err
 }

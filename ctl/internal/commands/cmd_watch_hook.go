@@ -24,10 +24,11 @@ type watchHook struct {
 	args           []string
 	stdout, stderr io.Writer
 	stallTimeout   time.Duration
-	stalled        func()
+	onStall        func()
 }
 
-// run starts the program, and has write write to its standard input until one of them ends.
+// run starts the hook program and calls write with its standard input. It returns when the program exits or write
+// returns.
 func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writer) error) error {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -38,7 +39,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	defer cancel()
 	cmd := exec.CommandContext(running, h.args[0], h.args[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = r, h.stdout, h.stderr
-	cmd.Cancel = w.Close // a program that reads its input to the end then exits
+	cmd.Cancel = w.Close // Closing the pipe ends a program that reads until EOF.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Start()
 	if r.Close(); err != nil {
@@ -54,7 +55,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	}()
 	ended := cmd.Wait()
 	cancel()
-	w.Close() // ends a write that is blocked because a child of the program has inherited the pipe
+	w.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
 	if err := <-written; err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, os.ErrClosed) {
 		return err
 	}
@@ -64,7 +65,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	return nil
 }
 
-// detectStalls calls h.stalled whenever input has waited for a whole interval in which the program has read nothing.
+// detectStalls calls h.onStall whenever input has been pending for a whole interval in which the program read nothing.
 func (h *watchHook) detectStalls(ctx context.Context, in *countedPipe) {
 	for last := int64(-1); sleep(ctx, h.stallTimeout); {
 		read, waiting := in.progress()
@@ -72,13 +73,13 @@ func (h *watchHook) detectStalls(ctx context.Context, in *countedPipe) {
 		case !waiting:
 			read = -1
 		case read == last:
-			h.stalled()
+			h.onStall()
 		}
 		last = read
 	}
 }
 
-// countedPipe is the write end of a pipe.
+// countedPipe wraps the write end of a pipe and counts the bytes written.
 type countedPipe struct {
 	file    *os.File
 	written atomic.Int64
@@ -90,11 +91,12 @@ func (p *countedPipe) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// progress returns how many bytes the reader has taken, and whether more are waiting (FIONREAD in pipe(7)).
+// progress returns how many bytes the reader has consumed, and whether more are pending (FIONREAD in pipe(7)).
 func (p *countedPipe) progress() (read int64, waiting bool) {
 	unread := 0
 	if raw, err := p.file.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) }) // the same request as FIONREAD
+		// TIOCINQ is the same ioctl as FIONREAD.
+		_ = raw.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
 	}
 	return p.written.Load() - int64(unread), unread > 0
 }

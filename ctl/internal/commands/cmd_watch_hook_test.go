@@ -14,7 +14,7 @@ func TestHookThatDoesNotReadIsReported(t *testing.T) {
 	release := filepath.Join(t.TempDir(), "release")
 	h := watchHook{
 		args: []string{"sh", "-c", `until [ -e "$0" ]; do sleep 0.05; done; exit 7`, release}, stallTimeout: 10 * time.Millisecond,
-		stalled: func() { _ = os.WriteFile(release, nil, 0o600) },
+		onStall: func() { _ = os.WriteFile(release, nil, 0o600) },
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -28,7 +28,8 @@ func TestHookThatDoesNotReadIsReported(t *testing.T) {
 	}
 }
 
-// The exit status counts although the writer fails first.
+// TestHookThatExitsEarlyIsAnError checks that the hook's exit status is reported even though the write to its input
+// fails first.
 func TestHookThatExitsEarlyIsAnError(t *testing.T) {
 	h := watchHook{args: []string{"sh", "-c", "exec <&-; sleep 0.1; exit 3"}, stallTimeout: time.Hour}
 	err := h.run(t.Context(), func(_ context.Context, to io.Writer) error {

@@ -5,9 +5,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-func (d *desk) Watch(after string) (w control.Watched, more <-chan struct{}) {
-	changes, place, more := d.table.Watch(after, 100, frozen)
-	w.Place, w.Now = place, frozen
+func (d *fakeAgent) Watch(after string) (w control.Watched, more <-chan struct{}) {
+	changes, cursor, more := d.table.Watch(after, 100, fixedNow)
+	w.Place, w.Now = cursor, fixedNow
 	for _, c := range changes {
 		row := control.Change{What: c.What, Place: c.Place, At: c.At}
 		if c.Entry.Prefix.IsValid() {

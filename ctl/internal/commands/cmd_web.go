@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 
-// webServers are the users that distributions give to web servers.
-var webServers = []string{"www-data", "nginx", "apache", "caddy"}
+// defaultProxyUsers are the user names under which Linux distributions run web servers.
+var defaultProxyUsers = []string{"www-data", "nginx", "apache", "caddy"}
 
 func webCommands(c *ctl) []*cli.Command {
 	return []*cli.Command{{
@@ -29,14 +29,14 @@ func webCommands(c *ctl) []*cli.Command {
 			&cli.StringSliceFlag{Name: "proxy-user", Usage: "`USER` of the web server that says who somebody is (default: www-data, nginx, apache and caddy)", EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"}},
 		},
 		Action: func(x *cli.Context) error {
-			if err := args(x, 0, 0, "web"); err != nil {
+			if err := checkArgCount(x, 0, 0, "web"); err != nil {
 				return err
 			}
 			ctx, stop := signal.NotifyContext(x.Context, syscall.SIGINT, syscall.SIGTERM)
 			defer stop()
-			o := web.Options{Listen: x.String("listen"), Socket: given(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
+			o := web.Options{Listen: x.String("listen"), Socket: inheritedFlag(x, "socket"), Log: slog.New(slog.NewTextHandler(c.err, nil))}
 			var err error
-			if o.Proxies, err = proxyUsers(x.StringSlice("proxy-user")); err != nil {
+			if o.Proxies, err = lookupProxyUIDs(x.StringSlice("proxy-user")); err != nil {
 				return err
 			}
 			if x.Bool("senders") {
@@ -45,15 +45,15 @@ func webCommands(c *ctl) []*cli.Command {
 				}
 				return web.NewSender(o).Run(ctx)
 			}
-			o.Opened = c.tellAddress
+			o.Opened = c.announceURL
 			return web.New(o).Run(ctx)
 		},
 	}}
 }
 
-// tellAddress tells the address of a page whose key is a secret. What a service prints is logged, so it writes a file for root instead
-// (RuntimeDirectory= in systemd.exec(5)).
-func (c *ctl) tellAddress(address string) error {
+// announceURL prints the URL of the web page, which contains a secret key. Because the output of a systemd service is
+// logged, a service writes the URL to a file for root instead (RuntimeDirectory= in systemd.exec(5)).
+func (c *ctl) announceURL(address string) error {
 	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" {
 		file := filepath.Join(dir, "address")
 		_, _ = fmt.Fprintf(c.out, "the address of the page is in %s\n", file)
@@ -63,16 +63,17 @@ func (c *ctl) tellAddress(address string) error {
 	return err
 }
 
-// proxyUsers returns the numbers of users. Of the usual ones it takes those that exist.
-func proxyUsers(names []string) (list []uint32, err error) {
-	usual := len(names) == 0
-	if usual {
-		names = webServers
+// lookupProxyUIDs returns the UIDs of the named users. If names is empty, it uses those of defaultProxyUsers that
+// exist.
+func lookupProxyUIDs(names []string) (list []uint32, err error) {
+	useDefaults := len(names) == 0
+	if useDefaults {
+		names = defaultProxyUsers
 	}
 	for _, name := range names {
 		u, err := user.Lookup(name)
 		if err != nil {
-			if usual {
+			if useDefaults {
 				continue
 			}
 			return nil, hint.Add(err, "--proxy-user takes the user of the web server: `ps aux` shows it")

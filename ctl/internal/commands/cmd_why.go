@@ -26,16 +26,16 @@ func whyCommand(c *ctl) *cli.Command {
 			&cli.BoolFlag{Name: "exit-code", Usage: "exit with 5 if any of them is blocked, for scripts"},
 		},
 		Action: func(x *cli.Context) error {
-			if err := args(x, 1, -1, "why SENDER..."); err != nil {
+			if err := checkArgCount(x, 1, -1, "why SENDER..."); err != nil {
 				return err
 			}
-			c.long = x.Bool("long")
+			c.longOutput = x.Bool("long")
 			blocked := false
 			for i, s := range x.Args().Slice() {
-				if i > 0 && !c.json {
+				if i > 0 && !c.jsonMode {
 					fmt.Fprintln(c.out)
 				}
-				one, err := c.why(x.Context, s)
+				one, err := c.explainSender(x.Context, s)
 				if err != nil {
 					return err
 				}
@@ -49,60 +49,62 @@ func whyCommand(c *ctl) *cli.Command {
 	}
 }
 
-// why answers for one thing that was asked about.
-func (c *ctl) why(ctx context.Context, s string) (blocked bool, err error) {
+// explainSender runs the why command for one argument and reports whether that sender is blocked.
+func (c *ctl) explainSender(ctx context.Context, s string) (blocked bool, err error) {
 	if s == "-" {
-		if s, err = pasted(os.Stdin, c.terminal); err != nil {
+		if s, err = readPastedText(os.Stdin, c.terminal); err != nil {
 			return false, err
 		}
-	} else if !isQuestion(s) {
-		blocked, err = c.whyAddress(ctx, s, nil)
+	} else if !needsDiagnosis(s) {
+		blocked, err = c.explainAddress(ctx, s, nil)
 		var refused *control.Error
-		if _, wrong := block.ParsePrefix(address(s)); wrong != nil && errors.As(err, &refused) {
+		if _, parseErr := block.ParsePrefix(trimBrackets(s)); parseErr != nil && errors.As(err, &refused) {
 			refused.Hint = "an address, a name such as example.org, or a mail address; put a sentence in quotes, or paste it: mxshieldctl why -"
 		}
 		return blocked, err
 	}
-	a, ok, err := c.ask(ctx, s)
+	a, ok, err := c.diagnose(ctx, s)
 	switch {
 	case err != nil:
 		return false, err
 	case !ok:
-		return c.whyHost(ctx, s, nil)
-	case c.json && isName(s):
-		return c.whyHost(ctx, s, &a)
+		return c.explainHost(ctx, s, nil)
+	case c.jsonMode && isDomainName(s):
+		return c.explainHost(ctx, s, &a)
 	}
-	return c.answered(s, &a)
+	return c.showDiagnosis(s, &a)
 }
 
-// answered shows an answer.
-func (c *ctl) answered(question string, a *control.Answer) (blocked bool, err error) {
-	err = c.show(explained{Answer: a}, func() { printAnswer(c.terminal, a, c.long) })
-	if err == nil && isName(question) && a.Result == control.ResultUnclear && len(a.Senders) == 0 {
-		err = errNobody // exits as 0.1.0 does
+// showDiagnosis prints the agent's diagnosis of a name or text, and reports whether the sender is blocked.
+func (c *ctl) showDiagnosis(question string, a *control.Answer) (blocked bool, err error) {
+	err = c.render(whyOutput{Answer: a}, func() { printDiagnosis(c.terminal, a, c.longOutput) })
+	if err == nil && isDomainName(question) && a.Result == control.ResultUnclear && len(a.Senders) == 0 {
+		err = errUnknownName // This keeps the exit code of release 0.1.0.
 	}
 	return a.Result == control.ResultBlocked, err
 }
 
-// explained is what why prints as JSON: all about an address, as in 0.1.0, and the answer about a name or text.
-type explained struct {
+// whyOutput is the JSON output of the why command. It has the fields of release 0.1.0 for an address, plus the
+// diagnosis of a name or text.
+type whyOutput struct {
 	*control.Why
 	Answer *control.Answer `json:"answer,omitempty"`
 }
 
-// whyHost explains the addresses of a host, as 0.1.0 does. The answer about its name goes with the first one.
-func (c *ctl) whyHost(ctx context.Context, name string, a *control.Answer) (blocked bool, err error) {
-	list, err := c.named(ctx, []string{name})
+// explainHost explains each address of a host name, which keeps the output compatible with release 0.1.0. The diagnosis
+// a of the name is printed with the first address.
+func (c *ctl) explainHost(ctx context.Context, name string, a *control.Answer) (blocked bool, err error) {
+	list, err := c.resolveNames(ctx, []string{name})
 	if err != nil && a != nil {
-		if list, err = hostsOwn(a), nil; len(list) == 0 { // a domain without a host
-			return c.answered(name, a)
+		if list, err = addrsOfName(a), nil; len(list) == 0 { // The name is a domain without an address record.
+			return c.showDiagnosis(name, a)
 		}
 	}
 	for i, addr := range list {
-		if i > 0 && !c.json {
+		if i > 0 && !c.jsonMode {
 			fmt.Fprintln(c.out)
 		}
-		one, err := c.whyAddress(ctx, addr, a)
+		one, err := c.explainAddress(ctx, addr, a)
 		if err != nil {
 			return blocked, err
 		}
@@ -111,8 +113,8 @@ func (c *ctl) whyHost(ctx context.Context, name string, a *control.Answer) (bloc
 	return blocked, err
 }
 
-// hostsOwn returns the addresses that the agent's DNS has for the name itself.
-func hostsOwn(a *control.Answer) (list []string) {
+// addrsOfName returns the addresses to which the agent resolved the queried name itself.
+func addrsOfName(a *control.Answer) (list []string) {
 	for _, s := range a.Senders {
 		if slices.Contains(s.Known, "address") {
 			list = append(list, control.ShortPrefix(s.Prefix))
@@ -121,41 +123,43 @@ func hostsOwn(a *control.Answer) (list []string) {
 	return list
 }
 
-func (c *ctl) whyAddress(ctx context.Context, addr string, a *control.Answer) (blocked bool, err error) {
+func (c *ctl) explainAddress(ctx context.Context, addr string, a *control.Answer) (blocked bool, err error) {
 	var w control.Why
-	if err := c.get(ctx, "/v1/why", url.Values{"prefix": {address(addr)}}, &w); err != nil {
+	if err := c.get(ctx, "/v1/why", url.Values{"prefix": {trimBrackets(addr)}}, &w); err != nil {
 		return false, err
 	}
 	blocked = w.Decision.Drop || a != nil && a.Result == control.ResultBlocked
-	return blocked, c.show(explained{&w, a}, func() {
-		if c.long {
-			printWhy(c.terminal, &w)
+	return blocked, c.render(whyOutput{&w, a}, func() {
+		if c.longOutput {
+			printWhyLong(c.terminal, &w)
 		} else {
 			printWhyShort(c.terminal, &w)
 		}
-		if !w.Decision.Drop && w.Prefix.IsSingleIP() && c.width() > 0 { // a script may ask about thousands, and each search takes time
-			c.printFinds(ctx, addr)
+		// Search the logs only on a terminal. Each search takes time, and a script may query thousands of addresses.
+		if !w.Decision.Drop && w.Prefix.IsSingleIP() && c.width() > 0 {
+			c.searchAndPrintLogs(ctx, addr)
 		}
 	})
 }
 
-// printFinds prints what the logs have about an address that is not blocked: the mail server may have refused it.
-func (c *ctl) printFinds(ctx context.Context, addr string) {
-	a, ok, err := c.ask(ctx, addr)
+// searchAndPrintLogs prints the log matches for an address that is not blocked, because the MTA may have rejected it.
+func (c *ctl) searchAndPrintLogs(ctx context.Context, addr string) {
+	a, ok, err := c.diagnose(ctx, addr)
 	if err != nil || !ok || a.Logs == nil {
-		return // the answer is good without it
+		return // The log search is optional.
 	}
-	logLines(&a, c.long, c.lines("  ", 10))
+	printLogMatches(&a, c.longOutput, c.newFieldPrinter("  ", 10))
 }
 
-// printWhyShort prints what a helpdesk needs: the answer, what to do, and the evidence in a line.
+// printWhyShort prints what a helpdesk needs: the decision, the command to unblock, and a one-line summary of the
+// evidence.
 func printWhyShort(to *terminal, w *control.Why) {
 	fmt.Fprintln(to.out, w.Words)
-	p := to.lines("  ", 10)
-	who := control.ShortPrefix(w.Prefix)
+	p := to.newFieldPrinter("  ", 10)
+	subject := control.ShortPrefix(w.Prefix)
 	if w.Decision.Drop {
-		p("let it in", "mxshieldctl unblock %s", who)
-		if t := evidenceWords(w); t != "" {
+		p("let it in", "mxshieldctl unblock %s", subject)
+		if t := formatEvidenceSummary(w); t != "" {
 			p("evidence", "%s", t)
 		}
 		if w.Shortened != "" {
@@ -172,28 +176,28 @@ func printWhyShort(to *terminal, w *control.Why) {
 		p("WARNING", "%s", t)
 	}
 	if w.Decision.By != nil || w.Known != nil || len(w.History) > 0 {
-		p("more", "mxshieldctl why --long %s", who)
+		p("more", "mxshieldctl why --long %s", subject)
 	}
 }
 
-// evidenceWords sums up why something is blocked: the rules, or what somebody wrote.
-func evidenceWords(w *control.Why) string {
+// formatEvidenceSummary summarizes the reason for a block, from the matched rules or the operator's comment.
+func formatEvidenceSummary(w *control.Why) string {
 	by := w.Decision.By
 	if by == nil {
 		return ""
 	}
-	words := rules(w.Rules())
+	words := quoteRuleNames(w.Rules())
 	if !by.Automatic() {
-		words = remark(by.Reason)
+		words = quoteIfNonEmpty(by.Reason)
 	} else if by.Cause == block.Feed {
-		words = plain(by.Reason)
+		words = quoteIfUnsafe(by.Reason)
 	}
 	if words != "" {
 		words += "; "
 	}
-	words += fmt.Sprintf("since %s; %s dropped", when(by.Since), count(int(w.Drops), "packet", "packets"))
+	words += fmt.Sprintf("since %s; %s dropped", formatTime(by.Since), pluralize(int(w.Drops), "packet", "packets"))
 	if by.Automatic() && w.Evidence == nil && w.Grounds != nil && w.Grounds.Sum != nil {
-		words += "; host " + plain(by.Origin) + " has the log lines"
+		words += "; host " + quoteIfUnsafe(by.Origin) + " has the log lines"
 	}
 	if by.Cause == block.Trap {
 		words += "; do not tell the sender of the trap"
@@ -201,19 +205,19 @@ func evidenceWords(w *control.Why) string {
 	return words
 }
 
-func printWhy(to *terminal, w *control.Why) {
+func printWhyLong(to *terminal, w *control.Why) {
 	fmt.Fprintln(to.out, w.Words)
-	p := to.lines("  ", 10)
-	decisionLines(w, p)
-	alsoLines(w, p)
+	p := to.newFieldPrinter("  ", 10)
+	printDecidingEntry(w, p)
+	printOtherEntries(w, p)
 	if w.Owner != nil {
 		p("network", "%s", w.Owner.Words())
 	}
 	samples := map[string]bool{}
-	evidenceLines("evidence", w.Evidence, samples, p)
-	evidenceLines("known", w.Known, samples, p)
+	printEvidence("evidence", w.Evidence, samples, p)
+	printEvidence("known", w.Known, samples, p)
 	if w.Grounds != nil {
-		if w.Evidence == nil { // another host has it
+		if w.Evidence == nil { // The full evidence is on another node.
 			p("evidence", "%s", w.Grounds.Words)
 		}
 		for _, l := range w.Grounds.Lists {
@@ -227,7 +231,7 @@ func printWhy(to *terminal, w *control.Why) {
 	if w.Lists != "" {
 		p("lists", "%s", w.Lists)
 	}
-	if words := w.Waits + w.NoWait; words != "" { // only one of them is set
+	if words := w.Waits + w.NoWait; words != "" { // At most one of the two fields is set.
 		p("flood", "%s", words)
 	}
 	if w.Before != "" {
@@ -244,7 +248,7 @@ func printWhy(to *terminal, w *control.Why) {
 		if i == 0 {
 			name = "history"
 		}
-		p(name, "%s %s %s by %s%s", when(h.Time), h.Action, h.Prefix, h.By(), colon(h.Detail))
+		p(name, "%s %s %s by %s%s", formatTime(h.Time), h.Action, h.Prefix, h.By(), parenthesize(h.Detail))
 	}
 	if w.Unblock != "" {
 		p("unblock", "%s", w.Unblock)
@@ -257,33 +261,34 @@ func printWhy(to *terminal, w *control.Why) {
 	}
 }
 
-// decisionLines name the entry that decides.
-func decisionLines(w *control.Why, p line) {
+// printDecidingEntry prints the entry that determines the decision for an address.
+func printDecidingEntry(w *control.Why, p fieldPrinter) {
 	d := &w.Decision
 	e := d.By
 	if e == nil {
 		return
 	}
 	switch {
-	case d.Drop: // the sentence says the rest
-		p("entry", "%s", entryWords(e))
-		p("drops", "%s", count(w.Drops, "packet", "packets"))
-	case e.Kind == block.Block: // by a clear, an allow or a rule
-		p("overruled", "%s", entryWords(e))
+	case d.Drop: // The summary sentence already has the other details.
+		p("entry", "%s", formatEntry(e))
+		p("drops", "%s", pluralize(w.Drops, "packet", "packets"))
+	case e.Kind == block.Block: // An unblock, an allowlist entry or a rule overrides the block.
+		p("overruled", "%s", formatEntry(e))
 	default:
-		p("entry", "%s", entryWords(e))
+		p("entry", "%s", formatEntry(e))
 	}
 	switch {
 	case e.Cause == block.Feed:
-		p("feed", "%s", plain(e.Reason))
+		p("feed", "%s", quoteIfUnsafe(e.Reason))
 	case e.Reason != "":
-		p("reason", "%s", quoted(e.Reason))
+		p("reason", "%s", quoteText(e.Reason))
 	}
 }
 
-// evidenceLines say what the log told about a source. A dictionary attack's lines are often the same once they are redacted, and what was
-// known at the block is known now: printed has the samples that stand there already.
-func evidenceLines(name string, e *control.Evidence, printed map[string]bool, p line) {
+// printEvidence prints the score and the sample log lines of a source. It skips the samples in printed, and adds the
+// others to it. Duplicates are common: the lines of a dictionary attack are often identical after redaction, and the
+// current evidence repeats the evidence from the time of the block.
+func printEvidence(name string, e *control.Evidence, printed map[string]bool, p fieldPrinter) {
 	if e == nil {
 		return
 	}
@@ -301,42 +306,43 @@ func evidenceLines(name string, e *control.Evidence, printed map[string]bool, p 
 	}
 	times := map[string]int{}
 	for _, s := range e.Samples {
-		times[message(s)]++
+		times[stripSyslogPrefix(s)]++
 	}
 	for _, s := range e.Samples {
-		if printed[message(s)] {
+		if printed[stripSyslogPrefix(s)] {
 			continue
 		}
-		printed[message(s)] = true
+		printed[stripSyslogPrefix(s)] = true
 		more := ""
-		if n := times[message(s)]; n > 1 {
+		if n := times[stripSyslogPrefix(s)]; n > 1 {
 			more = fmt.Sprintf(" (%d times)", n)
 		}
 		p("", "| %s%s", s, more)
 	}
 }
 
-// message is a log line without its time, host and process: "Dec 23 13:57:56 mx postfix/smtpd[100]: ".
-func message(line string) string {
+// stripSyslogPrefix removes the time, host and process from a log line, for example "Dec 23 13:57:56 mx
+// postfix/smtpd[100]: ".
+func stripSyslogPrefix(line string) string {
 	if _, text, ok := strings.Cut(line, "]: "); ok {
 		return text
 	}
 	return line
 }
 
-// maxAlso bounds how many further entries why names.
-const maxAlso = 10
+// maxOtherEntries is the maximum number of additional entries that the why command prints.
+const maxOtherEntries = 10
 
-// alsoLines names the other entries that cover the address: blocks of other nodes or prefixes, and what stands behind the one that
-// decides and comes into force when that ends.
-func alsoLines(w *control.Why, p line) {
+// printOtherEntries prints the other entries that cover the address: blocks from other nodes or of other prefixes, and
+// entries that take effect when the deciding entry expires.
+func printOtherEntries(w *control.Why, p fieldPrinter) {
 	name, more := "also", 0
 	for i := range w.Entries {
 		e, d := &w.Entries[i], &w.Decision
-		if e.Kind == block.Disallow || same(d.By, e) || same(d.Clear, e) || over(w, e) {
+		if e.Kind == block.Disallow || isSameEntry(d.By, e) || isSameEntry(d.Clear, e) || isObsolete(w, e) {
 			continue
 		}
-		if name == "" && more >= maxAlso-1 {
+		if name == "" && more >= maxOtherEntries-1 {
 			p("", "more: mxshieldctl -o json why %s", control.ShortPrefix(w.Prefix))
 			return
 		}
@@ -344,33 +350,34 @@ func alsoLines(w *control.Why, p line) {
 		if d.Drop && e.Kind == block.Allow {
 			overruled = "; the block overrules it"
 		}
-		p(name, "%s%s", entryWords(e), overruled)
+		p(name, "%s%s", formatEntry(e), overruled)
 		name = ""
 		more++
 	}
 }
 
-// over says whether an entry means nothing any more for the address: it has ended, or is a block from before an unblock.
-func over(w *control.Why, e *block.Entry) bool {
+// isObsolete reports whether e no longer affects the address, because it has expired or is a block that predates an
+// unblock.
+func isObsolete(w *control.Why, e *block.Entry) bool {
 	if !e.Until.IsZero() && !e.Until.After(w.Now) {
 		return true
 	}
 	return e.Kind == block.Block && slices.ContainsFunc(w.Entries, func(c block.Entry) bool { return c.Kind == block.Clear && c.Stamp > e.Stamp })
 }
 
-// entryWords is an entry in one line.
-func entryWords(e *block.Entry) string {
+// formatEntry describes a block table entry in one line.
+func formatEntry(e *block.Entry) string {
 	switch e.Kind {
 	case block.Clear:
-		return fmt.Sprintf("unblock %s by host %s, since %s, no automatic block %s", e.Prefix, e.Origin, when(e.Since), endWords(e.Until))
+		return fmt.Sprintf("unblock %s by host %s, since %s, no automatic block %s", e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	case block.Block:
-		return fmt.Sprintf("block %s (%s, scope %s) by host %s, since %s, %s", e.Prefix, e.Cause, e.Scope, e.Origin, when(e.Since), endWords(e.Until))
+		return fmt.Sprintf("block %s (%s, scope %s) by host %s, since %s, %s", e.Prefix, e.Cause, e.Scope, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 	}
-	return fmt.Sprintf("%s %s by host %s, since %s, %s", e.Kind, e.Prefix, e.Origin, when(e.Since), endWords(e.Until))
+	return fmt.Sprintf("%s %s by host %s, since %s, %s", e.Kind, e.Prefix, e.Origin, formatTime(e.Since), formatExpiry(e.Until))
 }
 
-func same(a, b *block.Entry) bool {
+func isSameEntry(a, b *block.Entry) bool {
 	return a != nil && a.Origin == b.Origin && a.Prefix == b.Prefix && a.Kind == b.Kind && a.Automatic() == b.Automatic() && a.Stamp == b.Stamp
 }
 
-func short(e block.Entry) string { return control.ShortPrefix(e.Prefix) }
+func formatEntryPrefix(e block.Entry) string { return control.ShortPrefix(e.Prefix) }

@@ -29,14 +29,15 @@ var update = flag.Bool("update", false, "rewrite the expected output in testdata
 func TestMain(m *testing.M) {
 	program := func() { os.Exit(run(context.Background(), os.Args, os.Stdout, os.Stderr)) }
 	testscript.Main(m, map[string]func(){
-		"mxshieldctl": program,
-		"clumsy":      clumsy,
-		// The same with little patience, for an agent that hangs. The others may be slow: the machine may be busy.
+		"mxshieldctl":   program,
+		"panicking-top": runPanickingTop,
+		// This variant of mxshieldctl has short timeouts, for tests with a hung agent. The others keep the normal
+		// timeouts, because the test machine may be busy.
 		"impatient": func() {
-			patience, morePatience = 50*time.Millisecond, 50*time.Millisecond
+			slowRequestTimeout, livenessTimeout = 50*time.Millisecond, 50*time.Millisecond
 			program()
 		},
-		// The same without rights, also where root runs the tests.
+		// This variant of mxshieldctl runs unprivileged, even if root runs the tests.
 		"nobody": func() {
 			if os.Getuid() == 0 {
 				if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(65534), syscall.Setuid(65534)); err != nil {
@@ -48,15 +49,15 @@ func TestMain(m *testing.M) {
 	})
 }
 
-// TestScript runs the stories of testdata/script against a real control server over a real block table; only the
-// kernel and the log behind it are missing.
-func TestScript(t *testing.T) {
+// TestCommandScripts runs the scenarios in testdata/script against a real control server and block table, without a
+// kernel or mail log.
+func TestCommandScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:           filepath.Join("testdata", "script"),
 		UpdateScripts: *update,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"denied": denied,
-			// exits CODE COMMAND... runs a command that must end with that code.
+			"denied": runWithoutSocketAccess,
+			// "exits CODE COMMAND..." runs a command and requires the given exit code.
 			"exits": func(ts *testscript.TestScript, _ bool, args []string) {
 				want := args[0]
 				err := ts.Exec(args[1], args[2:]...)
@@ -73,10 +74,10 @@ func TestScript(t *testing.T) {
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("TZ", "UTC")
 			e.Setenv("MXSHIELD_SOCKET", filepath.Join(e.WorkDir, "sock"))
-			e.Setenv("MXSHIELD_PINS", filepath.Join(e.WorkDir, "pins")) // never those of this host
+			e.Setenv("MXSHIELD_PINS", filepath.Join(e.WorkDir, "pins")) // Never use the host's real pins.
 			e.Setenv("MXSHIELD_STATE_DIR", filepath.Join(e.WorkDir, "state"))
-			var long strings.Builder // a list that becomes a feed
-			for i := range asFeed + 1 {
+			var long strings.Builder // list that is long enough to become a feed
+			for i := range feedThreshold + 1 {
 				fmt.Fprintf(&long, "198.18.%d.%d\n", i>>8, i&255)
 			}
 			if err := os.WriteFile(filepath.Join(e.WorkDir, "long"), []byte(long.String()), 0o600); err != nil {
@@ -86,7 +87,7 @@ func TestScript(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			// An agent that hangs: the kernel takes connections for it.
+			// This socket simulates a hung agent: the kernel accepts connections, but nothing responds.
 			hangs, err := control.Listen(filepath.Join(e.WorkDir, "hangs"))
 			if err != nil {
 				return err
@@ -94,7 +95,7 @@ func TestScript(t *testing.T) {
 			e.Defer(func() { hangs.Close() })
 			ctx, cancel := context.WithCancel(context.Background())
 			done := make(chan error, 1)
-			go func() { done <- control.NewServer(newDesk(), slog.New(slog.DiscardHandler)).Run(ctx, l) }()
+			go func() { done <- control.NewServer(newFakeAgent(), slog.New(slog.DiscardHandler)).Run(ctx, l) }()
 			e.Defer(func() {
 				cancel()
 				if err := <-done; err != nil {
@@ -106,57 +107,57 @@ func TestScript(t *testing.T) {
 	})
 }
 
-// desk is an agent with a table and a frozen clock, and nothing behind it.
-type desk struct {
-	table *block.Table
-	names []control.Sender // allowed by hand
+// fakeAgent is an agent with a real block table and a fixed clock. Its other responses are canned.
+type fakeAgent struct {
+	table      *block.Table
+	nameAllows []control.Sender // manually added DNS-based allowlist entries
 }
 
-var frozen = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
+var fixedNow = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 
-func newDesk() *desk {
-	d := &desk{table: block.New(block.Options{Origin: "mx1"})}
+func newFakeAgent() *fakeAgent {
+	d := &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}
 	_ = d.table.SetNever(append(block.BuiltinNever(false),
-		block.Never{Prefix: netip.MustParsePrefix("203.0.113.0/24"), Rule: "allow in config line 3", Config: true}), frozen)
+		block.Never{Prefix: netip.MustParsePrefix("203.0.113.0/24"), Rule: "allow in config line 3", Config: true}), fixedNow)
 	for _, p := range []string{"198.18.0.1/32", "198.18.0.2/32", "2001:db8:bad:1::/64"} {
 		_, _ = d.table.Apply(block.Entry{
 			Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX,
-			Since: frozen.Add(-time.Hour), Until: frozen.Add(71 * time.Hour), Hits: 12,
-		}, frozen.Add(-time.Hour))
+			Since: fixedNow.Add(-time.Hour), Until: fixedNow.Add(71 * time.Hour), Hits: 12,
+		}, fixedNow.Add(-time.Hour))
 	}
 	return d
 }
 
-func (d *desk) Status() control.Status {
+func (d *fakeAgent) Status() control.Status {
 	return control.Status{
-		Version: "v0", Node: "mx1", PID: 7, Started: frozen.Add(-time.Hour), Now: frozen, Ports: control.Ports{MX: []uint16{25}},
-		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}}, Blocks: d.table.Count(frozen), Never: d.table.Never(),
+		Version: "v0", Node: "mx1", PID: 7, Started: fixedNow.Add(-time.Hour), Now: fixedNow, Ports: control.Ports{MX: []uint16{25}},
+		Interfaces: []control.Interface{{Name: "eth0", Mode: "native"}}, Blocks: d.table.Count(fixedNow), Never: d.table.Never(),
 		Packets: map[string]uint64{"drop_exact": 5, "pass_other_port": 9}, State: control.State{Path: "/s", Bytes: 32768},
-		Inputs:   []control.Input{{ID: "file:/var/log/mail.log", State: "following", Lines: 3, LastLine: frozen}},
-		Senders:  d.names,
+		Inputs:   []control.Input{{ID: "file:/var/log/mail.log", State: "following", Lines: 3, LastLine: fixedNow}},
+		Senders:  d.nameAllows,
 		Warnings: []string{"mind the gap"}, Limits: &control.Limits{SYNPerSource: 5, SourceBurst: 25, SYNTotal: 100, TotalBurst: 100},
-		Flood: &control.Flood{Since: frozen.Add(-time.Minute), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Known: 7},
+		Flood: &control.Flood{Since: fixedNow.Add(-time.Minute), Share: 0.25, Served: 90, Waiting: 10, Strangers: 80, Known: 7},
 	}
 }
 
-func (d *desk) Top(limit int) (control.Top, error) {
-	t := control.Top{Now: frozen, SampleEvery: 1024, Window: "10s", Lost: 3, Reasons: map[string]float64{"drop_exact": 2000, "drop_limited_source": 50}}
+func (d *fakeAgent) Top(limit int) (control.Top, error) {
+	t := control.Top{Now: fixedNow, SampleEvery: 1024, Window: "10s", Lost: 3, Reasons: map[string]float64{"drop_exact": 2000, "drop_limited_source": 50}}
 	if limit == 1 {
-		return t, nil // nothing was sampled
+		return t, nil // Simulate that no packets were sampled.
 	}
 	t.Talkers = []control.Talker{
 		{
 			Source: netip.MustParsePrefix("198.18.0.1/32"), Rate: 1999.7, Reasons: map[string]float64{"drop_exact": 1999.7}, Ports: []uint16{25, 587},
-			Last: frozen.Add(-time.Second), Block: netip.MustParsePrefix("198.18.0.1/32"), Cause: "dictionary", Drops: 123456,
+			Last: fixedNow.Add(-time.Second), Block: netip.MustParsePrefix("198.18.0.1/32"), Cause: "dictionary", Drops: 123456,
 		},
-		{Source: netip.MustParsePrefix("2001:db8:5::/64"), Rate: 51, Reasons: map[string]float64{"drop_limited_source": 50, "drop_held": 1}, Ports: []uint16{25}, Last: frozen},
+		{Source: netip.MustParsePrefix("2001:db8:5::/64"), Rate: 51, Reasons: map[string]float64{"drop_limited_source": 50, "drop_held": 1}, Ports: []uint16{25}, Last: fixedNow},
 	}
 	return t, nil
 }
 
-func (d *desk) Lookup(_ context.Context, a netip.Addr) (control.Lookup, error) {
+func (d *fakeAgent) Lookup(_ context.Context, a netip.Addr) (control.Lookup, error) {
 	l := control.Lookup{
-		Address: a, Node: "mx1", Now: frozen, Words: a.String() + " in words", RDNS: "verified", Threshold: 100, Sum: 20,
+		Address: a, Node: "mx1", Now: fixedNow, Words: a.String() + " in words", RDNS: "verified", Threshold: 100, Sum: 20,
 		Names: []control.Name{{Name: "mail.example.org", Verified: true}, {Name: "a\x1b.example.org"}}, Allowed: "spf:example.org",
 		Lists: []control.ListAnswer{
 			{Zone: "zen.spamhaus.org", Says: "listed", Codes: []netip.Addr{netip.MustParseAddr("127.0.0.2"), netip.MustParseAddr("127.0.0.9")}, Points: 80, Words: "SBL, DROP", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=" + a.String()},
@@ -164,38 +165,38 @@ func (d *desk) Lookup(_ context.Context, a netip.Addr) (control.Lookup, error) {
 			{Zone: "bl.example.net", Says: "clean"}, {Zone: "four.example.net", Says: "no_ipv6"},
 			{Zone: "off.example.net", Says: "unknown", Why: "suspended: it lists 127.0.0.1"},
 		},
-		AbuseIPDB: &control.AbuseIPDB{Confidence: 87, Reports: 35, Reporters: 1, Last: frozen},
+		AbuseIPDB: &control.AbuseIPDB{Confidence: 87, Reports: 35, Reporters: 1, Last: fixedNow},
 	}
 	if !a.Is4() {
-		return control.Lookup{Address: a, Node: "mx1", Now: frozen, Words: "in words", RDNS: "temporary", Warnings: []string{"there are no DNS lists"}}, nil
+		return control.Lookup{Address: a, Node: "mx1", Now: fixedNow, Words: "in words", RDNS: "temporary", Warnings: []string{"there are no DNS lists"}}, nil
 	}
 	return l, nil
 }
 
-func (d *desk) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
+func (d *fakeAgent) Reputation(a netip.Addr, limit int) (control.Reputation, error) {
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.4")}
-	listed := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=198.51.100.25"}, Since: frozen.Add(-3 * time.Hour), Checked: frozen}
-	clean := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}, Since: frozen.Add(-time.Hour), Checked: frozen}
+	listed := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "zen.spamhaus.org", Says: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere", Page: "https://list.example/?q=198.51.100.25"}, Since: fixedNow.Add(-3 * time.Hour), Checked: fixedNow}
+	clean := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "bl.example.net", Says: "clean"}, Since: fixedNow.Add(-time.Hour), Checked: fixedNow}
 	lost := control.OwnStanding{ListAnswer: control.ListAnswer{Zone: "off.example.net", Says: "unknown", Why: "SERVFAIL"}}
-	r := control.Reputation{Now: frozen, Own: []control.OwnAddress{
-		{Address: netip.MustParseAddr("198.51.100.25"), Asked: frozen, Lists: []control.OwnStanding{listed, clean, lost}},
-		{Address: netip.MustParseAddr("2001:db8:25::"), Asked: frozen, Lists: []control.OwnStanding{clean, lost}},
+	r := control.Reputation{Now: fixedNow, Own: []control.OwnAddress{
+		{Address: netip.MustParseAddr("198.51.100.25"), Asked: fixedNow, Lists: []control.OwnStanding{listed, clean, lost}},
+		{Address: netip.MustParseAddr("2001:db8:25::"), Asked: fixedNow, Lists: []control.OwnStanding{clean, lost}},
 		{Address: netip.MustParseAddr("198.51.100.26")},
 	}, Events: []control.ReputationEvent{
-		{Time: frozen.Add(-3 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "zen.spamhaus.org", What: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere"},
-		{Time: frozen.Add(-30 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "bl.example.net", What: "delisted"},
+		{Time: fixedNow.Add(-3 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "zen.spamhaus.org", What: "listed", Codes: code, Words: "XBL", TXT: "see \x1b[31mhere"},
+		{Time: fixedNow.Add(-30 * time.Hour), Address: netip.MustParseAddr("198.51.100.25"), List: "bl.example.net", What: "delisted"},
 	}[:min(limit, 2)]}
 	if a.IsValid() {
 		r.Own = r.Own[:1]
 		r.Listings = []control.OwnListing{
-			{Address: a, List: "zen.spamhaus.org", From: frozen.Add(-3 * time.Hour), Until: frozen, Open: true, Codes: code, Words: "XBL"},
-			{Address: a, List: "bl.example.net", From: frozen.Add(-300 * time.Hour), Until: frozen.Add(-30 * time.Hour)},
+			{Address: a, List: "zen.spamhaus.org", From: fixedNow.Add(-3 * time.Hour), Until: fixedNow, Open: true, Codes: code, Words: "XBL"},
+			{Address: a, List: "bl.example.net", From: fixedNow.Add(-300 * time.Hour), Until: fixedNow.Add(-30 * time.Hour)},
 		}
 	}
 	return r, nil
 }
 
-func (d *desk) AboutOwn(_ context.Context, a netip.Addr) (control.AboutOwn, error) {
+func (d *fakeAgent) AboutOwn(_ context.Context, a netip.Addr) (control.AboutOwn, error) {
 	return control.AboutOwn{
 		Address: a, Fit: "no", Words: a.String() + " in words", RDNS: "mismatch", Names: []control.Name{{Name: "old.example.net"}}, Sends: true,
 		Helo: &control.OwnHelo{Name: "mail.example.org", Fits: "no"}, SPF: []control.OwnSPF{{Domain: "example.org", Result: "pass"}, {Domain: "example.com", Result: "permerror", Why: "limit"}},
@@ -203,8 +204,8 @@ func (d *desk) AboutOwn(_ context.Context, a netip.Addr) (control.AboutOwn, erro
 	}, nil
 }
 
-func (d *desk) List(q block.Query) control.List {
-	rows, total := d.table.List(q, frozen)
+func (d *fakeAgent) List(q block.Query) control.List {
+	rows, total := d.table.List(q, fixedNow)
 	l := control.List{Total: total, Entries: make([]control.Listed, len(rows))}
 	for i := range rows {
 		l.Entries[i] = control.Listed{Listed: rows[i], Drops: 3}
@@ -212,8 +213,8 @@ func (d *desk) List(q block.Query) control.List {
 	return l
 }
 
-func (d *desk) Why(p netip.Prefix) (control.Why, error) {
-	w := control.Why{Prefix: p, Now: frozen, Entries: d.table.About(p), Decision: d.table.Decide(p, frozen), Words: p.String() + " in words", Drops: 3}
+func (d *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
+	w := control.Why{Prefix: p, Now: fixedNow, Entries: d.table.About(p), Decision: d.table.Decide(p, fixedNow), Words: p.String() + " in words", Drops: 3}
 	if p.Addr() == netip.MustParseAddr("198.18.0.2") {
 		w.Owner = &control.Owner{AS: 64496, Name: "Example Net", Country: "DE"}
 	}
@@ -223,25 +224,25 @@ func (d *desk) Why(p netip.Prefix) (control.Why, error) {
 			Counts: map[string]uint32{"unknown_recipient": 12}, Samples: []string{"a line with \\x1b in it"},
 			Reason: "unknown-recipient 12x", Sums: []control.Sum{{Charge: "guesses recipients", Points: 120, Words: "guesses recipients, 120 points: unknown-recipient 12x +120"}},
 		}
-		w.History = []control.Audit{{Time: frozen, Who: "agent", Action: "block", Prefix: p}}
+		w.History = []control.Audit{{Time: fixedNow, Who: "agent", Action: "block", Prefix: p}}
 	}
 	return w, nil
 }
 
-func (d *desk) Block(_ string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
+func (d *fakeAgent) Block(_ string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	e := block.Entry{Prefix: p, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll, Reason: reason}
 	if dur == 0 {
 		dur = 72 * time.Hour
 	}
 	if !forever {
-		e.Until = frozen.Add(dur)
+		e.Until = fixedNow.Add(dur)
 	}
-	return d.table.Apply(e, frozen)
+	return d.table.Apply(e, fixedNow)
 }
 
-func (d *desk) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) (res []block.Result, err error) {
+func (d *fakeAgent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) (res []block.Result, err error) {
 	for _, p := range list {
-		r, err := d.table.Apply(block.Entry{Prefix: p, Kind: block.Clear, Until: frozen.Add(hold), Reason: reason}, frozen)
+		r, err := d.table.Apply(block.Entry{Prefix: p, Kind: block.Clear, Until: fixedNow.Add(hold), Reason: reason}, fixedNow)
 		if err != nil {
 			return res, err
 		}
@@ -250,29 +251,29 @@ func (d *desk) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason
 	return res, nil
 }
 
-func (d *desk) Allow(_ string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
+func (d *fakeAgent) Allow(_ string, p netip.Prefix, dur time.Duration, forever bool, reason string) (block.Result, error) {
 	e := block.Entry{Prefix: p, Kind: block.Allow, Cause: block.Manual, Reason: reason}
 	if !forever {
-		e.Until = frozen.Add(dur)
+		e.Until = fixedNow.Add(dur)
 	}
-	return d.table.Apply(e, frozen)
+	return d.table.Apply(e, fixedNow)
 }
 
-func (d *desk) Disallow(_ string, p netip.Prefix) (block.Result, error) {
-	return d.table.Apply(block.Entry{Prefix: p, Kind: block.Disallow}, frozen)
+func (d *fakeAgent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
+	return d.table.Apply(block.Entry{Prefix: p, Kind: block.Disallow}, fixedNow)
 }
 
-func (d *desk) Orders(_ string, list []control.Order) (sum control.Ordered, _ error) {
+func (d *fakeAgent) Orders(_ string, list []control.Order) (sum control.Ordered, _ error) {
 	for i := range list {
 		o := &list[i]
-		e := block.Entry{Prefix: o.Prefix, Kind: o.Kind, Until: o.End(frozen, 72*time.Hour), Reason: o.Reason}
+		e := block.Entry{Prefix: o.Prefix, Kind: o.Kind, Until: o.End(fixedNow, 72*time.Hour), Reason: o.Reason}
 		if o.Kind != block.Clear {
 			e.Cause = block.Manual
 		}
 		if o.Kind == block.Block {
 			e.Scope = cmp.Or(o.Scope, block.ScopeAll)
 		}
-		r, err := d.table.Apply(e, frozen)
+		r, err := d.table.Apply(e, fixedNow)
 		if err != nil {
 			sum.Refused++
 			sum.Why = append(sum.Why, control.Refusal{Prefix: o.Prefix, Error: err.Error()})
@@ -284,33 +285,33 @@ func (d *desk) Orders(_ string, list []control.Order) (sum control.Ordered, _ er
 	return sum, nil
 }
 
-func (d *desk) Feeds() (list []control.Feed) {
+func (d *fakeAgent) Feeds() (list []control.Feed) {
 	for _, f := range d.table.Feeds() {
 		list = append(list, control.Feed{FeedInfo: f})
 	}
 	return list
 }
 
-func (d *desk) AcceptFeed(_, name string) (control.Done, error) {
+func (d *fakeAgent) AcceptFeed(_, name string) (control.Done, error) {
 	return control.Done{Words: "the new list of " + name + " is in force"}, nil
 }
 
-func (d *desk) SetFeed(_ string, r control.FeedRequest, list block.Prefixes) (f control.FeedDone, err error) {
+func (d *fakeAgent) SetFeed(_ string, r control.FeedRequest, list block.Prefixes) (f control.FeedDone, err error) {
 	f.Feed = block.FeedInfo{Name: r.Name, Prefixes: list.Len()}
 	if !r.DryRun {
-		f.Feed, err = d.table.SetFeed(block.FeedList{Name: r.Name, Since: frozen, Until: frozen.Add(r.For), Reason: r.Reason, List: list}, frozen)
+		f.Feed, err = d.table.SetFeed(block.FeedList{Name: r.Name, Since: fixedNow, Until: fixedNow.Add(r.For), Reason: r.Reason, List: list}, fixedNow)
 	}
 	return f, err
 }
 
-func (d *desk) RemoveFeed(_, name string) error {
-	if there, err := d.table.RemoveFeed(name, frozen); err != nil || there {
+func (d *fakeAgent) RemoveFeed(_, name string) error {
+	if there, err := d.table.RemoveFeed(name, fixedNow); err != nil || there {
 		return err
 	}
 	return &control.Error{Status: http.StatusNotFound, Text: "there is no feed " + strconv.Quote(name)}
 }
 
-func (d *desk) Peers() control.Peers {
+func (d *fakeAgent) Peers() control.Peers {
 	off, rtt := -0.0123, 0.00042
 	return control.Peers{
 		Node: "mx1", Clustered: true, Addr: "192.0.2.1:7946", Encrypted: true,
@@ -324,26 +325,26 @@ func (d *desk) Peers() control.Peers {
 	}
 }
 
-func (d *desk) Keys() ([]control.Key, error) {
+func (d *fakeAgent) Keys() ([]control.Key, error) {
 	return []control.Key{
 		{ID: "01020304", Held: true, Used: true, HeldBy: []string{"mx1", "mx2"}, UsedBy: []string{"mx1", "mx2"}, Missing: []string{"mx3"}},
 		{ID: "0a0b0c0d", Held: true, HeldBy: []string{"mx1"}, Missing: []string{"mx2", "mx3"}},
 	}, nil
 }
 
-func (d *desk) ChangeKey(_ string, r control.KeyRequest) (string, error) {
+func (d *fakeAgent) ChangeKey(_ string, r control.KeyRequest) (string, error) {
 	if r.Do == "use" && !r.Force {
 		return "", &control.Error{Status: http.StatusConflict, Text: "key " + r.ID + " is not known to be held by mx2", Hint: "add it there first"}
 	}
 	return fmt.Sprintf("%s %s%d bytes", r.Do, r.ID, len(r.Key)), nil
 }
 
-func (d *desk) ChangeOrigin(_ string, r control.OriginRequest) (string, error) {
+func (d *fakeAgent) ChangeOrigin(_ string, r control.OriginRequest) (string, error) {
 	if r.Node != "mx2" {
 		return "", &control.Error{Status: http.StatusNotFound, Text: "no node " + strconv.Quote(r.Node) + " is known", Hint: "`mxshieldctl peers` lists the names"}
 	}
 	return r.Do + " " + r.Node, nil
 }
 
-func (d *desk) Off(string, string) (string, error) { return "off: detached", nil }
-func (d *desk) On(string) (string, error)          { return "on: attached", nil }
+func (d *fakeAgent) Off(string, string) (string, error) { return "off: detached", nil }
+func (d *fakeAgent) On(string) (string, error)          { return "on: attached", nil }

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// Main runs the program with the arguments of the process, and ends the process.
+// Main runs mxshieldctl with the arguments of the process and then exits.
 func Main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := run(ctx, os.Args, os.Stdout, os.Stderr)

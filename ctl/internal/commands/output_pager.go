@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// page shows a long text on a terminal as git does: through $PAGER, which gets the options of less that show a short text at once.
-func (t *terminal) page(text string) {
+// showInPager displays text through $PAGER, as git does. Unless $LESS is set, less is configured to print a short text
+// without paging.
+func (t *terminal) showInPager(text string) {
 	pager, set := os.LookupEnv("PAGER")
 	if !set {
 		pager = "less"
@@ -21,10 +22,11 @@ func (t *terminal) page(text string) {
 			cmd.Env = append(cmd.Env, "LESS=FRX")
 		}
 		if !set {
-			cmd.Stderr = nil // nobody asked for less, which may be missing
+			cmd.Stderr = nil // less is only the default, so stay silent if it is missing.
 		}
 		err := cmd.Run()
-		if code := cmd.ProcessState.ExitCode(); err == nil || code != 126 && code != 127 { // the shell's for a command that it cannot run
+		// The shell exits with 126 or 127 if it cannot run the pager.
+		if code := cmd.ProcessState.ExitCode(); err == nil || code != 126 && code != 127 {
 			return
 		}
 	}

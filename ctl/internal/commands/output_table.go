@@ -9,82 +9,83 @@ import (
 	"unicode/utf8"
 )
 
-// table is written as to a tabwriter, and prints itself with Flush. On a terminal it keeps within the lines: if it is too wide, times lose
-// their year and seconds, and then the last columns stand under the row, with their names. What goes to a file or pipe is always whole.
+// table aligns tab-separated rows like a tabwriter, and prints them on Flush. If the table is wider than the terminal,
+// it drops the year and seconds from times, and then moves the last columns to a labeled line below each row. Output to
+// a file or pipe is never shortened.
 //
-// A long table is flushed in parts. Its columns keep their width from one to the next, unless a wider cell comes.
+// A long table can be flushed in parts. Column widths carry over between flushes and grow when a wider cell arrives.
 type table struct {
 	bytes.Buffer
-	out    io.Writer
-	width  int // of the terminal; 0: there is none
-	head   []string
-	widest []int // cell of each column until now
-	folded bool
+	out          io.Writer
+	termWidth    int // terminal width; 0 if the output is not a terminal
+	header       []string
+	columnWidths []int // width of the widest cell so far in each column
+	folded       bool
 }
 
 const (
-	gap    = 2 // between columns
-	indent = "    "
+	columnGap  = 2 // spaces between columns
+	foldIndent = "    "
 )
 
-// wholeTime is a time as column prints it.
-var wholeTime = regexp.MustCompile(`\b\d{4}-(\d\d-\d\d \d\d:\d\d):\d\d\b`)
+// fullTimestampRE matches a time in the format of formatTimeCell.
+var fullTimestampRE = regexp.MustCompile(`\b\d{4}-(\d\d-\d\d \d\d:\d\d):\d\d\b`)
 
 // Flush prints the rows that were written since the last Flush.
 func (t *table) Flush() {
 	text := t.String()
 	t.Reset()
-	if !t.folded && t.width > 0 && lineWidth(t.widen(cells(text))) > t.width {
-		t.folded, t.widest = true, nil
+	if !t.folded && t.termWidth > 0 && lineWidth(t.growColumns(splitCells(text))) > t.termWidth {
+		t.folded, t.columnWidths = true, nil
 	}
 	if t.folded {
-		text = wholeTime.ReplaceAllString(text, "$1")
+		text = fullTimestampRE.ReplaceAllString(text, "$1")
 	}
-	rows := cells(text)
+	rows := splitCells(text)
 	if len(rows) == 0 {
 		return
 	}
-	columns, first := t.widen(rows), t.head == nil
+	columns, first := t.growColumns(rows), t.header == nil
 	if first {
-		t.head = rows[0]
+		t.header = rows[0]
 	}
 	var b bytes.Buffer
 	for i, row := range rows {
 		if t.folded {
-			t.fold(&b, row, columns, first && i == 0)
+			t.writeFoldedRow(&b, row, columns, first && i == 0)
 		} else {
-			fmt.Fprintln(&b, align(row, columns))
+			fmt.Fprintln(&b, alignRow(row, columns))
 		}
 	}
 	_, _ = t.out.Write(b.Bytes())
 }
 
-// widen makes room for these rows, and returns the width of each column.
-func (t *table) widen(rows [][]string) []int {
+// growColumns widens the columns to fit rows, and returns the width of each column.
+func (t *table) growColumns(rows [][]string) []int {
 	for _, row := range rows {
 		for i, cell := range row {
-			if i == len(t.widest) {
-				t.widest = append(t.widest, 0)
+			if i == len(t.columnWidths) {
+				t.columnWidths = append(t.columnWidths, 0)
 			}
-			t.widest[i] = max(t.widest[i], utf8.RuneCountInString(cell))
+			t.columnWidths[i] = max(t.columnWidths[i], utf8.RuneCountInString(cell))
 		}
 	}
-	return t.widest
+	return t.columnWidths
 }
 
-// align puts the cells of a row into their columns. The last one is as wide as it is.
-func align(row []string, columns []int) string {
+// alignRow pads the cells of a row to their column widths. The last cell is not padded.
+func alignRow(row []string, columns []int) string {
 	var b strings.Builder
 	for i, cell := range row {
 		b.WriteString(cell)
 		if i < len(row)-1 {
-			b.WriteString(strings.Repeat(" ", columns[i]+gap-utf8.RuneCountInString(cell)))
+			b.WriteString(strings.Repeat(" ", columns[i]+columnGap-utf8.RuneCountInString(cell)))
 		}
 	}
 	return b.String()
 }
 
-func cells(text string) (rows [][]string) {
+func splitCells(text string) (rows [][]string) {
 	for line := range strings.Lines(text) {
 		rows = append(rows, strings.Split(strings.TrimSuffix(line, "\n"), "\t"))
 	}
@@ -94,29 +95,29 @@ func cells(text string) (rows [][]string) {
 func lineWidth(columns []int) (sum int) {
 	for i, w := range columns {
 		if sum += w; i > 0 {
-			sum += gap
+			sum += columnGap
 		}
 	}
 	return sum
 }
 
-// fold prints a row, with the columns that do not fit under it.
-func (t *table) fold(b *bytes.Buffer, row []string, columns []int, head bool) {
-	fit := len(columns)
-	for fit > 1 && lineWidth(columns[:fit]) > t.width {
-		fit--
+// writeFoldedRow writes a row, and puts the columns that exceed the terminal width on an indented line below it.
+func (t *table) writeFoldedRow(b *bytes.Buffer, row []string, columns []int, isHeader bool) {
+	visible := len(columns)
+	for visible > 1 && lineWidth(columns[:visible]) > t.termWidth {
+		visible--
 	}
-	fmt.Fprintln(b, strings.TrimRight(align(row[:min(fit, len(row))], columns), " "))
-	if head || len(row) <= fit {
+	fmt.Fprintln(b, strings.TrimRight(alignRow(row[:min(visible, len(row))], columns), " "))
+	if isHeader || len(row) <= visible {
 		return
 	}
 	var rest []string
-	for i, cell := range row[fit:] {
+	for i, cell := range row[visible:] {
 		if cell != "" && cell != "-" {
-			rest = append(rest, strings.ToLower(t.head[fit+i])+" "+cell)
+			rest = append(rest, strings.ToLower(t.header[visible+i])+" "+cell)
 		}
 	}
 	if rest != nil {
-		fmt.Fprintln(b, indent+strings.Join(rest, ", "))
+		fmt.Fprintln(b, foldIndent+strings.Join(rest, ", "))
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"unicode/utf8"
 )
 
-// TestTableFits: on a terminal no line is wider than it, and nothing is lost; elsewhere the table is whole.
-func TestTableFits(t *testing.T) {
+// TestTableFoldsToTerminalWidth checks that a table fits the terminal without losing cells, and that it is not folded
+// for other outputs.
+func TestTableFoldsToTerminalWidth(t *testing.T) {
 	rows := [][]string{
 		{"PREFIX", "CAUSE", "SCOPE", "SINCE (UTC)", "UNTIL (UTC)", "HITS", "DROPS", "ORIGIN", "REASON"},
 		{"2001:db8:bad:1::/64", "dictionary", "mx", "2026-11-22 11:00:00", "2026-11-25 11:00:00", "12", "3", "mx1", "unknown-recipient 10x"},
@@ -16,7 +17,7 @@ func TestTableFits(t *testing.T) {
 	}
 	print := func(width int) string {
 		var b strings.Builder
-		w := &table{out: &b, width: width}
+		w := &table{out: &b, termWidth: width}
 		for _, r := range rows {
 			fmt.Fprintln(w, strings.Join(r, "\t"))
 		}
@@ -25,7 +26,7 @@ func TestTableFits(t *testing.T) {
 	}
 	whole := print(0)
 	if whole != print(200) || !strings.Contains(whole, "2026-11-25 11:00:00") || strings.Count(whole, "\n") != 3 {
-		t.Errorf("with room for all:\n%s", whole)
+		t.Errorf("with unlimited width:\n%s", whole)
 	}
 	const narrow = `PREFIX               CAUSE       SCOPE  SINCE (UTC)  UNTIL (UTC)  HITS  DROPS
 2001:db8:bad:1::/64  dictionary  mx     11-22 11:00  11-25 11:00  12    3
@@ -34,11 +35,11 @@ func TestTableFits(t *testing.T) {
     origin mx1
 `
 	if got := print(80); got != narrow {
-		t.Errorf("on 80 columns:\n%s", got)
+		t.Errorf("at a width of 80:\n%s", got)
 	}
 	for l := range strings.Lines(print(40)) {
-		if n := utf8.RuneCountInString(strings.TrimSuffix(l, "\n")); n > 40 && !strings.HasPrefix(l, indent) {
-			t.Errorf("%d columns on 40: %s", n, l)
+		if n := utf8.RuneCountInString(strings.TrimSuffix(l, "\n")); n > 40 && !strings.HasPrefix(l, foldIndent) {
+			t.Errorf("line of %d columns at a width of 40: %s", n, l)
 		}
 	}
 }

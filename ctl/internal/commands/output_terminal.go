@@ -11,11 +11,11 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// terminal is where a command prints: tables for people, or JSON.
+// terminal is the output of a command, which prints either human-readable text or JSON.
 type terminal struct {
 	out, err io.Writer
-	file     *os.File // behind out, if it is one
-	json     bool
+	file     *os.File // file underlying out, or nil if out is not a file
+	jsonMode bool
 }
 
 func newTerminal(stdout, stderr io.Writer) *terminal {
@@ -23,23 +23,23 @@ func newTerminal(stdout, stderr io.Writer) *terminal {
 	return &terminal{out: control.Screen(stdout), err: control.Screen(stderr), file: file}
 }
 
-// show prints v as JSON, or calls table.
-func (t *terminal) show(v any, table func()) error {
-	if t.json {
+// render prints v as JSON in JSON mode, and otherwise calls printText.
+func (t *terminal) render(v any, printText func()) error {
+	if t.jsonMode {
 		e := json.NewEncoder(t.out)
 		e.SetIndent("", "  ")
 		return e.Encode(v)
 	}
-	table()
+	printText()
 	return nil
 }
 
-// table returns an empty table, as wide as the screen.
-func (t *terminal) table() *table {
-	return &table{out: t.out, width: t.width()}
+// newTable returns an empty table that is limited to the width of the terminal.
+func (t *terminal) newTable() *table {
+	return &table{out: t.out, termWidth: t.width()}
 }
 
-// width is that of the screen; 0: the output goes elsewhere.
+// width returns the width of the terminal in columns, or 0 if the output is not a terminal.
 func (t *terminal) width() int {
 	if t.file == nil {
 		return 0
@@ -51,11 +51,11 @@ func (t *terminal) width() int {
 	return w
 }
 
-// line prints a line of a page: a name, which may be empty, and what there is to say.
-type line func(name, format string, a ...any)
+// fieldPrinter prints one line that consists of a label, which may be empty, and a formatted value.
+type fieldPrinter func(name, format string, a ...any)
 
-// lines returns a printer of lines that begin with indent and a column of names.
-func (t *terminal) lines(indent string, width int) line {
+// newFieldPrinter returns a fieldPrinter that starts each line with indent and pads the label to width.
+func (t *terminal) newFieldPrinter(indent string, width int) fieldPrinter {
 	return func(name, format string, a ...any) {
 		fmt.Fprintf(t.out, "%s%-*s %s\n", indent, width, name, fmt.Sprintf(format, a...))
 	}

@@ -6,12 +6,12 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/screen"
 )
 
-// textPage shows a text that may be longer than the screen.
+// textPage is a scrollable view of a text.
 type textPage struct {
-	title string
-	lines []string
-	first int // the line at the top
-	last  int // the highest value of first, as of the last draw
+	title           string
+	lines           []string
+	scrollOffset    int // index of the first visible line
+	maxScrollOffset int // largest valid scroll offset, as of the last draw
 }
 
 func newTextPage(title, text string) *textPage {
@@ -25,38 +25,38 @@ func (p *textPage) draw(width, height int) []screen.Line {
 			body = append(body, screen.Line{Text: part})
 		}
 	}
-	room := max(height-3, 0) // the title, a line below it, and the keys
-	p.last = max(len(body)-room, 0)
-	p.first = min(p.first, p.last)
-	page := append([]screen.Line{{Text: p.title, Look: screen.Bold}, {}}, body[p.first:min(p.first+room, len(body))]...)
+	bodyHeight := max(height-3, 0) // Reserve lines for the title, a blank line and the key help.
+	p.maxScrollOffset = max(len(body)-bodyHeight, 0)
+	p.scrollOffset = min(p.scrollOffset, p.maxScrollOffset)
+	page := append([]screen.Line{{Text: p.title, Style: screen.Bold}, {}}, body[p.scrollOffset:min(p.scrollOffset+bodyHeight, len(body))]...)
 	for len(page) < height-1 {
 		page = append(page, screen.Line{})
 	}
 	keys := "q back "
-	if p.last > 0 {
+	if p.maxScrollOffset > 0 {
 		keys = "j, k, space scroll  q back "
 	}
 	return append(page[:max(height-1, 0)], screen.Line{Text: keys})
 }
 
-// press scrolls, or says that the page is to be closed.
-func (p *textPage) press(k screen.Key, height int) bool {
+// handleKey scrolls the text for a key press, and reports whether to close the view.
+func (p *textPage) handleKey(k screen.Key, height int) bool {
 	switch k {
 	case 'q', screen.Escape, screen.Enter:
 		return quit
 	case 'j', screen.Down:
-		p.first++
+		p.scrollOffset++
 	case 'k', screen.Up:
-		p.first--
+		p.scrollOffset--
 	case ' ', screen.PageDown:
-		p.first += height - 4
+		p.scrollOffset += height - 4
 	case 'b', screen.PageUp:
-		p.first -= height - 4
+		p.scrollOffset -= height - 4
 	case screen.Home, 'g':
-		p.first = 0
+		p.scrollOffset = 0
 	case screen.End, 'G':
-		p.first = p.last
+		p.scrollOffset = p.maxScrollOffset
 	}
-	p.first = max(0, min(p.first, p.last))
+	p.scrollOffset = max(0, min(p.scrollOffset, p.maxScrollOffset))
 	return !quit
 }

@@ -8,38 +8,38 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file says times and durations.
+// This file formats times and durations.
 
-const noEnd = "no end"
+const noExpiryText = "no end"
 
-func when(t time.Time) string { return control.LocalTime(t) }
+func formatTime(t time.Time) string { return control.LocalTime(t) }
 
-// column prints a time for a table, whose head says the zone with zoned; times of another one, in summer or winter, say it
-// themselves.
-func column(t time.Time) string {
-	if now, then := zone(time.Now()), zone(t); now != then || t.IsZero() {
-		return when(t)
+// formatTimeCell formats a time for a table whose header names the time zone (see addZoneToHeader). A time in another
+// zone, such as before a daylight saving change, includes its own zone.
+func formatTimeCell(t time.Time) string {
+	if now, then := zoneName(time.Now()), zoneName(t); now != then || t.IsZero() {
+		return formatTime(t)
 	}
 	return t.Local().Format(time.DateTime)
 }
 
-func columnUntil(t time.Time) string {
+func formatExpiryCell(t time.Time) string {
 	if t.IsZero() {
-		return noEnd
+		return noExpiryText
 	}
-	return column(t)
+	return formatTimeCell(t)
 }
 
-func zone(t time.Time) string { return t.Local().Format("MST") }
+func zoneName(t time.Time) string { return t.Local().Format("MST") }
 
-// zoned adds the zone to the heads of columns with times.
-func zoned(head string) string {
-	z := " (" + zone(time.Now()) + ")"
+// addZoneToHeader appends the local time zone to the headings of the columns that hold times.
+func addZoneToHeader(head string) string {
+	z := " (" + zoneName(time.Now()) + ")"
 	return strings.NewReplacer("SINCE", "SINCE"+z, "UNTIL", "UNTIL"+z, "WHEN", "WHEN"+z, "CHECKED", "CHECKED"+z).Replace(head)
 }
 
-// ago prints a duration with one or two units.
-func ago(d time.Duration) string {
+// formatDuration formats d with at most two units, such as "3h05m".
+func formatDuration(d time.Duration) string {
 	switch d = d.Round(time.Second); {
 	case d < 0:
 		return "0s"

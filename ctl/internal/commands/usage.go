@@ -7,10 +7,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file is what people are told who do not know the words yet.
+// This file builds the suggestions that are printed for an unknown or misspelled command.
 
-// otherWords are what other tools call it.
-var otherWords = map[string]string{
+// commandSynonyms maps command names from other tools to the equivalent mxshieldctl commands.
+var commandSynonyms = map[string]string{
 	"ban": "block", "banip": "block", "deny": "block", "drop": "block", "add": "block", "reject": "block", "blacklist": "block", "blocklist": "block", "denylist": "block",
 	"clear": "unblock", "unban": "unblock", "unbanip": "unblock", "release": "unblock", "remove": "unblock", "rm": "unblock", "delete": "unblock", "del": "unblock", "undo": "unblock", "flush": "unblock",
 	"whitelist": "allow add", "allowlist": "allow add", "unallow": "allow remove", "disallow": "allow remove",
@@ -22,31 +22,31 @@ var otherWords = map[string]string{
 	"docs": "manual", "config": "manual config", "spam": "complain", "abuse": "report",
 }
 
-// otherParts are the same for the words behind a command.
-var otherParts = map[string]string{
+// subcommandSynonyms maps subcommand names from other tools to the equivalent mxshieldctl subcommands.
+var subcommandSynonyms = map[string]string{
 	"del": "remove", "delete": "remove", "rm": "remove", "unset": "remove", "show": "list", "ls": "list", "create": "new", "generate": "new",
 	"stop": "suspend", "ban": "suspend", "start": "resume", "unban": "resume",
 }
 
-// noCommand is the error for a word that is none of the commands. Words of other tools come before misspellings: ban is no man, and stop, which
-// people type in an emergency, is no top.
-func noCommand(x *cli.Context, commands []*cli.Command) error {
-	word, rest := x.Args().First(), asTyped(x.Args().Tail())
-	path := strings.Join(path(x), " ")
+// unknownCommandError returns a usage error that suggests the intended command. Synonyms take precedence over spelling
+// corrections: "ban" must not suggest "man", and "stop", which users type in an emergency, must not suggest "top".
+func unknownCommandError(x *cli.Context, commands []*cli.Command) error {
+	word, rest := x.Args().First(), formatTrailingArgs(x.Args().Tail())
+	path := strings.Join(commandPath(x), " ")
 	text, low := fmt.Sprintf("%.40q is no command", word), strings.ToLower(word)
 	if path != "" {
 		text += " of " + path
 	}
-	other := otherParts[low]
+	other := subcommandSynonyms[low]
 	if path == "" {
-		other = otherWords[low]
-	} else if find(commands, other) == nil {
+		other = commandSynonyms[low]
+	} else if findCommand(commands, other) == nil {
 		other = ""
 	}
-	help := helpOf(x)
+	help := helpHint(x)
 	if other != "" {
 		help = "here it is called mxshieldctl " + strings.TrimSpace(path+" "+other) + rest
-	} else if near := nearest(word, commands); near != "" {
+	} else if near := closestCommand(word, commands); near != "" {
 		help = "do you mean mxshieldctl " + strings.TrimSpace(path+" "+near) + rest + "?"
 	} else if path == "allow" {
 		help = fmt.Sprintf("mxshieldctl allow add %.64s", word)
@@ -54,8 +54,9 @@ func noCommand(x *cli.Context, commands []*cli.Command) error {
 	return newUsageError(help, "%s", text)
 }
 
-// asTyped is the rest of a command line, to be pasted behind another command. It is left out if it is long or needs quotes.
-func asTyped(args []string) string {
+// formatTrailingArgs joins args so that they can be appended to a suggested command. It returns "" if they are long or
+// would need quoting.
+func formatTrailingArgs(args []string) string {
 	text := strings.Join(args, " ")
 	if text == "" || len(text) > 100 || strings.Trim(strings.ToLower(text), "abcdefghijklmnopqrstuvwxyz0123456789-_.:/@=, ") != "" {
 		return ""
@@ -63,8 +64,8 @@ func asTyped(args []string) string {
 	return " " + text
 }
 
-// path is the words of the command at hand.
-func path(x *cli.Context) (words []string) {
+// commandPath returns the names of the current command and its parents, outermost first.
+func commandPath(x *cli.Context) (words []string) {
 	for _, up := range x.Lineage() {
 		if c := up.Command; c != nil && c.Name != "" && c.Name != "mxshieldctl" {
 			words = append([]string{c.Name}, words...)
@@ -73,29 +74,30 @@ func path(x *cli.Context) (words []string) {
 	return words
 }
 
-func helpOf(x *cli.Context) string {
-	if words := path(x); len(words) > 0 {
+func helpHint(x *cli.Context) string {
+	if words := commandPath(x); len(words) > 0 {
 		return fmt.Sprintf("mxshieldctl %s --help", strings.Join(words, " "))
 	}
 	return "mxshieldctl help shows the commands"
 }
 
-// nearest is the command that a word is a misspelling of, empty if it is none.
-func nearest(word string, commands []*cli.Command) (name string) {
+// closestCommand returns the command of which word is probably a misspelling, or "" if there is none.
+func closestCommand(word string, commands []*cli.Command) (name string) {
 	best := 3
 	for _, c := range commands {
 		if c.Hidden {
 			continue
 		}
-		if d := distance(strings.ToLower(word), c.Name); d < best && d < len(c.Name)-1 {
+		if d := editDistance(strings.ToLower(word), c.Name); d < best && d < len(c.Name)-1 {
 			best, name = d, c.Name
 		}
 	}
 	return name
 }
 
-// distance is how many letters must be put in, taken out or changed to make a of b (Levenshtein).
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b: the number of insertions, deletions and substitutions
+// needed.
+func editDistance(a, b string) int {
 	if len(a) > 40 {
 		return len(a)
 	}

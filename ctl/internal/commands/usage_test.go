@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestOtherWords: who uses the words of another tool, or mistypes one of ours, is told the command to paste.
-func TestOtherWords(t *testing.T) {
+// TestUnknownCommandSuggestsAlternative checks that a command name from another tool, or a typo, produces a hint with
+// the correct command line.
+func TestUnknownCommandSuggestsAlternative(t *testing.T) {
 	for line, want := range map[string]string{
 		"ban 192.0.2.7 --for 3h": "here it is called mxshieldctl block 192.0.2.7 --for 3h",
 		"stop":                   "here it is called mxshieldctl off",
@@ -23,7 +24,7 @@ func TestOtherWords(t *testing.T) {
 		"unblok 192.0.2.7":       "do you mean mxshieldctl unblock 192.0.2.7?",
 		"cluster key lst":        "do you mean mxshieldctl cluster key list?",
 		"ban $(x)":               "here it is called mxshieldctl block",
-		"mna":                    "mxshieldctl help shows the commands", // man is for packages
+		"mna":                    "mxshieldctl help shows the commands", // The hidden man command is never suggested.
 	} {
 		var out bytes.Buffer
 		code := run(t.Context(), append([]string{"mxshieldctl"}, strings.Fields(line)...), io.Discard, &out)

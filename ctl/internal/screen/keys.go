@@ -4,10 +4,10 @@ import (
 	"unicode/utf8"
 )
 
-// Key is a character, or one of these.
+// Key is a typed character, or one of the negative constants for special keys.
 type Key rune
 
-// Keys without a character.
+// These constants represent the keys that have no character.
 const (
 	Up Key = -1 - iota
 	Down
@@ -19,11 +19,11 @@ const (
 	Escape
 )
 
-// Keys returns the keys that were pressed. What came at once stands together: a person presses them one by one, and text that is pasted
-// comes as a whole. The channel is closed when the terminal has gone.
+// Keys returns a channel of key presses. Keys that arrive in one read are delivered together, so typed keys come one by
+// one and pasted text comes as a batch. The channel is closed when the terminal is closed.
 func (s *Screen) Keys() <-chan []Key { return s.keys }
 
-func (s *Screen) read() {
+func (s *Screen) readKeys() {
 	defer close(s.keys)
 	b := make([]byte, 4096)
 	for {
@@ -31,19 +31,20 @@ func (s *Screen) read() {
 		if err != nil || n == 0 {
 			return
 		}
-		if keys := decode(b[:n]); len(keys) > 0 {
+		if keys := decodeKeys(b[:n]); len(keys) > 0 {
 			s.keys <- keys
 		}
 	}
 }
 
-// sequences are those of ECMA-48 and xterm's ctlseqs, without the "ESC [" or "ESC O" in front.
-var sequences = map[string]Key{
+// escapeSequences maps the key sequences of ECMA-48 and xterm's ctlseqs, without the leading "ESC [" or "ESC O", to
+// keys.
+var escapeSequences = map[string]Key{
 	"A": Up, "B": Down, "H": Home, "F": End, "5~": PageUp, "6~": PageDown, "1~": Home, "4~": End, "7~": Home, "8~": End,
 }
 
-// decode returns the keys in what a terminal sends. A sequence that it does not know is no key.
-func decode(b []byte) (keys []Key) {
+// decodeKeys converts terminal input to keys. It ignores unknown escape sequences.
+func decodeKeys(b []byte) (keys []Key) {
 	for len(b) > 0 {
 		if b[0] == 0x1b && len(b) > 1 {
 			end := 2
@@ -53,7 +54,7 @@ func decode(b []byte) (keys []Key) {
 				}
 				end = min(end+1, len(b))
 			}
-			if k, ok := sequences[string(b[2:end])]; ok {
+			if k, ok := escapeSequences[string(b[2:end])]; ok {
 				keys = append(keys, k)
 			}
 			b = b[end:]

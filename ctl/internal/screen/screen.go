@@ -1,10 +1,11 @@
-// Package screen draws pages on a terminal and reads its keys.
+// Package screen draws full-screen pages on a terminal and reads key presses.
 //
-// It uses the main screen, and begins below what stands there. Between two frames the terminal has all its usual settings, except that
-// it neither echoes keys nor collects them into lines. So the last frame stays readable when the program ends, and there is hardly anything
-// to restore: Close does it, and after a kill -9 the shells bash and zsh do.
+// It uses the main screen, not the alternate one, and scrolls the existing contents out of view. Between frames the
+// terminal keeps its usual settings, except that echo and line buffering are off. The last frame therefore stays
+// readable after the program exits, and little needs restoring. Close restores the settings, and bash and zsh do so
+// after a kill -9.
 //
-// Text cannot command the terminal: Draw prints control characters as escapes.
+// Draw escapes control characters, so text cannot inject terminal commands.
 package screen
 
 import (
@@ -17,35 +18,35 @@ import (
 	"golang.org/x/term"
 )
 
-// Look is how a line is shown.
-type Look string
+// Style is the escape sequence that sets the appearance of a line.
+type Style string
 
-// The looks that every terminal has (ECMA-48, SGR).
+// These styles are supported by every terminal (ECMA-48, SGR).
 const (
-	Plain   Look = ""
-	Bold    Look = "\x1b[1m"
-	Reverse Look = "\x1b[7m" // over the whole width
+	Plain   Style = ""
+	Bold    Style = "\x1b[1m"
+	Reverse Style = "\x1b[7m" // reverse video across the full screen width
 )
 
-// Line is a line of a page.
+// Line is one line of a page, with its style.
 type Line struct {
-	Text string
-	Look Look
+	Text  string
+	Style Style
 }
 
-// Screen is a terminal that Open has taken.
+// Screen is a terminal that Open has prepared for drawing.
 type Screen struct {
-	in, out *os.File
-	before  *unix.Termios
-	keys    chan []Key
-	changed chan os.Signal
+	in, out       *os.File
+	savedTermios  *unix.Termios
+	keys          chan []Key
+	resizeSignals chan os.Signal
 
-	Width, Height int // as of the last Resize
-	shown         []Line
+	Width, Height int // terminal size as of the last Resize
+	lastFrame     []Line
 }
 
-// Usable says whether pages can be drawn there and keys be read.
-func Usable(in, out *os.File) bool {
+// IsInteractive reports whether in and out are a terminal that supports drawing pages and reading keys.
+func IsInteractive(in, out *os.File) bool {
 	switch os.Getenv("TERM") {
 	case "", "dumb", "unknown":
 		return false
@@ -53,83 +54,84 @@ func Usable(in, out *os.File) bool {
 	return in != nil && out != nil && term.IsTerminal(int(in.Fd())) && term.IsTerminal(int(out.Fd()))
 }
 
-// Open takes a terminal. Call Close at the end, after a panic too.
+// Open prepares a terminal for drawing and starts reading keys. The caller must call Close, even after a panic.
 func Open(in, out *os.File) (*Screen, error) {
-	before, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS)
+	saved, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS)
 	if err != nil {
 		return nil, fmt.Errorf("read the settings of the terminal: %w", err)
 	}
-	s := &Screen{in: in, out: out, before: before, keys: make(chan []Key), changed: make(chan os.Signal, 1)}
+	s := &Screen{in: in, out: out, savedTermios: saved, keys: make(chan []Key), resizeSignals: make(chan os.Signal, 1)}
 	if err := s.Resize(); err != nil {
 		return nil, err
 	}
-	signal.Notify(s.changed, unix.SIGWINCH, unix.SIGCONT)
-	go s.read()
-	_, err = out.WriteString(strings.Repeat("\n", s.Height)) // what stands there can be scrolled back to
+	signal.Notify(s.resizeSignals, unix.SIGWINCH, unix.SIGCONT)
+	go s.readKeys()
+	_, err = out.WriteString(strings.Repeat("\n", s.Height)) // Move the existing contents into the scrollback.
 	return s, err
 }
 
-// Changed tells when to call Resize: the terminal has another size, or the program was stopped and goes on.
-func (s *Screen) Changed() <-chan os.Signal { return s.changed }
+// ResizeSignals returns a channel that signals when to call Resize: after the terminal size changed, or after the
+// suspended program was resumed.
+func (s *Screen) ResizeSignals() <-chan os.Signal { return s.resizeSignals }
 
-// Resize adapts to the size of the terminal. The next frame is drawn as a whole.
+// Resize reapplies the terminal settings and reads the terminal size. The next frame is redrawn in full.
 func (s *Screen) Resize() (err error) {
-	t := *s.before
+	t := *s.savedTermios
 	t.Lflag &^= unix.ICANON | unix.ECHO
-	t.Iflag &^= unix.IXON // Ctrl-S would stop the program
+	t.Iflag &^= unix.IXON // Otherwise Ctrl-S would freeze the output.
 	t.Cc[unix.VMIN], t.Cc[unix.VTIME] = 1, 0
 	if err := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &t); err != nil {
 		return fmt.Errorf("change the settings of the terminal: %w", err)
 	}
-	s.shown = nil
+	s.lastFrame = nil
 	if s.Width, s.Height, err = term.GetSize(int(s.out.Fd())); err != nil {
 		return fmt.Errorf("read the size of the terminal: %w", err)
 	}
-	if s.Width == 0 || s.Height == 0 { // a serial console does not know
+	if s.Width == 0 || s.Height == 0 { // A serial console reports no size.
 		s.Width, s.Height = 80, 24
 	}
 	return nil
 }
 
-// Draw shows a page. The cursor stands behind its last line.
+// Draw displays a page and leaves the cursor at the end of its last line.
 func (s *Screen) Draw(page []Line) error {
-	_, err := s.out.WriteString(s.frame(page[:min(len(page), s.Height)]))
+	_, err := s.out.WriteString(s.renderFrame(page[:min(len(page), s.Height)]))
 	return err
 }
 
-// Close gives the terminal back. The last line makes room for the prompt of the shell.
+// Close restores the terminal settings and clears the last line for the shell prompt.
 func (s *Screen) Close() error {
-	signal.Stop(s.changed)
+	signal.Stop(s.resizeSignals)
 	_, err := fmt.Fprintf(s.out, "\x1b[%d;1H\x1b[K", s.Height)
-	if back := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.before); back != nil {
-		return back
+	if restoreErr := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.savedTermios); restoreErr != nil {
+		return restoreErr
 	}
 	return err
 }
 
-// frame returns what turns the page on the screen into the next one: nothing flickers that stays the same. It is written at once. Its
-// sequences are those of ECMA-48, and DEC's for the cursor (25) and for lines that are too long (7), which xterm, screen, tmux and Linux
-// know.
-func (s *Screen) frame(page []Line) string {
+// renderFrame returns the output that updates the screen to page, for a single write. It skips unchanged lines to avoid
+// flicker. It uses ECMA-48 sequences and the DEC modes for cursor visibility (25) and autowrap (7), which xterm,
+// screen, tmux and the Linux console support.
+func (s *Screen) renderFrame(page []Line) string {
 	var b strings.Builder
 	b.WriteString("\x1b[?25l\x1b[?7l")
-	if s.shown == nil {
+	if s.lastFrame == nil {
 		b.WriteString("\x1b[H\x1b[2J")
 	}
-	for row := range max(len(page), len(s.shown)) {
+	for row := range max(len(page), len(s.lastFrame)) {
 		var l Line
 		if row < len(page) {
 			l = page[row]
 		}
-		if row < len(s.shown) && s.shown[row] == l {
+		if row < len(s.lastFrame) && s.lastFrame[row] == l {
 			continue
 		}
 		text := Clip(l.Text, s.Width)
-		if l.Look == Reverse {
+		if l.Style == Reverse {
 			text = Pad(text, s.Width)
 		}
-		fmt.Fprintf(&b, "\x1b[%d;1H%s%s\x1b[0m", row+1, l.Look, text)
-		if Width(text) < s.Width { // otherwise the cursor still stands on the last character
+		fmt.Fprintf(&b, "\x1b[%d;1H%s%s\x1b[0m", row+1, l.Style, text)
+		if Width(text) < s.Width { // On a full line, erasing would remove the last character under the cursor.
 			b.WriteString("\x1b[K")
 		}
 	}
@@ -137,6 +139,6 @@ func (s *Screen) frame(page []Line) string {
 		fmt.Fprintf(&b, "\x1b[%d;%dH", n, min(Width(page[n-1].Text)+1, s.Width))
 	}
 	b.WriteString("\x1b[?7h\x1b[?25h")
-	s.shown = append([]Line{}, page...)
+	s.lastFrame = append([]Line{}, page...)
 	return b.String()
 }

@@ -8,19 +8,20 @@ import (
 	"unicode/utf8"
 )
 
-func TestDecode(t *testing.T) {
+func TestDecodeKeysParsesEscapeSequences(t *testing.T) {
 	for in, want := range map[string][]Key{
 		"jk": {'j', 'k'}, "\x1b": {Escape}, "\r": {Enter}, "ü": {'ü'}, "\xff": {utf8.RuneError},
 		"\x1b[A\x1bOB": {Up, Down}, "\x1b[5~\x1b[6~q": {PageUp, PageDown, 'q'}, "\x1b[1~\x1b[F": {Home, End},
-		"\x1b[1;5Au": {'u'}, "\x1bu": nil, "\x1b[200~": nil, "\x1b[": nil, "\x1b[3": nil, // modified, with Alt, unknown, cut off
+		// These sequences have a modifier, use Alt, are unknown or are truncated.
+		"\x1b[1;5Au": {'u'}, "\x1bu": nil, "\x1b[200~": nil, "\x1b[": nil, "\x1b[3": nil,
 	} {
-		if got := decode([]byte(in)); !slices.Equal(got, want) {
+		if got := decodeKeys([]byte(in)); !slices.Equal(got, want) {
 			t.Errorf("%q: %v, want %v", in, got, want)
 		}
 	}
 }
 
-func TestWidths(t *testing.T) {
+func TestWidthAndClipHandleWideCharacters(t *testing.T) {
 	for _, c := range []struct {
 		in    string
 		width int
@@ -34,7 +35,7 @@ func TestWidths(t *testing.T) {
 			t.Errorf("%q has %d columns, want %d", c.in, got, c.width)
 		}
 		if got := Clip(c.in, 5); got != c.clip5 {
-			t.Errorf("%q is cut to %q, want %q", c.in, got, c.clip5)
+			t.Errorf("%q is clipped to %q, want %q", c.in, got, c.clip5)
 		}
 	}
 	if got := Pad("客", 4) + PadLeft("户", 4) + Pad("long", 2); got != "客    户long" {
@@ -42,7 +43,7 @@ func TestWidths(t *testing.T) {
 	}
 }
 
-func TestWrap(t *testing.T) {
+func TestWrapIndentsContinuationLines(t *testing.T) {
 	for in, want := range map[string][]string{
 		"": {""}, "short": {"short"}, "12345678901234567890": {"12345678901234567890"},
 		"  name  one two three four":                         {"  name  one two", "    three four"},
@@ -52,7 +53,7 @@ func TestWrap(t *testing.T) {
 	} {
 		got := Wrap(in, 20)
 		if strings.HasPrefix(in, "          ") {
-			if len(got) < 2 { // where it is cut does not matter, but it ends
+			if len(got) < 2 { // The break positions do not matter, as long as Wrap terminates.
 				t.Errorf("%q: %q", in, got)
 			}
 			continue
@@ -63,32 +64,32 @@ func TestWrap(t *testing.T) {
 	}
 }
 
-// ours are the sequences that frame may write.
-var ours = regexp.MustCompile(`\x1b\[(\?25[lh]|\?7[lh]|H|2J|K|\d+;\d+H|[017]m)`)
+// allowedEscapesRE matches the escape sequences that renderFrame may write.
+var allowedEscapesRE = regexp.MustCompile(`\x1b\[(\?25[lh]|\?7[lh]|H|2J|K|\d+;\d+H|[017]m)`)
 
-// TestFrames: the second frame has only the lines that changed, and no text brings a sequence of its own.
-func TestFrames(t *testing.T) {
+// TestRenderFrameRedrawsOnlyChangedLines also checks that the text of a line cannot inject escape sequences.
+func TestRenderFrameRedrawsOnlyChangedLines(t *testing.T) {
 	s := &Screen{Width: 20, Height: 5}
-	page := []Line{{Text: "one", Look: Bold}, {Text: "two\x1b[2J\u009b1m\r\n"}, {Text: "three", Look: Reverse}}
-	first := s.frame(page)
+	page := []Line{{Text: "one", Style: Bold}, {Text: "two\x1b[2J\u009b1m\r\n"}, {Text: "three", Style: Reverse}}
+	first := s.renderFrame(page)
 	for _, text := range []string{"\x1b[2J", "\x1b[1;1H\x1b[1mone\x1b[0m\x1b[K", "\x1b[3;1H\x1b[7mthree" + strings.Repeat(" ", 15) + "\x1b[0m\x1b[3;6H"} {
 		if !strings.Contains(first, text) {
-			t.Errorf("%q is not in %q", text, first)
+			t.Errorf("%q is missing from %q", text, first)
 		}
 	}
-	if rest := ours.ReplaceAllString(first, ""); strings.ContainsAny(rest, "\x1b\u009b\r\n") {
+	if rest := allowedEscapesRE.ReplaceAllString(first, ""); strings.ContainsAny(rest, "\x1b\u009b\r\n") {
 		t.Errorf("%q", rest)
 	}
-	if again := s.frame(page); strings.Contains(again, "one") || strings.Contains(again, "three") {
-		t.Errorf("drawn again: %q", again)
+	if again := s.renderFrame(page); strings.Contains(again, "one") || strings.Contains(again, "three") {
+		t.Errorf("unchanged lines were redrawn: %q", again)
 	}
 	page[0].Text = "four"
-	if next := s.frame(page[:2]); !strings.Contains(next, "four") || strings.Contains(next, "two") || !strings.Contains(next, "\x1b[3;1H\x1b[0m\x1b[K") {
+	if next := s.renderFrame(page[:2]); !strings.Contains(next, "four") || strings.Contains(next, "two") || !strings.Contains(next, "\x1b[3;1H\x1b[0m\x1b[K") {
 		t.Errorf("%q", next)
 	}
 }
 
-// FuzzText: what is cut or wrapped fits, and nothing commands the terminal.
+// FuzzText checks that clipped and wrapped text fits the width and contains no control characters.
 func FuzzText(f *testing.F) {
 	f.Add("  客户 4711\x1b[2J and more words\u202e\u0301", 25)
 	f.Fuzz(func(t *testing.T, text string, width int) {
@@ -99,7 +100,7 @@ func FuzzText(f *testing.F) {
 		}
 		for _, l := range lines {
 			if Width(l) > width || strings.ContainsFunc(l, func(r rune) bool { return r < ' ' || r >= 0x7f && r < 0xa0 }) {
-				t.Errorf("%q does not fit into %d: %q", text, width, l)
+				t.Errorf("%q does not fit into %d columns: %q", text, width, l)
 			}
 		}
 	})

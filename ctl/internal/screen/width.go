@@ -9,17 +9,17 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// Width returns how many columns a text takes when it is drawn.
+// Width returns the number of terminal columns that s occupies when drawn.
 func Width(s string) (n int) {
 	for _, r := range control.Printable(s) {
-		n += columns(r)
+		n += runeWidth(r)
 	}
 	return n
 }
 
-// columns is what most terminals use for a character. Where one differs, the end of the line is lost and nothing else: Draw lets no line
-// continue on the next.
-func columns(r rune) int {
+// runeWidth returns the number of columns that most terminals use for r. If a terminal differs, only the end of the
+// line is lost, because Draw disables line wrapping.
+func runeWidth(r rune) int {
 	if unicode.In(r, unicode.Mn, unicode.Me, unicode.Cf) {
 		return 0
 	}
@@ -30,38 +30,38 @@ func columns(r rune) int {
 	return 1
 }
 
-// fits returns how many bytes of a printable text fit into n columns.
-func fits(s string, n int) int {
+// bytesThatFit returns how many bytes of the printable text s fit into n columns.
+func bytesThatFit(s string, n int) int {
 	for i, r := range s {
-		if n -= columns(r); n < 0 {
+		if n -= runeWidth(r); n < 0 {
 			return i
 		}
 	}
 	return len(s)
 }
 
-// Clip makes a text printable, and cuts it where it is wider than n columns. Then it ends with ">".
+// Clip escapes unprintable characters in s and truncates it to n columns. A truncated text ends with ">".
 func Clip(s string, n int) string {
 	s = control.Printable(s)
-	if fits(s, n) == len(s) {
+	if bytesThatFit(s, n) == len(s) {
 		return s
 	}
-	return s[:fits(s, n-1)] + ">"[:min(n, 1)]
+	return s[:bytesThatFit(s, n-1)] + ">"[:min(n, 1)]
 }
 
-// Pad adds spaces until a text has n columns.
+// Pad appends spaces to s until it is n columns wide.
 func Pad(s string, n int) string { return s + strings.Repeat(" ", max(0, n-Width(s))) }
 
-// PadLeft is Pad with the spaces in front.
+// PadLeft prepends spaces to s until it is n columns wide.
 func PadLeft(s string, n int) string { return strings.Repeat(" ", max(0, n-Width(s))) + s }
 
-// Wrap breaks a line at spaces, so that each part has at most n columns. All but the first are indented. On a very narrow screen it does
-// nothing.
+// Wrap breaks s at spaces into lines of at most n columns, and indents the continuation lines. It does not wrap if n is
+// less than 20.
 func Wrap(s string, n int) (parts []string) {
 	s = control.Printable(s)
 	indent := strings.Repeat(" ", min(len(s)-len(strings.TrimLeft(s, " "))+2, 10))
 	for n >= 20 {
-		end := fits(s, n)
+		end := bytesThatFit(s, n)
 		if end == len(s) {
 			break
 		}

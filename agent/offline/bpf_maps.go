@@ -1,0 +1,97 @@
+package offline
+
+import (
+	"errors"
+	"io/fs"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// kernelSink adapts the pinned BPF maps to the Sink interface of a block table. A nil kernelSink means that nothing is
+// dropped.
+type kernelSink struct {
+	maps      *bpf.Pinned
+	replaying bool // set while saved orders are replayed, which the maps already reflect
+}
+
+func openKernelSink(pins string) (*kernelSink, error) {
+	p, err := bpf.OpenPinned(pins)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &kernelSink{maps: p}, nil
+}
+
+// errNotEnforced explains why a block is missing from the kernel. Only the agent adds blocks to the BPF maps.
+var errNotEnforced = errors.New("the agent tells it when it starts")
+
+// Set adds an exception for p to the BPF maps if scope is 0. It never adds a block, and returns errNotEnforced unless
+// the kernel already drops p.
+func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
+	if k.replaying {
+		return nil
+	}
+	if scope == 0 {
+		return k.maps.Pass(p, until)
+	}
+	if r, found, err := k.maps.Lookup(p); err != nil || !found || r.Scope == 0 || isExpired(r.Until, time.Now()) {
+		return errNotEnforced
+	}
+	return nil
+}
+
+// Remove ends the kernel's rule for p.
+func (k *kernelSink) Remove(p netip.Prefix) error {
+	if k.replaying {
+		return nil
+	}
+	return k.maps.End(p)
+}
+
+// isExpired reports whether until has been reached. The zero time never expires.
+func isExpired(until, now time.Time) bool { return !until.IsZero() && !until.After(now) }
+
+func (k *kernelSink) lookup(p netip.Prefix) (bpf.Rule, bool) {
+	if k == nil {
+		return bpf.Rule{}, false
+	}
+	r, found, err := k.maps.Lookup(p)
+	return r, found && err == nil
+}
+
+// forEachDropRule calls f for each unexpired rule in the BPF maps that drops packets.
+func (k *kernelSink) forEachDropRule(now time.Time, f func(bpf.Rule)) {
+	_ = k.maps.Each(func(r bpf.Rule) bool { // After an error, a partial result is still useful.
+		if r.Scope != 0 && !isExpired(r.Until, now) {
+			f(r)
+		}
+		return true
+	})
+}
+
+// countDropRules returns the number of unexpired drop rules, or 0 if the eBPF program is not attached to any interface.
+func (k *kernelSink) countDropRules(now time.Time) (n int) {
+	if k == nil {
+		return 0
+	}
+	if on, err := k.maps.Attachments(); err == nil && len(on) == 0 {
+		return 0
+	}
+	k.forEachDropRule(now, func(bpf.Rule) { n++ })
+	return n
+}
+
+// Dropped returns the number of sources that the kernel currently drops, according to the BPF maps pinned under pins.
+func Dropped(pins string) (int, error) {
+	k, err := openKernelSink(pins)
+	if err != nil || k == nil {
+		return 0, err
+	}
+	defer k.maps.Close()
+	return k.countDropRules(time.Now()), nil
+}

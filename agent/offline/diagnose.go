@@ -1,0 +1,69 @@
+package offline
+
+import (
+	"context"
+	"encoding/json"
+	"net/netip"
+	"os"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// Ask diagnoses a host name, domain, email address or pasted text. It does not search the mail logs, because their
+// location is unknown without the config.
+func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
+	r, err := resolve.New(resolve.Options{})
+	if err != nil {
+		return control.Answer{}, err
+	}
+	defer r.Close()
+	service := diagnose.Service{Shield: a, Resolver: r, Us: a.localIdentity(), Now: a.now}
+	if off, err := control.ReadMarker(a.stateDir); err == nil && off != nil {
+		service.Passes = control.PassWords(true, false)
+	}
+	return service.Ask(ctx, text), nil
+}
+
+// Decide returns the decision for packets from p. A block counts as dropping only if the kernel currently enforces it.
+func (a *Agent) Decide(p netip.Prefix) block.Decision {
+	d := a.table.Decide(p, a.now())
+	if d.Drop && d.By != nil {
+		if r, found := a.kernel.lookup(d.By.Prefix); !found || isExpired(r.Until, a.now()) {
+			d.Drop = false
+		}
+	}
+	return d
+}
+
+// Inside returns up to limit of the blocks inside p, and their total number.
+func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
+	return a.table.Inside(p, limit, a.now())
+}
+
+// localIdentity returns this host's names, addresses and domains, as far as the state file and the operating system
+// provide them.
+func (a *Agent) localIdentity() (identity diagnose.Us) {
+	host, _ := os.Hostname()
+	identity.Hosts = []string{strings.ToLower(host), strings.ToLower(a.node)}
+	own, _ := bpf.Addresses()
+	for _, addr := range own {
+		if addr.IsGlobalUnicast() {
+			identity.Addrs = append(identity.Addrs, addr)
+		}
+	}
+	if a.state == nil {
+		return identity
+	}
+	var mxs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
+	if b, err := a.state.Extra("own_mx"); err == nil && json.Unmarshal(b, &mxs) == nil {
+		for domain, list := range mxs {
+			identity.Domains, identity.Addrs = append(identity.Domains, domain), append(identity.Addrs, list...)
+		}
+	}
+	return identity
+}

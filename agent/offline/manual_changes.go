@@ -1,0 +1,141 @@
+package offline
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// This file implements manual changes, which are saved as orders for the agent to apply at its next start.
+
+// Block implements the block command by saving an order for the agent.
+func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	o := a.newOrder(Block, reason, p)
+	if !forever {
+		o.Until = o.Time.Add(cmp.Or(d, defaultBlockDuration))
+	}
+	return firstResult(a.applyAndSave(o))
+}
+
+// Unblock implements the unblock command. It ends the blocks in the kernel and saves an order for the agent.
+func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error) {
+	o := a.newOrder(Unblock, reason, list...)
+	o.Until = o.Time.Add(hold)
+	return a.applyAndSave(o)
+}
+
+// UnblockAll unblocks all blocks that match q, except those from feeds. If count is set, it only counts them.
+func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
+	list := a.table.Prefixes(q, a.now())
+	if count || len(list) == 0 {
+		return len(list), nil
+	}
+	_, err := a.Unblock("", list, hold, reason)
+	return len(list), err
+}
+
+// Allow implements the "allow add" command. It lets p pass in the kernel and saves an order for the agent.
+func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	o := a.newOrder(Allow, reason, p)
+	if !forever {
+		o.Until = o.Time.Add(d)
+	}
+	return firstResult(a.applyAndSave(o))
+}
+
+// Disallow implements the "allow remove" command by saving an order for the agent.
+func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
+	if a.table.Allowed(p, a.now()) {
+		return firstResult(a.applyAndSave(a.newOrder(Disallow, "", p)))
+	}
+	return block.Result{}, &control.Error{
+		Status: http.StatusNotFound, Text: fmt.Sprintf("%s was not allowed by hand when the agent last saved, so there is nothing to remove", p),
+		Hint: "an allow of the config is removed there; the prefix must be the same",
+	}
+}
+
+func (a *Agent) newOrder(do Do, reason string, list ...netip.Prefix) *Order {
+	return &Order{Time: a.now().UTC(), Who: a.user, Do: do, Prefixes: list, Reason: reason}
+}
+
+// applyAndSave applies o as far as is possible without an agent, and saves it for the agent's next start.
+func (a *Agent) applyAndSave(o *Order) (results []block.Result, err error) {
+	var errs []error
+	var done []netip.Prefix
+	for _, p := range o.Prefixes {
+		r, err := a.table.Apply(o.Entry(p), o.Time)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		results, done = append(results, r), append(done, p)
+	}
+	if o.Prefixes = done; len(done) > 0 {
+		errs = append(errs, saveOrders(a.stateDir, []Order{*o}))
+	}
+	return results, errors.Join(errs...)
+}
+
+// maxRefusalDetails is the maximum number of rejected orders for which a reason is returned.
+const maxRefusalDetails = 100
+
+// Orders applies a list of changes as far as is possible without an agent, and saves them in a single file for the
+// agent's next start.
+func (a *Agent) Orders(_ string, list []control.Order) (summary control.Ordered, _ error) {
+	if slices.ContainsFunc(list, func(o control.Order) bool { return o.SkipKnown }) {
+		return summary, hint.New("start it first: systemctl start mxshield-agent", "nothing was blocked: only a running agent knows which senders to skip")
+	}
+	summary.Unchecked = slices.ContainsFunc(list, func(o control.Order) bool { return o.Kind == block.Block })
+	now := a.now().UTC()
+	var orders []Order
+	for i := range list {
+		from := &list[i]
+		o := Order{Time: now, Who: a.user, Do: actionForKind(from.Kind), Prefixes: []netip.Prefix{from.Prefix.Masked()}, Until: from.End(now, defaultBlockDuration).UTC(), Reason: from.Reason, Scope: from.Scope}
+		if o.Do != Unblock && isExpired(o.Until, now) {
+			summary.Ended++
+			continue
+		}
+		r, err := a.table.Apply(o.Entry(from.Prefix), now)
+		if err != nil {
+			if summary.Refused++; len(summary.Why) < maxRefusalDetails {
+				summary.Why = append(summary.Why, control.Refusal{Prefix: from.Prefix, Error: err.Error(), Hint: hint.Of(err)})
+			}
+			continue
+		}
+		summary.Done++
+		summary.Cancelled += r.CancelledTotal
+		if n := len(orders) - 1; n >= 0 && orders[n].Do == o.Do && orders[n].Until.Equal(o.Until) && orders[n].Reason == o.Reason && orders[n].Scope == o.Scope {
+			orders[n].Prefixes = append(orders[n].Prefixes, o.Prefixes...)
+		} else {
+			orders = append(orders, o)
+		}
+	}
+	if len(orders) == 0 {
+		return summary, nil
+	}
+	return summary, saveOrders(a.stateDir, orders)
+}
+
+func actionForKind(k block.Kind) Do {
+	for do, kind := range kindByAction {
+		if kind == k {
+			return do
+		}
+	}
+	return ""
+}
+
+func firstResult(list []block.Result, err error) (block.Result, error) {
+	if len(list) == 0 {
+		return block.Result{}, err
+	}
+	return list[0], err
+}

@@ -1,0 +1,177 @@
+package offline
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// An Order is a manual change that was made while the agent was unreachable. Each command writes one file of JSON
+// values to the state directory, with one Order for each group of prefixes that get the same change.
+type Order struct {
+	Time     time.Time      `json:"time"`
+	Who      string         `json:"who"`
+	Do       Do             `json:"do"`
+	Prefixes []netip.Prefix `json:"prefixes"`
+	// Until is the expiry of a block or allow (zero for never), or the end of the grace period of an unblock.
+	Until  time.Time   `json:"until,omitzero"`
+	Reason string      `json:"reason,omitempty"`
+	Scope  block.Scope `json:"scope,omitzero"` // ports that a block covers; zero means all
+}
+
+// Action is the kind of change that an Order requests, named as in the audit history.
+type Do string
+
+// These are the actions that an Order can request.
+const (
+	Block    Do = "block"
+	Unblock  Do = "unblock"
+	Allow    Do = "allow"
+	Disallow Do = "disallow"
+)
+
+var kindByAction = map[Do]block.Kind{Block: block.Block, Unblock: block.Clear, Allow: block.Allow, Disallow: block.Disallow}
+
+// Entry returns the block table entry that o requests for p, which is one of its prefixes.
+func (o *Order) Entry(p netip.Prefix) block.Entry {
+	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason}
+	switch o.Do {
+	case Block:
+		e.Cause, e.Scope = block.Manual, cmp.Or(o.Scope, block.Manual.Scope())
+	case Allow:
+		e.Cause = block.Manual
+	}
+	return e
+}
+
+const (
+	orderFilePrefix      = "order-"
+	orderFileSuffix      = ".json"
+	quarantineFilePrefix = "damaged-"
+	maxOrderFileBytes    = 64 << 20 // enough for 200,000 prefixes with individual reasons
+)
+
+// saveOrders writes orders that share a timestamp to one file in dir. The write is atomic, so the agent never reads a
+// partial file.
+func saveOrders(dir string, orders []Order) error {
+	if err := os.MkdirAll(dir, 0o750); err != nil {
+		return wrapSaveError(dir, err)
+	}
+	var text bytes.Buffer
+	e := json.NewEncoder(&text)
+	for i := range orders {
+		if err := e.Encode(&orders[i]); err != nil {
+			return err
+		}
+	}
+	// The zero-padded timestamp makes the file names sort chronologically.
+	name := fmt.Sprintf("%s%019d-%d%s", orderFilePrefix, orders[0].Time.UnixNano(), os.Getpid(), orderFileSuffix)
+	f, err := renameio.NewPendingFile(filepath.Join(dir, name), renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o640))
+	if err != nil {
+		return wrapSaveError(dir, err)
+	}
+	defer f.Cleanup()
+	if _, err = f.Write(text.Bytes()); err == nil {
+		err = f.CloseAtomicallyReplace()
+	}
+	if d, oerr := os.Open(dir); err == nil && oerr == nil {
+		err = errors.Join(d.Sync(), d.Close()) // Make the directory entry durable too.
+	}
+	if err != nil {
+		return wrapSaveError(dir, err)
+	}
+	return nil
+}
+
+// wrapSaveError adds a hint that explains the consequences of failing to save an order.
+func wrapSaveError(dir string, err error) error {
+	return hint.New("whom you let in gets in until the agent starts; make room in "+dir+", or start the agent, and give the command again",
+		"keep the order for the agent: %w", err)
+}
+
+// OrderFile is a file of orders that the agent has not yet applied.
+type Waiting struct {
+	Orders []Order
+	Path   string
+	Err    error // why the file is unusable; nil if the orders can be applied
+}
+
+// Orders returns the pending order files in the state directory dir, oldest first.
+func Orders(dir string) ([]Waiting, error) {
+	entries, err := os.ReadDir(dir) // ReadDir sorts by name, and thus by time.
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("look for orders: %w", err)
+	}
+	var list []Waiting
+	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), orderFilePrefix) || !strings.HasSuffix(e.Name(), orderFileSuffix) {
+			continue
+		}
+		w := Waiting{Path: filepath.Join(dir, e.Name())}
+		if w.Err = w.read(); errors.Is(w.Err, fs.ErrNotExist) {
+			continue // The agent has just applied and removed the file.
+		}
+		list = append(list, w)
+	}
+	return list, nil
+}
+
+func (w *Waiting) read() error {
+	if fi, err := os.Lstat(w.Path); err != nil {
+		return err
+	} else if !fi.Mode().IsRegular() || fi.Size() > maxOrderFileBytes {
+		return errors.New("this is no order")
+	}
+	f, err := os.Open(w.Path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for d := json.NewDecoder(bufio.NewReader(f)); ; {
+		var o Order
+		err := d.Decode(&o)
+		switch {
+		case errors.Is(err, io.EOF) && len(w.Orders) > 0:
+			return nil
+		case err != nil:
+			return fmt.Errorf("the file is damaged: %w", err)
+		case !o.isValid():
+			return errors.New("the file is damaged, or of a newer version")
+		}
+		w.Orders = append(w.Orders, o)
+	}
+}
+
+func (o *Order) isValid() bool {
+	return kindByAction[o.Do] != 0 && !o.Time.IsZero() && len(o.Prefixes) > 0 &&
+		!slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() })
+}
+
+// Remove deletes the file. Call it after the orders have been applied or rejected.
+func (w *Waiting) Forget() error { return os.Remove(w.Path) }
+
+// Quarantine renames a corrupt file so that an operator can inspect it and the agent does not read it again. It returns
+// the new path.
+func (w *Waiting) SetAside() (string, error) {
+	newPath := filepath.Join(filepath.Dir(w.Path), quarantineFilePrefix+filepath.Base(w.Path))
+	return newPath, os.Rename(w.Path, newPath)
+}

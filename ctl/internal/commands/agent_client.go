@@ -1,0 +1,280 @@
+package commands
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/offline"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// This file implements the client for the agent. If the agent is stopped or hung, the client falls back to package
+// offline for the requests that it supports.
+
+// slowRequestTimeout is how long a request may take before the client checks whether the agent is alive, and
+// livenessTimeout limits that check. An agent under attack may be slow without being hung.
+var slowRequestTimeout, livenessTimeout = 2 * time.Second, 5 * time.Second
+
+// offlinePaths lists the requests that can be served without an agent. The value is true if the request makes a change.
+var offlinePaths = map[string]bool{
+	"/v1/list": false, "/v1/why": false, "/v1/ask": false,
+	"/v1/block": true, "/v1/unblock": true, "/v1/allow": true, "/v1/disallow": true, "/v1/orders": true,
+}
+
+// locationFlags returns the flags that locate the pinned BPF objects and the state directory, for commands that work
+// without an agent.
+func locationFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "pins", Value: bpf.DefaultPins, Usage: "`FOLDER` of the pinned kernel objects (pins in the config)"},
+		&cli.StringFlag{Name: "state-dir", Value: control.DefaultStateDir, Usage: "`FOLDER` of the state file (state in the config)"},
+	}
+}
+
+// globalLocationFlags returns locationFlags as global flags, which can also be set through environment variables.
+func globalLocationFlags() []cli.Flag {
+	list := locationFlags()
+	for i, name := range []string{"MXSHIELD_PINS", "MXSHIELD_STATE_DIR"} {
+		list[i].(*cli.StringFlag).EnvVars = []string{name}
+	}
+	return list
+}
+
+// inheritedFlag returns the value of a flag that may be given before or after the command name.
+func inheritedFlag(x *cli.Context, flag string) string {
+	for _, up := range x.Lineage() {
+		if up.IsSet(flag) {
+			return up.String(flag)
+		}
+	}
+	return x.String(flag)
+}
+
+// agentClient sends requests to the agent, or to the offline fallback if the agent is unreachable.
+type agentClient struct {
+	term            *terminal // receives the notice about the limits of offline responses
+	client          *control.Client
+	explicitTimeout bool             // whether the timeout was set explicitly, which disables hang detection
+	fallback        *offlineFallback // nil until a request finds the agent unreachable
+	agentHung       bool             // whether the agent accepts connections but does not respond
+	// These are the paths of the control socket, the pinned BPF objects and the state directory.
+	socket, pins, stateDir string
+}
+
+// offlineFallback holds the client's state after the agent was found to be unreachable.
+type offlineFallback struct {
+	err         error           // why the agent is unreachable
+	client      *control.Client // serves requests instead of the agent; nil if unavailable
+	close       func()
+	notice      string // explains the limits of offline responses and what the kernel still drops
+	noticeShown bool   // whether the user has seen the notice
+}
+
+// serviceSocket is the control socket of the systemd service. systemd removes its directory when the agent stops.
+var serviceSocket = control.DefaultSocket
+
+// startupTimeout is how long a command waits for a starting agent to create its socket.
+const startupTimeout = 3 * time.Second
+
+// isAgentStarting reports whether err means that the agent is about to open its socket. This also happens briefly when
+// a reload changes dry_run or limits.
+func (a *agentClient) isAgentStarting(err error) bool {
+	if a.socket != serviceSocket || !errors.Is(err, control.ErrUnreachable) || !errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	_, err = os.Stat(filepath.Dir(a.socket))
+	return err == nil
+}
+
+// sendWithRetry sends a request to the agent, and retries for up to startupTimeout while the agent is starting.
+func (a *agentClient) sendWithRetry(ctx context.Context, client *control.Client, send func(context.Context, *control.Client) error) error {
+	if a.fallback != nil {
+		return a.fallback.err
+	}
+	err := a.sendOnce(ctx, client, send)
+	for end := time.Now().Add(startupTimeout); a.isAgentStarting(err) && time.Now().Before(end) && ctx.Err() == nil; {
+		time.Sleep(20 * time.Millisecond)
+		err = a.sendOnce(ctx, client, send)
+	}
+	return err
+}
+
+// sendOnce sends a request to the agent. It keeps waiting for a slow agent, but aborts the request if the agent is
+// hung.
+func (a *agentClient) sendOnce(ctx context.Context, client *control.Client, send func(context.Context, *control.Client) error) error {
+	if a.explicitTimeout {
+		return send(ctx, client)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- send(ctx, client) }()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(slowRequestTimeout):
+	}
+	alive := make(chan bool, 1)
+	go func() { alive <- a.isAgentAlive(ctx) }()
+	select {
+	case err := <-result:
+		return err
+	case yes := <-alive:
+		if yes || ctx.Err() != nil {
+			return <-result
+		}
+	}
+	cancel()
+	if <-result == nil {
+		return nil
+	}
+	a.agentHung = true
+	return hint.New("restart it: systemctl restart mxshield-agent; what is blocked stays blocked meanwhile",
+		"%w: the one on %s takes requests and hangs", control.ErrUnreachable, a.socket)
+}
+
+// isAgentAlive reports whether the agent responds at all. No agent implements the probed path, so an error response
+// counts as alive.
+func (a *agentClient) isAgentAlive(ctx context.Context) bool {
+	var apiErr *control.Error
+	err := control.NewClient(a.socket, livenessTimeout).Get(ctx, "/v1/alive", nil, new(struct{}))
+	return err == nil || errors.As(err, &apiErr) && apiErr.Status != 0
+}
+
+// request sends a request to the agent, or to the offline fallback if the agent is unreachable.
+func (a *agentClient) request(ctx context.Context, client *control.Client, path string, send func(context.Context, *control.Client) error) error {
+	err := a.sendWithRetry(ctx, client, send)
+	if !errors.Is(err, control.ErrUnreachable) || errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	changes, ok := offlinePaths[path]
+	if a.fallback == nil {
+		a.fallback = &offlineFallback{err: err, close: func() {}}
+		if ok {
+			a.openFallback(changes)
+		}
+	}
+	if !ok || a.fallback.client == nil {
+		return a.fallback.err
+	}
+	err = send(ctx, a.fallback.client)
+	var apiErr *control.Error
+	if errors.As(err, &apiErr) && apiErr.Status == http.StatusNotImplemented {
+		return hint.New("start it first: systemctl start mxshield-agent", "%w; this takes one that runs", a.fallback.err)
+	}
+	if err == nil && !a.fallback.noticeShown {
+		a.fallback.noticeShown = true
+		fmt.Fprint(a.term.err, a.fallback.notice)
+	}
+	return err
+}
+
+// openFallback opens the state file and the pinned BPF maps, and prepares the notice about the limits of offline
+// responses.
+func (a *agentClient) openFallback(changes bool) {
+	offlineAgent, err := offline.Open(a.stateDir, a.pins, control.UserWords(uint32(os.Getuid())))
+	if err != nil {
+		a.fallback.err = wrapOfflineError(a.fallback.err, err)
+		return
+	}
+	a.fallback.client, a.fallback.close = control.NewLocalClient(offlineAgent), offlineAgent.Close
+	a.fallback.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n", a.fallback.err, offlineCaveat(offlineAgent, changes), formatStillDropped(offlineAgent.Dropped()))
+}
+
+// offlineCaveat returns a sentence that explains the limits of a response that was produced without an agent.
+func offlineCaveat(a *offline.Agent, changes bool) string {
+	switch {
+	case changes:
+		return "it carries this out when it starts; until then the kernel lets in whom you let in, and drops nobody new"
+	case a.Saved.IsZero():
+		return fmt.Sprintf("its state file cannot be read (%v), so this is only what the kernel drops now", a.Trouble)
+	case a.Trouble != nil:
+		return "this is what can be read of its damaged state file, and what the kernel drops now"
+	}
+	return fmt.Sprintf("this is what it last saved, at %s, and what the kernel drops now", formatTime(a.Saved))
+}
+
+// wrapOfflineError combines the agent's connection error with an error from opening the offline state. If the latter is
+// a permission error, it suggests sudo instead.
+func wrapOfflineError(connErr, err error) error {
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
+		return hint.New(fmt.Sprintf("%s does it without an agent", sudoCommandLine()), "%w", connErr)
+	}
+	return errors.Join(connErr, err)
+}
+
+// sudoCommandLine returns the current command line prefixed with sudo, for use in a hint.
+func sudoCommandLine() string {
+	words := slices.Clone(os.Args)
+	for i := range words {
+		words[i] = quoteShellWord(words[i])
+	}
+	words[0] = "sudo mxshieldctl"
+	return "`" + strings.Join(words, " ") + "`"
+}
+
+// formatStillDropped returns a message that the kernel continues to drop n sources without the agent.
+func formatStillDropped(n int) string {
+	switch n {
+	case 0:
+		return "the kernel drops nothing now"
+	case 1:
+		return "the kernel goes on dropping 1 source until its block ends; `mxshieldctl off` lets it in at once"
+	}
+	return fmt.Sprintf("the kernel goes on dropping %d sources until their blocks end; `mxshieldctl off` lets all in at once", n)
+}
+
+// printStillDropped prints how many sources the kernel still drops. It follows the error that the agent is unreachable.
+func (a *agentClient) printStillDropped(err error) {
+	// The user has no access to the agent, or has already seen the count.
+	if errors.Is(err, fs.ErrPermission) || a.fallback != nil && a.fallback.noticeShown {
+		return
+	}
+	n, err := offline.Dropped(a.pins)
+	if err != nil {
+		fmt.Fprintln(a.term.err, "note: what is blocked stays blocked until its end; `sudo mxshieldctl off` lets all in at once")
+		return
+	}
+	fmt.Fprintln(a.term.err, "note: "+formatStillDropped(n))
+}
+
+// isOffline reports whether responses come from the offline fallback.
+func (a *agentClient) isOffline() bool { return a.fallback != nil && a.fallback.client != nil }
+
+// closeFallback releases the resources that openFallback acquired.
+func (a *agentClient) closeFallback() {
+	if a.fallback != nil {
+		a.fallback.close()
+	}
+}
+
+// get sends a GET request and decodes the response into v. The strings in v are sanitized, so tables can print them
+// directly.
+func (a *agentClient) get(ctx context.Context, path string, q url.Values, v any) error {
+	return a.sanitizeResponse(a.request(ctx, a.client, path, func(ctx context.Context, client *control.Client) error { return client.Get(ctx, path, q, v) }), v)
+}
+
+// post sends a POST request through the given client and decodes the response into v.
+func (a *agentClient) post(ctx context.Context, client *control.Client, path string, req, v any) error {
+	return a.sanitizeResponse(a.request(ctx, client, path, func(ctx context.Context, client *control.Client) error { return client.Post(ctx, path, req, v) }), v)
+}
+
+// send is like post, but takes the HTTP method and a raw body of any length.
+func (a *agentClient) send(ctx context.Context, method, path string, q url.Values, body []byte, v any) error {
+	return a.sanitizeResponse(a.request(ctx, a.client, path, func(ctx context.Context, client *control.Client) error {
+		return client.Send(ctx, method, path, q, bytes.NewReader(body), v)
+	}), v)
+}

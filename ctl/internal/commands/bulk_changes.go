@@ -1,0 +1,219 @@
+package commands
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/listfile"
+)
+
+// This file implements changes to many prefixes at once.
+
+// feedThreshold is the number of prefixes above which a list to block is stored as a feed.
+const feedThreshold = 1000
+
+var (
+	fileFlag   = &cli.StringFlag{Name: "file", Aliases: []string{"f"}, TakesFile: true, Usage: "`FILE` with a list, - for standard input: one address or CIDR a line, or what fail2ban-client, ipset save and cscli -o json print"}
+	dryRunFlag = &cli.BoolFlag{Name: "dry-run", Usage: "only say which known senders are on the list"}
+
+	skipKnownFlag = &cli.BoolFlag{Name: "skip-known", Usage: "skip addresses and networks from which this host has accepted mail"}
+)
+
+// isBulkChange reports whether the command has several prefixes, or a flag that only the bulk request supports.
+func isBulkChange(x *cli.Context) bool {
+	return x.IsSet("file") || x.NArg() > 1 || x.Bool("dry-run") || x.Bool("skip-known")
+}
+
+// openList opens the named file, or standard input if path is "-".
+func openList(path string) (io.ReadCloser, error) {
+	if path == "-" {
+		return io.NopCloser(os.Stdin), nil
+	}
+	return os.Open(path)
+}
+
+// collectPrefixes returns the prefixes from the command's arguments and from --file.
+func collectPrefixes(c *ctl, x *cli.Context, command string) (all []netip.Prefix, err error) {
+	if x.NArg() > 0 {
+		args, err := c.requireAddrs(x.Context, command, x.Args().Slice())
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range args {
+			p, err := block.ParsePrefix(a)
+			if err != nil {
+				return nil, newUsageError("an address or CIDR such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64", "%w", err)
+			}
+			all = append(all, p)
+		}
+	}
+	if x.String("file") != "" {
+		list, err := readPrefixFile(c.terminal, x)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, list...)
+	}
+	if len(all) == 0 {
+		return nil, newUsageError("", "there is no address on the list")
+	}
+	return all, nil
+}
+
+// readPrefixFile returns the prefixes in the file named by --file.
+func readPrefixFile(to *terminal, x *cli.Context) ([]netip.Prefix, error) {
+	path := x.String("file")
+	f, err := openList(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	l, err := listfile.Read(f)
+	if err != nil {
+		return nil, hint.New("nothing was done", "read %s: %w", path, err)
+	}
+	if l.LeftOut > 0 {
+		fmt.Fprintf(to.err, "note: %s left out, because no mail client comes from there: private, loopback, multicast\n", pluralizeWithVerb(l.LeftOut, "network", "networks"))
+	}
+	if l.Spared > 0 {
+		fmt.Fprintf(to.err, "note: %s left out, because the list itself spares them: exceptions, captchas, simulated decisions\n", pluralizeWithVerb(l.Spared, "address or network", "addresses and networks"))
+	}
+	return l.Prefixes, nil
+}
+
+// runBulkChange applies the same kind of change to many prefixes. duration is the value of --for, or of --hold for an
+// unblock.
+func runBulkChange(c *ctl, x *cli.Context, command string, kind block.Kind, duration string) error {
+	list, err := collectPrefixes(c, x, command)
+	if err != nil {
+		return err
+	}
+	if kind == block.Block && (len(list) > feedThreshold || x.Bool("dry-run")) {
+		err := putFeed(c, x, feedName(x), list)
+		if errors.Is(err, control.ErrUnreachable) && !x.Bool("dry-run") {
+			err = hint.New("start it first: systemctl start mxshield-agent", "a list of more than %d prefixes becomes a feed, which takes an agent that runs: %w", feedThreshold, err)
+		}
+		return err
+	}
+	var body bytes.Buffer
+	e := json.NewEncoder(&body)
+	for _, p := range list {
+		if err := e.Encode(control.Order{Kind: kind, Prefix: p, For: duration, Reason: x.String("reason"), SkipKnown: x.Bool("skip-known")}); err != nil {
+			return err
+		}
+	}
+	return sendOrders(c, x, body.Bytes(), pastTenseByKind[kind])
+}
+
+// pastTenseByKind holds the verb that reports a completed change of each kind.
+var pastTenseByKind = map[block.Kind]string{block.Block: "blocked", block.Allow: "allowed", block.Clear: "unblocked"}
+
+// sendOrders sends the orders in body in batches and prints a summary. verb describes the change in that summary, for
+// example "blocked".
+func sendOrders(c *ctl, x *cli.Context, body []byte, verb string) error {
+	var sum control.Ordered
+	for len(body) > 0 {
+		part := firstLines(body, maxOrdersPerRequest)
+		body = body[len(part):]
+		var batchResult control.Ordered
+		if err := c.send(x.Context, http.MethodPost, "/v1/orders", nil, part, &batchResult); err != nil {
+			if sum.Done > 0 {
+				err = fmt.Errorf("%s %s, then: %w", pluralizeWithVerb(sum.Done, "prefix", "prefixes"), verb, err)
+			}
+			return wrapOldAgentError(err)
+		}
+		sum.Add(&batchResult)
+	}
+	err := c.render(sum, func() {
+		fmt.Fprintf(c.out, "%s %s", pluralizeWithVerb(sum.Done, "prefix", "prefixes"), verb)
+		if sum.Cancelled > 0 {
+			fmt.Fprintf(c.out, ", %s ended", formatBlockCount(sum.Cancelled))
+		}
+		if sum.Ended > 0 {
+			fmt.Fprintf(c.out, ", %d left out because their time is over", sum.Ended)
+		}
+		fmt.Fprintln(c.out)
+		printRefusals(c.terminal, sum.Why)
+		if sum.KnownSenders > 0 {
+			fmt.Fprintf(c.out, "  WARNING: this blocks %s whose mail was accepted before: %s\n", pluralize(sum.KnownSenders, "sender", "senders"), formatFirstPrefixes(sum.Known, sum.KnownSenders))
+			fmt.Fprintln(c.out, "  `mxshieldctl unblock` lets them in again, and --skip-known leaves them out of a list")
+		}
+		if sum.Skipped > 0 {
+			fmt.Fprintf(c.out, "  skipped %s with a sender whose mail was accepted before: %s\n", pluralize(sum.Skipped, "entry", "entries"), formatFirstPrefixes(sum.SkippedKnown, sum.Skipped))
+		}
+		if sum.Unchecked {
+			fmt.Fprintln(c.out, "  WARNING: no agent answers, so the list was not checked for senders whose mail was accepted before")
+		}
+		printConfirmation(c.terminal, sum.Cluster)
+	})
+	if err == nil && sum.Refused > 0 {
+		return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf("%s refused", pluralizeWithVerb(sum.Refused, "prefix", "prefixes")), Hint: sum.Why[0].Hint}
+	}
+	return err
+}
+
+// printRefusals prints the first ten distinct reasons for which the agent rejected orders.
+func printRefusals(to *terminal, refusals []control.Refusal) {
+	var printed []string
+	for _, r := range refusals {
+		if len(printed) < 10 && !slices.Contains(printed, r.Error) {
+			printed = append(printed, r.Error)
+			fmt.Fprintf(to.out, "  refused: %s\n", r.Error)
+		}
+	}
+}
+
+// maxOrdersPerRequest is the number of orders sent in one request. The agent accepts twice as many.
+const maxOrdersPerRequest = 100_000
+
+// firstLines returns the first n lines of text.
+func firstLines(text []byte, n int) []byte {
+	end := 0
+	for ; n > 0 && end < len(text); n-- {
+		i := bytes.IndexByte(text[end:], '\n')
+		if i < 0 {
+			return text
+		}
+		end += i + 1
+	}
+	return text[:end]
+}
+
+// wrapOldAgentError replaces the "no such request" error of a 0.1.0 agent with a hint to restart the agent.
+func wrapOldAgentError(err error) error {
+	var e *control.Error
+	if errors.As(err, &e) && e.Status == http.StatusNotFound && strings.HasPrefix(e.Text, "no such request") {
+		return hint.New("restart it: systemctl restart mxshield-agent", "the agent that runs is older than this program, and takes no lists")
+	}
+	return err
+}
+
+// feedName returns the name of the feed that a long list becomes. A list from standard input gets a unique name,
+// because replacing an earlier feed would unblock all of its prefixes.
+func feedName(x *cli.Context) string {
+	if n := x.String("name"); n != "" {
+		return n
+	}
+	name := filepath.Base(x.String("file"))
+	name = strings.TrimSuffix(name, filepath.Ext(name))
+	if name = strings.Trim(regexp.MustCompile(`[^a-z0-9._-]+`).ReplaceAllString(strings.ToLower(name), "-"), ".-_"); name == "" {
+		return "list-" + time.Now().UTC().Format("20060102-150405.000")
+	}
+	return name[:min(len(name), 64)]
+}

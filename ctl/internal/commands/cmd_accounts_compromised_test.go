@@ -1,0 +1,50 @@
+package commands
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// compromisedAccount returns a response that describes one compromised account.
+func compromisedAccount(login string, now time.Time) control.Accounts {
+	c := control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now, Text: "900 recipients in an hour, usually up to 20; 40% bounced or refused; logins from 7 new networks"}
+	for i := range 22 {
+		c.Queue = append(c.Queue, fmt.Sprintf("4ZkQ%02dz", i))
+	}
+	return control.Accounts{Now: now, Days: 30, Known: 1, Server: "postfix", Accounts: []control.Account{{
+		Login: login, Last: now, Cases: []control.AccountCase{c},
+		Mail: &control.AccountMail{Hour: 900, Usual: 20, Points: 180, Limit: 100, Signs: []control.MailSign{{Sign: "failures", Points: 150}, {Sign: "many recipients", Points: 30}}},
+	}}}
+}
+
+// TestQuoteShellOperand checks that a shell would pass each login on as a single literal operand.
+func TestQuoteShellOperand(t *testing.T) {
+	for login, want := range map[string]string{
+		"anna@example.org": "anna@example.org", "-rf": "-- -rf", "a b": "'a b'", "$(id)": "'$(id)'", "it's": `'it'\''s'`, "-x;id": "-- '-x;id'", "": "''",
+	} {
+		if got := quoteShellOperand(login); got != want {
+			t.Errorf("%q: %s, want %s", login, got, want)
+		}
+	}
+}
+
+// TestRemediationMatchesSenderType checks that a password change is suggested only for logins, and that script paths
+// from the log are shell-quoted.
+func TestRemediationMatchesSenderType(t *testing.T) {
+	for _, c := range []struct{ senderType, script, want string }{
+		{"", "", "new password"}, {control.OfMachine, "", "on this machine"}, {control.OfProgram, "", "web form"}, {control.OfProgram, "contact.php", "find the script contact.php"},
+		{control.OfProgram, "/home/shop/img", "find /home/shop/img -type f"}, {control.OfProgram, "/home/$(id)/x", "find '/home/$(id)/x' -type f"},
+		{control.OfProgram, "/home/shop/a b.php:12", "chmod 000 '/home/shop/a b.php'"},
+	} {
+		var got []string
+		k := control.AccountCase{Of: c.senderType, Place: c.script}
+		printRemediation(func(_, format string, args ...any) { got = append(got, fmt.Sprintf(format, args...)) }, "www-data", &k, "postfix")
+		if len(got) != 3 || !strings.Contains(got[0], c.want) || strings.Contains(got[0], "password") != (c.senderType == "") {
+			t.Errorf("%+v: %q", c, got)
+		}
+	}
+}

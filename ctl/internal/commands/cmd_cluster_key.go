@@ -1,0 +1,188 @@
+package commands
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file implements the commands that handle a cluster key. The key must stay secret, because it allows blocking and
+// unblocking on all nodes.
+
+func newKeyCommand(c *ctl) *cli.Command {
+	return &cli.Command{
+		Name: "new", Usage: "make a key; needs no agent", ArgsUsage: "[FILE]",
+		Description: "mxshieldctl cluster key new /etc/mxshield/cluster.key makes the key file of a new cluster, which nobody but you can read.\nCopy it to every host. Without FILE the key is printed.",
+		Action: func(x *cli.Context) error {
+			if err := checkArgCount(x, 0, 1, "cluster key new [FILE]"); err != nil {
+				return err
+			}
+			path := x.Args().First()
+			if path == "" || path == "-" {
+				return printKey(c.terminal)
+			}
+			if err := writeKey(path, newKey()); err != nil {
+				return err
+			}
+			return c.render(struct {
+				File string `json:"file"`
+			}{path}, func() {
+				fmt.Fprintf(c.out, "%s has a new key: copy the file to every host, and name it there as key_file in the config's cluster section\n", quoteIfUnsafe(path))
+			})
+		},
+	}
+}
+
+// printKey generates a key and prints it, provided that the output is a terminal, a pipe or a file that no other user
+// can read.
+func printKey(to *terminal) error {
+	if to.file != nil {
+		if err := checkOutputIsPrivate(to.file); err != nil {
+			return err
+		}
+	}
+	k := newKey()
+	return to.render(struct {
+		Key string `json:"key"`
+	}{k}, func() { fmt.Fprintln(to.out, k) })
+}
+
+// newKey returns a new cluster key, which is 32 random bytes in base64.
+func newKey() string {
+	b := make([]byte, 32)
+	_, _ = rand.Read(b) // rand.Read never fails.
+	return base64.StdEncoding.EncodeToString(b)
+}
+
+// newRefusedError returns the error for a command that is rejected for safety, for example because it would disclose or
+// overwrite a key.
+func newRefusedError(hint, format string, a ...any) error {
+	return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf(format, a...), Hint: hint}
+}
+
+// checkOutputIsPrivate returns an error if the output is redirected to a file that other users can read. Changing the
+// mode would not help: the shell created the file before this program started, and a process that has already opened it
+// can still read it.
+func checkOutputIsPrivate(f *os.File) error {
+	st, err := f.Stat()
+	if err != nil || !st.Mode().IsRegular() {
+		return nil // The output is a terminal or a pipe.
+	}
+	exposure := describeExposure(st)
+	if exposure == "" {
+		return nil
+	}
+	path, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
+	if err != nil {
+		path = "FILE"
+	}
+	hint := fmt.Sprintf("mxshieldctl cluster key new %s makes a file that is yours alone", quoteShellWord(path+".new"))
+	if st.Size() == 0 {
+		hint = fmt.Sprintf("let it make the file itself: rm %s; mxshieldctl cluster key new %[1]s", quoteShellWord(path))
+	}
+	return newRefusedError(hint, "the key would go to %s, which %s", quoteIfUnsafe(path), exposure)
+}
+
+// describeExposure explains why other users can read a file, or returns "" if they cannot. ACLs need no separate check,
+// because the group bits are the upper bound of what they grant (acl(5)).
+func describeExposure(st os.FileInfo) string {
+	if sys, ok := st.Sys().(*syscall.Stat_t); ok && int(sys.Uid) != os.Geteuid() && sys.Uid != 0 {
+		return fmt.Sprintf("belongs to %s", control.UserWords(sys.Uid))
+	}
+	if m := st.Mode().Perm(); m&0o077 != 0 {
+		return fmt.Sprintf("others can read (mode %04o)", m)
+	}
+	return ""
+}
+
+// writeKey creates a file that contains key. It removes the file if the write fails.
+func writeKey(path, key string) error {
+	dir := filepath.Dir(path)
+	st, err := os.Stat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return &control.Error{Text: fmt.Sprintf("there is no folder %s", quoteIfUnsafe(dir)), Hint: fmt.Sprintf("make it first: sudo mkdir -m 750 %s", quoteShellWord(dir))}
+	case err != nil:
+		return wrapKeyFileError("make the key file", err)
+	case st.Mode().Perm()&0o022 != 0 && st.Mode()&os.ModeSticky == 0:
+		return newRefusedError(fmt.Sprintf("chmod go-w %s, or name a file in another folder", quoteShellWord(dir)), "others can write to the folder %s (mode %04o): they could put a key of their own in the place of this one", quoteIfUnsafe(dir), st.Mode().Perm())
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return newRefusedError("a key that hosts use must not get lost: name another file, or remove this one if no host needs it", "%s is there already", quoteIfUnsafe(path))
+	}
+	if err != nil {
+		return wrapKeyFileError("make the key file", err)
+	}
+	_, err = io.WriteString(f, key+"\n")
+	err = errors.Join(err, f.Sync(), f.Close())
+	if d, oerr := os.Open(dir); err == nil && oerr == nil {
+		err = errors.Join(d.Sync(), d.Close()) // Make the directory entry durable too.
+	}
+	if err != nil {
+		_ = os.Remove(path) // Do not leave a truncated key.
+		return wrapKeyFileError("write the key file", err)
+	}
+	return nil
+}
+
+// wrapKeyFileError adds a hint to an error from reading or writing a key file.
+func wrapKeyFileError(what string, err error) error {
+	hint := "look at the folder and at the space that is left on the disk"
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		hint = "be root: sudo mxshieldctl cluster key ..."
+	case errors.Is(err, fs.ErrNotExist):
+		hint = "`mxshieldctl cluster key new FILE` makes one"
+	}
+	return &control.Error{Text: fmt.Sprintf("%s: %v", what, err), Hint: hint}
+}
+
+const maxKeyInputBytes = 1024
+
+// readKey reads a key from a file or from standard input. It prints a warning if other users can read the file.
+func readKey(to *terminal, path string) (string, error) {
+	from := os.Stdin
+	if path != "" && path != "-" {
+		f, err := os.Open(path)
+		if err != nil {
+			return "", wrapKeyFileError("read the key", err)
+		}
+		defer f.Close()
+		from = f
+	}
+	if st, err := from.Stat(); err == nil && st.Mode().IsRegular() {
+		if exposure := describeExposure(st); exposure != "" {
+			fmt.Fprintf(to.err, "WARNING: the key comes from a file which %s: if they may have read it, make a new one (mxshieldctl cluster key new FILE)\n", exposure)
+		}
+	}
+	b, err := io.ReadAll(io.LimitReader(from, maxKeyInputBytes+1))
+	if err != nil {
+		return "", wrapKeyFileError("read the key", err)
+	}
+	k := strings.TrimSpace(string(b))
+	if k == "" || len(b) > maxKeyInputBytes || strings.ContainsAny(k, "\n\r") {
+		return "", newUsageError("`mxshieldctl cluster key new` makes one", "there is not one key in one line")
+	}
+	return k, nil
+}
+
+// quoteShellWord quotes s, if necessary, for use in a shell command that a hint suggests.
+func quoteShellWord(s string) string {
+	if quoteIfUnsafe(s) == s {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}

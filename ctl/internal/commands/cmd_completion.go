@@ -1,0 +1,203 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/ctl/manual"
+)
+
+// This file implements shell completion and the command that prints man pages.
+
+func shellCommands(c *ctl) []*cli.Command {
+	return []*cli.Command{{
+		Name: "completion", Usage: "print a script that completes commands, flags and values in bash, zsh or fish", ArgsUsage: "[SHELL]",
+		Description: "source <(mxshieldctl completion) completes them in this bash. Packages and `make install` put the scripts where each shell finds them.",
+		Action: func(x *cli.Context) error {
+			if err := checkArgCount(x, 0, 1, "completion [bash|zsh|fish]"); err != nil {
+				return err
+			}
+			shell := cmp.Or(x.Args().First(), "bash")
+			if !slices.Contains(cmdline.Shells, shell) {
+				return newUsageError(strings.Join(cmdline.Shells, ", "), "there is no completion for %.20q", shell)
+			}
+			fmt.Fprint(c.out, cmdline.Script(shell, "mxshieldctl"))
+			return nil
+		},
+	}, {
+		Name: "man", Hidden: true, Usage: "print a man page, for `make install` and packages", ArgsUsage: "[PAGE]",
+		Action: func(x *cli.Context) error {
+			if err := checkArgCount(x, 0, 1, "man [PAGE]"); err != nil {
+				return err
+			}
+			write := manPages[cmp.Or(x.Args().First(), "mxshieldctl.1")]
+			if write == nil {
+				return newUsageError(strings.Join(slices.Sorted(maps.Keys(manPages)), ", "), "there is no man page %.40q", x.Args().First())
+			}
+			fmt.Fprint(c.out, write(x.App))
+			return nil
+		},
+	}}
+}
+
+// maxCompletions is the maximum number of addresses offered as completions. The typed prefix narrows the selection
+// first.
+const maxCompletions = 1000
+
+// newCompleter returns a function that supplies the completion candidates for flag values and arguments.
+func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
+	return func(r *cmdline.Request) []cmdline.Value {
+		switch r.Wants {
+		case "FILE":
+			return cmdline.Files
+		case "FOLDER":
+			return cmdline.Folders
+		case "FORMAT":
+			return cmdline.Words("table", "json")
+		case "COLUMN":
+			return cmdline.Words(slices.Sorted(maps.Keys(listComparators))...)
+		case "SHELL":
+			return cmdline.Words(cmdline.Shells...)
+		case "PAGE":
+			return cmdline.Words(slices.Sorted(maps.Keys(manPages))...)
+		case "WHAT":
+			return cmdline.Words(control.Groupings...)
+		case "CAUSE":
+			return causeCompletions()
+		case "TOPIC":
+			return topicCompletions()
+		}
+		socket := cmp.Or(r.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
+		return (&agentCompleter{ctx, control.NewClient(socket, time.Second)}).complete(r)
+	}
+}
+
+func causeCompletions() (list []cmdline.Value) {
+	for _, cause := range block.Causes() {
+		list = append(list, cmdline.Value{Word: cause.String()})
+	}
+	return list
+}
+
+func topicCompletions() (list []cmdline.Value) {
+	pages, err := manual.Pages()
+	if err != nil {
+		return nil
+	}
+	for _, p := range pages {
+		list = append(list, cmdline.Value{Word: p.Topic, About: p.Title})
+	}
+	return list
+}
+
+// agentCompleter fetches completion candidates from the agent. It returns none if the agent is unreachable.
+type agentCompleter struct {
+	ctx    context.Context
+	client *control.Client
+}
+
+func (c *agentCompleter) complete(r *cmdline.Request) []cmdline.Value {
+	switch r.Wants {
+	case "NODE":
+		return c.nodeNames()
+	case "ID":
+		return c.keyIDs()
+	case "NAME":
+		return c.feedNames()
+	case "PREFIX", "ADDR", "SENDER":
+		switch r.Command {
+		case "list", "why", "unblock", "lookup", "report":
+			return c.matchingPrefixes(block.Block, r.Typed)
+		case "allow remove":
+			return c.matchingPrefixes(block.Allow, r.Typed)
+		case "reputation":
+			return c.ownAddresses(r.Typed)
+		}
+	}
+	return nil
+}
+
+func (c *agentCompleter) nodeNames() (list []cmdline.Value) {
+	var peers control.Peers
+	_ = c.client.Get(c.ctx, "/v1/peers", nil, &peers)
+	for _, p := range peers.Members {
+		list = append(list, cmdline.Value{Word: control.Printable(p.Name), About: control.Printable(p.State)})
+	}
+	return list
+}
+
+func (c *agentCompleter) keyIDs() (list []cmdline.Value) {
+	var keys []control.Key
+	_ = c.client.Get(c.ctx, "/v1/cluster/keys", nil, &keys)
+	for _, k := range keys {
+		list = append(list, cmdline.Value{Word: k.ID})
+	}
+	return list
+}
+
+func (c *agentCompleter) feedNames() (list []cmdline.Value) {
+	var feeds []block.FeedInfo
+	_ = c.client.Get(c.ctx, "/v1/feeds", nil, &feeds)
+	for _, f := range feeds {
+		list = append(list, cmdline.Value{Word: f.Name, About: control.Printable(f.Reason)})
+	}
+	return list
+}
+
+func (c *agentCompleter) ownAddresses(typed string) (list []cmdline.Value) {
+	var r control.Reputation
+	_ = c.client.Get(c.ctx, "/v1/reputation", url.Values{"limit": {"0"}}, &r)
+	for _, a := range r.Own {
+		if word := a.Address.String(); strings.HasPrefix(word, typed) && len(list) < maxCompletions {
+			list = append(list, cmdline.Value{Word: word})
+		}
+	}
+	return list
+}
+
+func (c *agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list []cmdline.Value) {
+	q := url.Values{"kind": {kind.String()}, "limit": {strconv.Itoa(maxCompletions)}}
+	if p, ok := prefixOfPartialAddr(typed); ok {
+		q.Set("within", p.String())
+	}
+	var l control.List
+	_ = c.client.Get(c.ctx, "/v1/list", q, &l)
+	for _, e := range l.Entries {
+		about := e.Cause.String()
+		if kind == block.Allow {
+			about = control.Printable(e.Reason)
+		}
+		list = append(list, cmdline.Value{Word: formatEntryPrefix(e.Entry), About: about})
+	}
+	return list
+}
+
+// prefixOfPartialAddr returns the network that contains all addresses starting with typed. It uses only complete octets
+// or IPv6 groups.
+func prefixOfPartialAddr(typed string) (netip.Prefix, bool) {
+	if i := strings.LastIndexByte(typed, '.'); i > 0 {
+		n := strings.Count(typed[:i], ".") + 1
+		a, err := netip.ParseAddr(typed[:i] + strings.Repeat(".0", 4-min(n, 4)))
+		return netip.PrefixFrom(a, 8*n), err == nil && n >= 2 // The agent rejects queries wider than /16.
+	}
+	if i := strings.LastIndexByte(typed, ':'); i > 0 && !strings.Contains(typed, "::") {
+		n := strings.Count(typed[:i], ":") + 1
+		a, err := netip.ParseAddr(typed[:i] + "::")
+		return netip.PrefixFrom(a, 16*n), err == nil && n >= 2 && n < 8
+	}
+	return netip.Prefix{}, false
+}

@@ -1,0 +1,124 @@
+package commands
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"net/url"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// exportedEntry is the JSON form of a block or allowlist entry in the export and import commands.
+type exportedEntry struct {
+	Kind   block.Kind   `json:"kind"`
+	Prefix netip.Prefix `json:"prefix"`
+	Since  time.Time    `json:"since,omitzero"`
+	Until  time.Time    `json:"until,omitzero"`
+	Cause  block.Cause  `json:"cause,omitzero"`
+	Scope  block.Scope  `json:"scope,omitzero"`
+	Origin string       `json:"origin,omitempty"`
+	Reason string       `json:"reason,omitempty"`
+}
+
+func exportImportCommands(c *ctl) []*cli.Command {
+	return []*cli.Command{
+		{
+			Name: "export", Usage: "print all blocks and allows, for import",
+			Description: "One JSON object a line. Feeds and allows of the config file are not in it.",
+			Action: func(x *cli.Context) error {
+				if err := checkArgCount(x, 0, 0, "export >FILE"); err != nil {
+					return err
+				}
+				return exportAll(c, x)
+			},
+		},
+		{
+			Name: "import", Usage: "block and allow what export printed on another host", ArgsUsage: "FILE",
+			Description: "- is standard input. What is imported counts as made by hand, keeps its end, and is told to the cluster.",
+			Flags:       []cli.Flag{skipKnownFlag},
+			Action: func(x *cli.Context) error {
+				if err := checkArgCount(x, 1, 1, "import FILE"); err != nil {
+					return err
+				}
+				f, err := openList(x.Args().First())
+				if err != nil {
+					return err
+				}
+				defer f.Close()
+				body, err := importOrders(f, x.Bool("skip-known"))
+				if err != nil {
+					return hint.New("nothing was done; `mxshieldctl block --file` takes lists of other programs", "read %s: %w", x.Args().First(), err)
+				}
+				if len(body) == 0 {
+					return newUsageError("mxshieldctl export prints what can be imported", "there is nothing to import in %s", x.Args().First())
+				}
+				return sendOrders(c, x, body, "imported")
+			},
+		},
+	}
+}
+
+func exportAll(c *ctl, x *cli.Context) error {
+	for _, kind := range []block.Kind{block.Allow, block.Block} {
+		sum, err := c.fetchEntries(x.Context, url.Values{"kind": {kind.String()}}, 0, func(part []control.Listed) error {
+			var text bytes.Buffer
+			e := json.NewEncoder(&text)
+			for i := range part {
+				b := &part[i]
+				if err := e.Encode(exportedEntry{b.Kind, b.Prefix, b.Since, b.Until, b.Cause, b.Scope, b.Origin, b.Reason}); err != nil {
+					return err
+				}
+			}
+			_, err := c.out.Write(text.Bytes())
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if sum.agentTooOld {
+			return hint.New("restart it first: systemctl restart mxshield-agent", "%s missing: the agent that runs is older than this program and cannot list all", pluralize(sum.omitted, "entry is", "entries are"))
+		}
+	}
+	return nil
+}
+
+// importOrders converts the output of the export command into a request body of JSON orders.
+func importOrders(r io.Reader, skipKnown bool) ([]byte, error) {
+	var body bytes.Buffer
+	d, e := json.NewDecoder(r), json.NewEncoder(&body)
+	for n := 1; ; n++ {
+		var b exportedEntry
+		err := d.Decode(&b)
+		if errors.Is(err, io.EOF) {
+			return body.Bytes(), nil
+		}
+		if err == nil && b.Kind != block.Block && b.Kind != block.Allow {
+			err = errors.New("it is neither a block nor an allow")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("entry %d: %w", n, err)
+		}
+		o := control.Order{Kind: b.Kind, Prefix: b.Prefix, Until: b.Until, Reason: b.Reason, SkipKnown: skipKnown && b.Kind == block.Block}
+		if b.Scope != block.Manual.Scope() { // The agent uses the manual scope by default.
+			o.Scope = b.Scope
+		}
+		if b.Until.IsZero() {
+			o.For = "forever"
+		}
+		if o.Reason == "" && b.Origin != "" {
+			o.Reason = fmt.Sprintf("imported: %s on %.64s", b.Cause, b.Origin)
+		}
+		if err := e.Encode(o); err != nil {
+			return nil, err
+		}
+	}
+}

@@ -1,0 +1,240 @@
+package commands
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/term"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file groups blocks by network, AS, country or cause, and shows which known senders a block of a whole network
+// would affect.
+
+var (
+	byFlag  = &cli.StringFlag{Name: "by", Usage: "count the blocks by `WHAT`: net, as, country or cause"}
+	asFlag  = &cli.StringFlag{Name: "as", Usage: "close the networks of the AS with this `NUMBER`; takes a database (geoip in the config)"}
+	yesFlag = &cli.BoolFlag{Name: "yes", Usage: "do not ask, whoever writes from there"}
+)
+
+// defaultGroupLimit is the number of groups that `list --by` prints if --limit is not given.
+const defaultGroupLimit = 25
+
+// listGroups implements `list --by`. q holds the filters.
+func listGroups(c *ctl, x *cli.Context, q url.Values) error {
+	by, order := x.String("by"), ""
+	if !slices.Contains(control.Groupings, by) {
+		return newUsageError("net, as, country or cause", "--by %.40q is unknown", by)
+	}
+	if x.IsSet("sort") {
+		if order = x.String("sort"); !slices.Contains(control.GroupOrders, order) {
+			return newUsageError("with --by: blocks, drops or senders", "--sort %.40q is no column", order)
+		}
+	}
+	limit := defaultGroupLimit
+	if x.IsSet("limit") {
+		limit = x.Int("limit")
+	}
+	q.Set("by", by)
+	q.Set("sort", order)
+	q.Set("limit", strconv.Itoa(limit))
+	var g control.Groups
+	if err := c.get(x.Context, "/v1/groups", q, &g); err != nil {
+		return wrapOldAgentError(err)
+	}
+	return c.render(g, func() {
+		printGroups(c.terminal, &g)
+		if filtered := q.Get("cause")+q.Get("origin")+q.Get("within") != ""; filtered {
+			return
+		}
+		if n := countFeedPrefixes(c, x); n > 0 {
+			fmt.Fprintf(c.out, "not counted: %s of feeds; --cause feed counts them\n", pluralize(n, "prefix", "prefixes"))
+		}
+	})
+}
+
+func printGroups(to *terminal, g *control.Groups) {
+	if len(g.Groups) == 0 {
+		fmt.Fprintln(to.out, "no block matches")
+		return
+	}
+	owners := slices.ContainsFunc(g.Groups, func(r control.Group) bool { return r.Words() != "" }) && g.By == "net"
+	head := map[string]string{"net": "NETWORK", "as": "AS", "country": "COUNTRY", "cause": "CAUSE"}[g.By] + "\tBLOCKS\tSHARE\tDROPS\tKNOWN SENDERS"
+	if owners {
+		head += "\tOWNER"
+	}
+	w := to.newTable()
+	fmt.Fprintln(w, head)
+	for i := range g.Groups {
+		r := &g.Groups[i]
+		fmt.Fprintf(w, "%s\t%d\t%.1f%%\t%d\t%d", groupName(g.By, r), r.Blocks, 100*r.Share, r.Drops, r.Known)
+		if owners {
+			fmt.Fprint(w, "\t"+cmp.Or(r.Words(), "not known"))
+		}
+		fmt.Fprintln(w)
+	}
+	w.Flush()
+	if g.LeftOut > 0 {
+		fmt.Fprintf(to.out, "%d more; --limit 0 lists all\n", g.LeftOut)
+	}
+}
+
+func groupName(by string, r *control.Group) string {
+	switch {
+	case by == "cause":
+		return r.Cause.String()
+	case by == "as":
+		return formatASName(r.AS, r.Name)
+	case by == "country":
+		return cmp.Or(r.Country, "not known")
+	case r.Rest:
+		return r.Network.String() + " (rest)"
+	}
+	return r.Network.String()
+}
+
+func formatASName(as uint32, name string) string {
+	if as == 0 {
+		return "not known"
+	}
+	return strings.TrimSpace(fmt.Sprintf("AS%d %s", as, name))
+}
+
+// blockAS implements `block --as`, which blocks all networks of an autonomous system.
+func blockAS(c *ctl, x *cli.Context) error {
+	as, err := strconv.ParseUint(strings.TrimPrefix(strings.ToUpper(x.String("as")), "AS"), 10, 32)
+	if err != nil || as == 0 {
+		return newUsageError("for example --as 64496", "--as %.40q is no number of an AS", x.String("as"))
+	}
+	if x.NArg() > 0 || x.IsSet("file") || x.Bool("dry-run") {
+		return newUsageError(helpHint(x), "--as goes with neither PREFIX nor --file nor --dry-run")
+	}
+	var w control.Writers
+	if err := c.get(x.Context, "/v1/writers", url.Values{"as": {strconv.FormatUint(as, 10)}}, &w); err != nil {
+		return wrapOldAgentError(err)
+	}
+	name := formatASName(uint32(as), w.Name)
+	question := fmt.Sprintf("%s has %s.\n%s", name, pluralize(w.Networks, "network", "networks"), formatAffectedSenders(name, &w))
+	if !c.warnAndConfirm(x, question+"Those who are known now are not blocked; others there are.\n") {
+		return nil
+	}
+	var d control.ASDone
+	if err := c.post(x.Context, c.client, "/v1/as", control.ASRequest{AS: uint32(as), For: x.String("for"), Reason: x.String("reason")}, &d); err != nil {
+		return err
+	}
+	return c.render(d, func() {
+		fmt.Fprintf(c.out, "%s is blocked %s, on port 25 of this host alone: %s", name, formatExpiry(d.Feed.Until), pluralize(d.Feed.Prefixes, "network", "networks"))
+		if d.Feed.Known > 0 {
+			fmt.Fprintf(c.out, " without %s", pluralize(d.Feed.Known, "known sender", "known senders"))
+		}
+		fmt.Fprintf(c.out, "\n`mxshieldctl feed remove %s` opens it again\n", d.Feed.Name)
+	})
+}
+
+// precheckTimeout limits the advisory requests that precede a block, such as the query for affected known senders.
+const precheckTimeout = 5 * time.Second
+
+// confirmNetworkBlock warns about the known senders in a network and, in an interactive session, prompts for
+// confirmation. It reports whether to proceed. An agent that times out or is too old for the query does not prevent the
+// block.
+func (c *ctl) confirmNetworkBlock(x *cli.Context, prefix string) bool {
+	p, err := block.ParsePrefix(prefix)
+	if err != nil || c.jsonMode || p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits() {
+		return true // The agent reports invalid prefixes, and a single source needs no warning.
+	}
+	ctx, cancel := context.WithTimeout(x.Context, precheckTimeout)
+	defer cancel()
+	var w control.Writers
+	if err := c.client.Get(ctx, "/v1/writers", url.Values{"prefix": {prefix}}, &w); c.sanitizeResponse(err, &w) != nil || w.Senders == 0 {
+		return true
+	}
+	return c.warnAndConfirm(x, formatAffectedSenders(p.String(), &w))
+}
+
+// formatAffectedSenders returns a warning that lists the known senders in a network or AS, or "" if there are none.
+func formatAffectedSenders(area string, w *control.Writers) string {
+	if w.Senders == 0 {
+		return ""
+	}
+	var names []string
+	for _, l := range w.Latest {
+		name := formatEntryPrefix(block.Entry{Prefix: l.Source})
+		if l.Name != "" {
+			name = quoteIfUnsafe(l.Name) + " (" + name + ")"
+		}
+		names = append(names, name)
+	}
+	more := ""
+	if n := w.Senders - len(names); n > 0 {
+		more = fmt.Sprintf(" and %d more", n)
+	}
+	return fmt.Sprintf("Mail of %s in %s was accepted in the last four weeks, the last on %s:\n  %s%s\n",
+		pluralize(w.Senders, "sender", "senders"), area, w.Last.UTC().Format(time.DateOnly), strings.Join(names, ", "), more)
+}
+
+// warnAndConfirm prints warning and, if the command was typed interactively, prompts for confirmation. It reports
+// whether to proceed.
+func (c *ctl) warnAndConfirm(x *cli.Context, warning string) bool {
+	if c.jsonMode {
+		return true
+	}
+	fmt.Fprint(c.err, warning)
+	if x.Bool("yes") || !isInteractive() {
+		return true
+	}
+	return promptDefaultYes(os.Stdin, c.err, promptTimeout)
+}
+
+// isInteractive reports whether this command was typed at a terminal. An interactive shell gives each command its own
+// process group, whereas the commands of a script stay in the script's group; see "job control" in bash(1). The group
+// leader may also be sudo.
+func isInteractive() bool {
+	if !term.IsTerminal(int(os.Stdin.Fd())) || !term.IsTerminal(int(os.Stderr.Fd())) {
+		return false
+	}
+	command, _, _ := strings.Cut(os.Getenv("SUDO_COMMAND"), " ")
+	group := syscall.Getpgrp()
+	return group == os.Getpid() || group == os.Getppid() && filepath.Base(command) == filepath.Base(os.Args[0])
+}
+
+// promptTimeout is how long the block confirmation waits before it assumes yes. Release 0.1.0 had no prompt, so an
+// existing script that appears to be interactive must not hang.
+const promptTimeout = 30 * time.Second
+
+// promptDefaultYes prompts for confirmation of a block and reports whether to proceed. An empty reply or a timeout
+// counts as yes.
+func promptDefaultYes(in io.Reader, to io.Writer, wait time.Duration) bool {
+	fmt.Fprintf(to, "Block it? [Y/n] (yes after %.0f seconds) ", wait.Seconds())
+	reply := make(chan string, 1)
+	go func() {
+		line, err := bufio.NewReader(in).ReadString('\n')
+		if err == nil || errors.Is(err, io.EOF) {
+			reply <- strings.ToLower(strings.TrimSpace(line))
+		}
+	}()
+	select {
+	case a := <-reply:
+		if a != "" && !strings.HasPrefix("yes", a) {
+			fmt.Fprintln(to, "Nothing was blocked.")
+			return false
+		}
+	case <-time.After(wait):
+		fmt.Fprintln(to)
+	}
+	return true
+}

@@ -1,0 +1,68 @@
+package commands
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+func (d *fakeAgent) Groups(q block.Query, by, order string, limit int) (control.Groups, error) {
+	g := control.Groups{By: by, Groups: []control.Group{}, Blocks: 40, Drops: 900}
+	switch by {
+	case "country":
+		return g, &control.Error{Status: http.StatusConflict, Text: "no database here knows the country of a network", Hint: "name one in the config"}
+	case "cause":
+		g.Groups = []control.Group{{Cause: block.Dictionary, Blocks: 40, Drops: 900, Known: 2, Share: 1}}
+	case "as":
+		g.Groups = []control.Group{{Owner: control.Owner{AS: 64496, Name: "Example \x1b Net"}, Blocks: 30, Drops: 100, Share: 0.75}, {Blocks: 10, Drops: 800, Share: 0.25}}
+	case "net":
+		if q.Within.IsValid() {
+			return control.Groups{By: by, Groups: g.Groups}, nil
+		}
+		g.LeftOut = 7
+		g.Groups = []control.Group{
+			{Network: netip.MustParsePrefix("198.51.100.0/24"), Owner: control.Owner{AS: 64496, Name: "Example Net", Country: "DE"}, Blocks: 30, Drops: 100, Known: 1, Share: 0.75},
+			{Network: netip.MustParsePrefix("198.18.0.0/16"), Rest: true, Blocks: 10, Drops: 800, Share: 0.25},
+		}
+	}
+	return g, nil
+}
+
+func (d *fakeAgent) Writers(_ context.Context, of control.Area) (control.Writers, error) {
+	w := control.Writers{Senders: 2, Last: fixedNow, Latest: []control.Writer{
+		{Source: netip.MustParsePrefix("192.0.2.7/32"), Name: "mail.example.org", Days: 9, Last: fixedNow},
+	}}
+	if of.AS != 0 {
+		w.Name, w.Networks = "Example Net", 3
+	} else if !of.Prefix.Contains(w.Latest[0].Source.Addr()) {
+		return control.Writers{}, nil
+	}
+	return w, nil
+}
+
+func (d *fakeAgent) BlockAS(_ string, as uint32, dur time.Duration, _ bool, _ string) (control.ASDone, error) {
+	f := control.FeedDone{Feed: block.FeedInfo{Name: "as64496", Until: fixedNow.Add(dur), Prefixes: 3, Known: 2}}
+	return control.ASDone{FeedDone: f, AS: as, Name: "Example Net"}, nil
+}
+
+func TestBlockPromptDefaultsToYes(t *testing.T) {
+	for answer, want := range map[string]bool{"y\n": true, "YES\n": true, "\n": true, "": true, "n\n": false, "no\n": false, "what\n": false} {
+		var output bytes.Buffer
+		if got := promptDefaultYes(strings.NewReader(answer), &output, time.Minute); got != want {
+			t.Errorf("%q: %v", answer, got)
+		}
+	}
+	silent, end := io.Pipe()
+	defer end.Close()
+	if !promptDefaultYes(silent, io.Discard, time.Millisecond) {
+		t.Error("a prompt that timed out did not default to yes")
+	}
+}

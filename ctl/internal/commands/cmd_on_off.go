@@ -1,0 +1,194 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/bpf"
+)
+
+// offTimeout is how long the off command waits for the agent before it detaches the eBPF program itself. An operator
+// who is locked out must not wait for a hung agent. The on command is not urgent and uses the normal timeout.
+const offTimeout = 3 * time.Second
+
+func onOffCommands(c *ctl) []*cli.Command {
+	return []*cli.Command{
+		{
+			Name: "off", Usage: "stop dropping on this host now, with or without an agent, until `on`",
+			Description: "Detaches the program from all interfaces and leaves a marker, so that an agent that starts stays detached.\nWatch hooks get an empty set. Other hosts of the cluster keep dropping.\nBlocks are kept. With --purge the pinned maps go too, unless an agent is using them: the next one fills new ones from its state file.",
+			Flags: append([]cli.Flag{
+				reasonFlag,
+				&cli.BoolFlag{Name: "purge", Usage: "remove the pinned maps and programs too (mends foreign or stale pins)"},
+			}, locationFlags()...),
+			Action: func(x *cli.Context) error {
+				if err := checkArgCount(x, 0, 0, "off [--reason TEXT] [--purge]"); err != nil {
+					return err
+				}
+				return switchOff(c, x)
+			},
+		},
+		{
+			Name: "on", Usage: "end `off`: attach again, with or without an agent", Flags: locationFlags(),
+			Action: func(x *cli.Context) error {
+				if err := checkArgCount(x, 0, 0, "on"); err != nil {
+					return err
+				}
+				return switchOn(c, x)
+			},
+		},
+	}
+}
+
+func switchOff(c *ctl, x *cli.Context) error {
+	client := control.NewClient(c.socket, offTimeout)
+	var d control.Done
+	err := c.post(x.Context, client, "/v1/off", control.OffRequest{Reason: x.String("reason")}, &d)
+	if err == nil && !x.Bool("purge") {
+		return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+	}
+	agent := "no agent answered"
+	if err == nil {
+		agent = "the agent is detached too"
+	}
+	// Purging is pointless while an agent runs, because the agent would pin the old objects again.
+	purge := x.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
+	detached, markerErr, oerr := detachWithoutAgent(c, x.String("reason"), purge)
+	var pauseErr error
+	if err != nil {
+		pauseErr = pauseWatchers(x.Context, c.socket)
+	}
+	if oerr != nil {
+		return wrapPermissionError("take the shield off without an agent", oerr)
+	}
+	if x.Bool("purge") && !purge {
+		return newRefusedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge", "the shield is off, but its pinned objects stay: an agent is using them")
+	}
+	d.Words = fmt.Sprintf("off: %s; %s; `mxshieldctl on` ends it\nthis applies to this host only: other hosts of a cluster keep dropping", formatAttachments("detached from", detached), agent)
+	if len(detached) == 0 && err != nil {
+		d.Words += fmt.Sprintf("\nnothing of mxshield is attached by way of %s: if the config has other pins, name them with --pins", c.pins)
+	}
+	if markerErr != nil {
+		d.Words += "\nWARNING: " + control.OffUntilStart + ": " + markerErr.Error()
+	}
+	if pauseErr != nil {
+		d.Words += "\nWARNING: watch hooks may still drop packets; stop them with `systemctl stop 'mxshield-watch@*'`: " + pauseErr.Error()
+	}
+	if purge {
+		d.Words += "\nthe pinned objects are gone; an agent that starts makes new ones and fills them from its state file"
+	}
+	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+}
+
+// pauseWatchers creates the pause file and returns once the watchers have had time to notice it. It retries because
+// systemd deletes the file whenever the agent exits, which can happen at any moment in a crash loop.
+func pauseWatchers(ctx context.Context, socket string) error {
+	for range 5 {
+		if err := control.PauseWatchers(socket); err != nil {
+			return err
+		}
+		if !sleep(ctx, pauseCheckInterval*3/2) || control.WatchersPaused(socket) {
+			return ctx.Err()
+		}
+	}
+	return errors.New("the agent's runtime directory is deleted again and again")
+}
+
+// detachWithoutAgent detaches the eBPF programs directly. It writes the off marker first, so that an agent that starts
+// at the same moment finds it. A failure to write the marker is returned as markerErr and does not prevent detaching,
+// because a full disk must not keep an operator locked out.
+func detachWithoutAgent(c *ctl, reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
+	m := &control.Marker{Off: control.Off{Since: time.Now(), By: control.UserWords(uint32(os.Getuid())), Reason: reason}}
+	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
+		m.Interfaces = old.Interfaces
+	}
+	markerErr = control.WriteMarker(c.stateDir, m)
+	detached, err = bpf.Off(c.pins, purge)
+	for _, a := range detached {
+		m.Interfaces = append(m.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
+	}
+	if purge {
+		m.Interfaces = nil // After a purge, `on` has nothing to attach without an agent.
+	}
+	if markerErr == nil && (len(detached) > 0 || purge) {
+		markerErr = control.WriteMarker(c.stateDir, m)
+	}
+	// The user is not root. bpf.Off reports the same error if a program is attached.
+	if errors.Is(markerErr, fs.ErrPermission) {
+		return detached, nil, errors.Join(err, markerErr)
+	}
+	return detached, markerErr, err
+}
+
+// wrapPermissionError replaces a permission error with a single message that suggests sudo. It returns other errors
+// unchanged.
+func wrapPermissionError(what string, err error) error {
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, bpf.ErrPermission) {
+		return hint.New(sudoCommandLine(), "only root can %s", what)
+	}
+	return err
+}
+
+func formatAttachments(verb string, list []bpf.Attachment) string {
+	if len(list) == 0 {
+		return "nothing was attached"
+	}
+	var names []string
+	for _, a := range list {
+		names = append(names, a.Interface)
+	}
+	return verb + " " + strings.Join(names, ", ")
+}
+
+func switchOn(c *ctl, x *cli.Context) error {
+	var d control.Done
+	err := c.post(x.Context, c.client, "/v1/on", struct{}{}, &d)
+	var apiErr *control.Error
+	switch {
+	case err == nil:
+		return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+	case !errors.Is(err, control.ErrUnreachable) && errors.As(err, &apiErr): // A busy agent counts as unreachable.
+		return err // The agent responded with an error.
+	}
+	if d.Words, err = attachWithoutAgent(c); err != nil {
+		return wrapPermissionError("put the shield on without an agent", err)
+	}
+	return c.render(d, func() { fmt.Fprintln(c.out, d.Words) })
+}
+
+// attachWithoutAgent reattaches the pinned eBPF programs directly, and returns a message that describes the result.
+func attachWithoutAgent(c *ctl) (string, error) {
+	m, err := control.ReadMarker(c.stateDir)
+	if err != nil {
+		return "", err
+	}
+	if err := control.ResumeWatchers(c.socket); err != nil {
+		return "", err
+	}
+	if m == nil {
+		return "it was not off; no agent answered, start mxshield-agent to attach", nil
+	}
+	var want []bpf.Attachment
+	for _, i := range m.Interfaces {
+		want = append(want, bpf.Attachment{Interface: i.Name, Mode: bpf.Mode(i.Mode)})
+	}
+	if err := control.RemoveMarker(c.stateDir); err != nil {
+		return "", err
+	}
+	if len(want) == 0 {
+		return "on: the marker is gone; start mxshield-agent to attach", nil
+	}
+	got, err := bpf.On(c.pins, want)
+	if err != nil {
+		return "", fmt.Errorf("the marker is gone, but attaching without an agent failed: %w", err)
+	}
+	return fmt.Sprintf("on: %s with the blocks that were there; no agent answered, start mxshield-agent for new ones", formatAttachments("attached to", got)), nil
+}

@@ -1,0 +1,143 @@
+package commands
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/url"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/ctl/internal/screen"
+)
+
+// topLoop runs the event loop of the interactive top view. topPage defines what is drawn.
+type topLoop struct {
+	ctl        *ctl
+	ctx        context.Context
+	baseArgs   []string    // program name and global flags with which every command is run
+	callbacks  chan func() // callbacks from background work, to be run on the event loop
+	refreshing bool
+	topPage
+}
+
+// runInteractiveTop shows the interactive top view until the user quits.
+func runInteractiveTop(x *cli.Context, c *ctl, first *control.Top) error {
+	ctx, stop := signal.NotifyContext(x.Context, syscall.SIGHUP, syscall.SIGQUIT)
+	defer stop()
+	l := &topLoop{ctl: c, ctx: ctx, callbacks: make(chan func()), baseArgs: []string{"mxshieldctl", "--socket", c.socket, "--pins", c.pins, "--state-dir", c.stateDir}}
+	l.isHelpdesk = c.socket == control.DeskSocket(c.socket).Path
+	l.update(first, time.Now())
+	return l.run(os.Stdin, c.file)
+}
+
+func (l *topLoop) run(in, out *os.File) error {
+	s, err := screen.Open(in, out)
+	if err != nil {
+		return err
+	}
+	defer s.Close() // This also restores the terminal after a panic.
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		if err := s.Draw(l.draw(s.Width, s.Height, time.Now())); err != nil {
+			return err
+		}
+		select {
+		case <-l.ctx.Done():
+			return nil
+		case <-s.ResizeSignals():
+			if err := s.Resize(); err != nil {
+				return err
+			}
+		case <-ticker.C:
+			l.refresh(s.Height)
+		case f := <-l.callbacks:
+			f()
+		case keys, ok := <-s.Keys():
+			if !ok {
+				return nil // The terminal was closed.
+			}
+			for _, k := range keys {
+				previousPrompt := l.prompt
+				if l.handleKey(k, s.Height) {
+					return nil
+				}
+				if l.prompt != previousPrompt {
+					// Discard the remaining keys. Pasted text must not confirm a new prompt, and keys after a reply are
+					// not commands.
+					break
+				}
+			}
+			if args := l.pendingArgs; args != nil {
+				l.pendingArgs = nil
+				l.runCommand(args)
+			}
+		}
+	}
+}
+
+// runInBackground runs f in a new goroutine, and then runs the function that f returns on the event loop. A panic in f
+// is re-raised on the event loop, so that the terminal is restored first.
+func (l *topLoop) runInBackground(f func() func()) {
+	go func() {
+		var then func()
+		defer func() {
+			if p := recover(); p != nil {
+				text := fmt.Sprintf("%v\n%s", p, debug.Stack())
+				then = func() { panic(text) }
+			}
+			select {
+			case l.callbacks <- then:
+			case <-l.ctx.Done():
+			}
+		}()
+		then = f()
+	}()
+}
+
+// refresh requests new data from the agent, unless a request is already in flight.
+func (l *topLoop) refresh(rows int) {
+	if l.refreshing {
+		return
+	}
+	l.refreshing = true
+	n := strconv.Itoa(min(rows, block.MaxLatest))
+	l.runInBackground(func() func() {
+		var t control.Top
+		err := l.ctl.client.Get(l.ctx, "/v1/top", url.Values{"limit": {n}, "newest": {n}}, &t)
+		if err == nil && t.Live == nil {
+			err = fmt.Errorf("an older one has started")
+		}
+		return func() {
+			l.refreshing = false
+			if l.refreshErr = err; err == nil {
+				l.update(&t, time.Now())
+			}
+		}
+	})
+}
+
+// runCommand runs an mxshieldctl command in the background and shows its output in a text view.
+func (l *topLoop) runCommand(args []string) {
+	title := "mxshieldctl " + strings.Join(args, " ")
+	l.textView = &textPage{title: title, lines: []string{"one moment ..."}}
+	l.runInBackground(func() func() {
+		var out bytes.Buffer
+		run(l.ctx, append(l.baseArgs[:len(l.baseArgs):len(l.baseArgs)], args...), &out, &out)
+		return func() {
+			if l.textView != nil && l.textView.title == title { // The user may have closed the view in the meantime.
+				l.textView.lines = strings.Split(strings.TrimRight(out.String(), "\n"), "\n")
+			}
+		}
+	})
+}

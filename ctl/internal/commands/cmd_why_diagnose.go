@@ -1,0 +1,162 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file implements the why command for input that is not an IP address: names, email addresses and pasted text.
+
+// needsDiagnosis reports whether s is a name, email address, URL or free text that the agent must diagnose. It returns
+// false for IP addresses, which are explained directly, and for other input, which is rejected.
+func needsDiagnosis(s string) bool {
+	if _, err := block.ParsePrefix(trimBrackets(s)); err == nil {
+		return false
+	}
+	return isDomainName(s) || strings.ContainsAny(s, "@ \n") || strings.Contains(s, "://") || strings.ContainsFunc(s, func(r rune) bool { return r >= 0x80 }) && strings.Contains(s, ".")
+}
+
+// readPastedText reads pasted text from standard input. It ignores everything after the first control.MaxAsk bytes.
+func readPastedText(from *os.File, to *terminal) (string, error) {
+	if term.IsTerminal(int(from.Fd())) {
+		fmt.Fprintln(to.err, "Paste the bounce, the reply, the header or the log line. Ctrl-D ends it.")
+	}
+	b, err := io.ReadAll(io.LimitReader(from, control.MaxAsk))
+	if err != nil {
+		return "", fmt.Errorf("read standard input: %w", err)
+	}
+	text := control.AskText(string(b))
+	if strings.TrimSpace(text) == "" {
+		return "", newUsageError("mxshieldctl why - < bounce.eml", "there is nothing on standard input")
+	}
+	return text, nil
+}
+
+// diagnose sends text to the agent for diagnosis. ok is false if the agent is too old to support the request.
+func (c *ctl) diagnose(ctx context.Context, text string) (a control.Answer, ok bool, err error) {
+	err = c.post(ctx, c.client, "/v1/ask", control.AskRequest{Text: text}, &a)
+	var apiErr *control.Error
+	if errors.As(err, &apiErr) && (apiErr.Status == http.StatusNotFound || apiErr.Status == http.StatusNotImplemented) {
+		return a, false, nil
+	}
+	return a, err == nil, err
+}
+
+// printDiagnosis prints a summary sentence that can be read out to a caller, followed by the supporting details.
+func printDiagnosis(to *terminal, a *control.Answer, long bool) {
+	fmt.Fprintln(to.out, a.Words)
+	p := to.newFieldPrinter("  ", 10)
+	if r := a.Refusal; r != nil && r.Reply != "" {
+		p("text", "%s said %s", hostOrPlaceholder(r.By), quoteText(r.Reply))
+	}
+	printSenders(a, long, p)
+	printLogMatches(a, long, p)
+	name := "note"
+	for _, n := range a.Notes {
+		p(name, "%s", n)
+		name = ""
+	}
+}
+
+// printLogMatches prints the accepted and rejected mail that was found in the logs.
+func printLogMatches(a *control.Answer, long bool, p fieldPrinter) {
+	printLogMatch("accepted", a.Passed, long, p)
+	printLogMatch("refused", a.Refused, long, p)
+	if a.Logs != nil && (long || a.Passed == nil && a.Refused == nil) {
+		p("logs", "%s", formatLogSearchRange(a.Logs, a.PeersSearched))
+	}
+}
+
+func hostOrPlaceholder(host string) string {
+	if host == "" {
+		return "somebody"
+	}
+	return quoteIfUnsafe(host)
+}
+
+// maxUnblockedSenders limits how many senders that are not blocked are listed.
+const maxUnblockedSenders = 10
+
+// printSenders prints the blocked senders of a diagnosis. If long is set, it also prints the senders that are not
+// blocked.
+func printSenders(a *control.Answer, long bool, p fieldPrinter) {
+	name, more := "senders", a.More
+	for i, s := range a.Senders {
+		if !s.Blocked && !long {
+			break // Blocked senders sort first, except for those that may have forged the name.
+		}
+		if !s.Blocked && i >= maxUnblockedSenders {
+			more += len(a.Senders) - i
+			break
+		}
+		result := "not blocked"
+		if s.Blocked {
+			result = "BLOCKED, more: mxshieldctl why " + control.ShortPrefix(s.Prefix)
+			if a.Passes != "" {
+				result = "would be " + result
+			}
+		}
+		host := ""
+		if s.Name != "" {
+			host = " " + quoteIfUnsafe(s.Name)
+		}
+		p(name, "%s%s (%s): %s", control.ShortPrefix(s.Prefix), host, formatSenderRelations(s.Known), result)
+		name = ""
+	}
+	if more > 0 && (long || name == "") {
+		p(name, "and %d more", more)
+	}
+}
+
+func formatSenderRelations(known []string) string {
+	words := map[string]string{"address": "its own address", "spf": "in the SPF record", "mx": "takes its mail", "text": "named in the text", "mail_from": "used the name here"}
+	var list []string
+	for _, k := range known {
+		if w := words[k]; w != "" {
+			k = w
+		}
+		list = append(list, k)
+	}
+	return strings.Join(list, ", ")
+}
+
+func printLogMatch(name string, f *control.LogFind, long bool, p fieldPrinter) {
+	if f == nil {
+		return
+	}
+	words := ": " + f.Words
+	if f.Words == name {
+		words = ""
+	}
+	if f.Node != "" {
+		words = " on " + quoteIfUnsafe(f.Node) + words
+	}
+	p(name, "%s from %s%s", formatTime(f.Time), f.Source, words)
+	if long && f.Line != "" {
+		p("", "| %s", f.Line)
+	}
+}
+
+func formatLogSearchRange(l *control.LogsLookedAt, peers []string) string {
+	since := "searched"
+	if len(peers) > 0 {
+		since += " here and on " + control.Few(peers)
+	}
+	if !l.Since.IsZero() {
+		since += " back to " + formatTime(l.Since)
+	}
+	if l.Whole {
+		return since + ", where they begin"
+	}
+	return since + "; there are older lines, which would take too long"
+}

@@ -1,0 +1,73 @@
+package commands
+
+import (
+	"bytes"
+	"context"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// Ask returns canned diagnoses for partner.example, which has one blocked host, and for texts that mention gmail.com.
+func (d *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) {
+	a := control.Answer{Now: fixedNow, Senders: []control.AskSender{}}
+	switch {
+	case strings.Contains(text, "gmail.com"):
+		a.Result, a.Words = control.ResultElsewhere, "This was refused by gmail.com, not by you."
+		a.Refusal = &control.Rejection{By: "gmail.com", Reply: "550 \x1b[31mno"}
+	case strings.Contains(text, "partner.example"):
+		a.Result, a.Words, a.About = control.ResultBlocked, "partner.example is BLOCKED", text
+		a.Senders = []control.AskSender{
+			{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Name: "mail.partner.example", Known: []string{"mx", "spf"}, Blocked: true},
+			{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"mail_from"}},
+		}
+		a.Passed = &control.LogFind{Time: fixedNow, Source: netip.MustParseAddr("198.18.0.9"), Words: "accepted", Line: "from=<n***@partner.example>"}
+		a.Logs = &control.LogsLookedAt{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
+	case text == "nobody.example":
+		a.Result, a.Words, a.About = control.ResultUnclear, "Nobody knows who sends for nobody.example.", text
+	default:
+		return a, &control.Error{Status: 501, Text: "nothing is known"}
+	}
+	return a, nil
+}
+
+// TestWhyEscapesUntrustedDiagnosis checks that untrusted text from bounces and logs is escaped in the output of why.
+func TestWhyEscapesUntrustedDiagnosis(t *testing.T) {
+	socket := serveHostileAgent(t, false)
+	for _, format := range []string{"table", "json"} {
+		var out bytes.Buffer
+		code := run(t.Context(), []string{"mxshieldctl", "--socket", socket, "-o", format, "why", "news@partner.example"}, &out, &out)
+		if code != exitOK || controlCharRE.MatchString(out.String()) || forgedLineRE.MatchString(out.String()) || !strings.Contains(out.String(), "[31m") {
+			t.Errorf("-o %s: exit %d, %q", format, code, out.String())
+		}
+	}
+}
+
+// TestReadPastedTextHandlesEncodings covers UTF-16 from Notepad, Windows-1252 from old mail clients, and a bounce that
+// an attachment makes too long.
+func TestReadPastedTextHandlesEncodings(t *testing.T) {
+	for name, text := range map[string]string{
+		"UTF-16":       "\xff\xfeE\x00m\x00p\x00f\x00\xe4\x00n\x00g\x00e\x00r\x00",
+		"Windows-1252": "Empf\xe4nger",
+		"long":         "Empf\xe4nger" + strings.Repeat("\xe4", control.MaxAsk),
+	} {
+		path := filepath.Join(t.TempDir(), "bounce.txt")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		got, err := readPastedText(f, &terminal{})
+		if err != nil || !strings.HasPrefix(got, "Empfänger") || len(got) > control.MaxAsk || !utf8.ValidString(got) {
+			t.Errorf("%s: %.40q, %d bytes, %v", name, got, len(got), err)
+		}
+	}
+}

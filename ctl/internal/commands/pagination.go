@@ -1,0 +1,85 @@
+package commands
+
+import (
+	"context"
+	"net/url"
+	"slices"
+	"strconv"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file fetches long lists from the agent in pages, so that neither side holds the whole list in memory.
+
+// entriesPerPage is the number of entries fetched per request, which amounts to a few megabytes.
+var entriesPerPage = 10_000
+
+// listSummary counts the entries of a list that were returned and those that were omitted.
+type listSummary struct {
+	returned, omitted int
+	agentTooOld       bool // whether the agent is too old to return further pages
+}
+
+// fetchEntries fetches the entries that match q, newest first, and calls each for every page. A limit of 0 means no
+// limit.
+func (a *agentClient) fetchEntries(ctx context.Context, q url.Values, limit int, each func([]control.Listed) error) (sum listSummary, err error) {
+	for q.Del("after"); ; {
+		n := entriesPerPage
+		if limit != 0 {
+			n = min(n, limit-sum.returned)
+		}
+		q.Set("limit", strconv.Itoa(n))
+		var l control.List
+		if err := a.get(ctx, "/v1/list", q, &l); err != nil {
+			return sum, err
+		}
+		if err := each(l.Entries); err != nil {
+			return sum, err
+		}
+		if !q.Has("after") { // Only the first page reports the total count.
+			sum.omitted = l.Total
+		}
+		sum.returned += len(l.Entries)
+		sum.omitted -= len(l.Entries)
+		switch {
+		case l.Total <= len(l.Entries):
+			sum.omitted = 0
+			return sum, nil
+		case sum.returned == limit:
+			sum.omitted = max(sum.omitted, 1)
+			return sum, nil
+		case l.Next == "":
+			sum.agentTooOld = true
+			return sum, nil
+		}
+		q.Set("after", l.Next)
+	}
+}
+
+// fetchSortedEntries is like fetchEntries, but sorts the entries with less unless it is nil. It retains at most limit
+// entries between pages, or all of them if there is no limit.
+func (a *agentClient) fetchSortedEntries(ctx context.Context, q url.Values, limit int, less func(a, b control.Listed) int, each func([]control.Listed) error) (listSummary, error) {
+	if less == nil || limit < 0 { // The agent reports a negative limit as an error.
+		return a.fetchEntries(ctx, q, limit, each)
+	}
+	var first []control.Listed
+	cut := func() {
+		slices.SortStableFunc(first, less)
+		if limit > 0 && len(first) > limit {
+			first = first[:limit]
+		}
+	}
+	sum, err := a.fetchEntries(ctx, q, 0, func(part []control.Listed) error {
+		if first = append(first, part...); limit > 0 {
+			cut()
+		}
+		return nil
+	})
+	if err != nil {
+		return sum, err
+	}
+	cut()
+	sum.omitted += sum.returned - len(first)
+	sum.returned = len(first)
+	return sum, each(first)
+}

@@ -1,0 +1,92 @@
+package commands
+
+import (
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestEveryCommandHasScripts checks that the scripts cover each command's success, JSON output, invalid arguments, an
+// unreachable agent and missing permission. Coverage of empty results cannot be detected automatically.
+func TestEveryCommandHasScripts(t *testing.T) {
+	commands := leafCommands(newCtl(io.Discard, io.Discard).newApp().Commands)
+	files, err := filepath.Glob(filepath.Join("testdata", "script", "*.txtar"))
+	if err != nil || len(files) == 0 {
+		t.Fatal(files, err)
+	}
+	shown := map[string]bool{}
+	for _, path := range files {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		script, _, _ := strings.Cut(string(b), "\n-- ")
+		noAgent := false
+		for line := range strings.Lines(script) {
+			words := strings.Fields(line)
+			if len(words) == 2 && words[0] == "env" && strings.HasPrefix(words[1], "MXSHIELD_SOCKET=") {
+				noAgent = true
+			}
+			for _, what := range scenariosCovered(line, words, noAgent) {
+				shown[what+" "+invokedCommand(words, commands)] = true
+			}
+		}
+	}
+	for _, command := range slices.Sorted(maps.Keys(commands)) {
+		wanted := []string{"success", "json", "wrong argument", "no agent", "no permission"}
+		if needsNoAgent(command) {
+			wanted = []string{"success", "wrong argument"}
+		}
+		for _, what := range wanted {
+			if !shown[what+" "+command] {
+				t.Errorf("no script covers: mxshieldctl %s, %s", command, what)
+			}
+		}
+	}
+}
+
+// scenariosCovered returns the kinds of test case that a script line covers.
+func scenariosCovered(line string, words []string, noAgent bool) (list []string) {
+	switch {
+	case len(words) < 2:
+		return nil
+	case words[0] == "denied", slices.Contains(words, "nobody"):
+		return []string{"no permission"}
+	case noAgent, strings.Contains(line, "--socket $WORK/none"):
+		return []string{"no agent"}
+	case words[0] == "exits" && words[1] == "2":
+		return []string{"wrong argument"}
+	case words[0] == "exec", words[0] == "mxshieldctl":
+		list = []string{"success"}
+		if strings.Contains(line, "-o json") {
+			list = append(list, "json")
+		}
+	}
+	return list
+}
+
+// invokedCommand returns the longest command name that a script line invokes.
+func invokedCommand[V any](words []string, commands map[string]V) (found string) {
+	i := slices.IndexFunc(words, func(w string) bool { return w == "mxshieldctl" || w == "impatient" || w == "nobody" })
+	if i < 0 {
+		return ""
+	}
+	var rest []string
+	for i++; i < len(words); i++ {
+		if slices.Contains([]string{"--socket", "--timeout", "-o"}, words[i]) {
+			i++ // Skip the flag's value.
+			continue
+		}
+		rest = append(rest, words[i])
+		if name := strings.Join(rest, " "); len(rest) <= 3 {
+			if _, ok := commands[name]; ok {
+				found = name
+			}
+		}
+	}
+	return found
+}
