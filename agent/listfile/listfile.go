@@ -273,7 +273,7 @@ func (l *List) readLine(line string) error {
 		return nil
 	case strings.Contains(line, "|"):
 		return l.addPipeSeparated(line)
-	case words[0] == "add" && slices.Contains(words, "nomatch"): // exception in an ipset, see ipset(8)
+	case words[0] == "add" && len(words) > 2 && slices.Contains(words, "nomatch"): // exception in an ipset, see ipset(8)
 		return l.addException(words[2])
 	case words[0] == "add" && len(words) > 2:
 		return l.add(words[2])

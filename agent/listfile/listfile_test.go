@@ -55,6 +55,7 @@ func TestReadSupportedFormats(t *testing.T) {
 		`[{"value":"198.51.100.7"`:         "behind byte",
 		"198.51.100.0 198.51.100.255\n":    "one address",
 		"198.51.100.7|198.51.100.8\n":      "which of them",
+		"add nomatch\n":                    "line 1",
 		"a|b\n":                            "no address",
 		"198.51.100.0 255.255.255.0\n":     "one address",
 		"198.51.100.9-198.51.100.7\n":      "no range",
