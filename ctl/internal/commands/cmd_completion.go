@@ -141,9 +141,9 @@ func (c *agentCompleter) nodeNames() (list []cmdline.Value) {
 }
 
 func (c *agentCompleter) keyIDs() (list []cmdline.Value) {
-	var keys []control.Key
+	var keys control.Keys
 	_ = c.client.Get(c.ctx, "/v1/cluster/keys", nil, &keys)
-	for _, k := range keys {
+	for _, k := range keys.Keys {
 		list = append(list, cmdline.Value{Word: k.ID})
 	}
 	return list
