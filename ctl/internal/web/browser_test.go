@@ -14,22 +14,22 @@ import (
 	"time"
 )
 
-// browser is a headless Chromium, driven over two pipes by the DevTools protocol: messages of JSON that end with a zero byte
+// browser drives a headless Chromium with the DevTools protocol, as NUL-terminated JSON messages over two pipes
 // (--remote-debugging-pipe, content/browser/devtools/devtools_pipe_handler.cc).
 type browser struct {
-	t       *testing.T
-	in      *os.File
-	out     *bufio.Reader
-	last    int
-	session string
-	loader  string // of the page that is loaded: each has another one
+	t        *testing.T
+	in       *os.File
+	out      *bufio.Reader
+	lastID   int
+	session  string
+	loaderID string // DevTools loader ID of the current page; it changes with each navigation
 }
 
-// openBrowser starts Chromium, or skips the test where there is none. It reaches nothing but loopback.
+// openBrowser starts Chromium, or skips the test if it is not installed. The browser can reach only loopback.
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("skipped: a browser takes its time")
+		t.Skip("skipped: browser tests are slow")
 	}
 	path := ""
 	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
@@ -46,7 +46,7 @@ func openBrowser(t *testing.T) *browser {
 		"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1", "--remote-debugging-pipe", "--user-data-dir=" + t.TempDir(),
 	}
 	if os.Getuid() == 0 {
-		args = append(args, "--no-sandbox") // it does not start as root otherwise
+		args = append(args, "--no-sandbox") // Chromium does not start as root with its sandbox
 	}
 	cmd := exec.Command(path, append(args, "about:blank")...)
 	theirIn, in, err := os.Pipe()
@@ -57,7 +57,7 @@ func openBrowser(t *testing.T) *browser {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.ExtraFiles = []*os.File{theirIn, theirOut} // 3 and 4
+	cmd.ExtraFiles = []*os.File{theirIn, theirOut} // file descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func openBrowser(t *testing.T) *browser {
 	theirOut.Close()
 	b := &browser{t: t, in: in, out: bufio.NewReaderSize(out, 1<<20)}
 	t.Cleanup(func() {
-		in.Close() // it ends with its pipe
+		in.Close() // Chromium exits when its pipe is closed
 		out.Close()
 		end := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
 		defer end.Stop()
@@ -89,11 +89,11 @@ func openBrowser(t *testing.T) *browser {
 		FrameTree struct{ Frame struct{ LoaderID string } }
 	}
 	b.call("Page.getFrameTree", nil, &tree)
-	b.loader = tree.FrameTree.Frame.LoaderID
+	b.loaderID = tree.FrameTree.Frame.LoaderID
 	return b
 }
 
-type message struct {
+type devToolsMessage struct {
 	ID     int    `json:"id"`
 	Method string `json:"method"`
 	Params struct {
@@ -104,41 +104,41 @@ type message struct {
 	Error  json.RawMessage `json:"error"`
 }
 
-// call sends a command and waits for its answer.
+// call sends a DevTools command and waits for its response. It fails the test on an error.
 func (b *browser) call(method string, params, result any) {
 	b.t.Helper()
-	if refusal := b.try(method, params, result); refusal != nil {
-		b.t.Fatalf("%s: %s", method, refusal)
+	if callErr := b.tryCall(method, params, result); callErr != nil {
+		b.t.Fatalf("%s: %s", method, callErr)
 	}
 }
 
-// try does what call does, and returns what the browser has against it.
-func (b *browser) try(method string, params, result any) (refusal json.RawMessage) {
+// tryCall is like call, but returns the browser's error instead of failing the test.
+func (b *browser) tryCall(method string, params, result any) (callErr json.RawMessage) {
 	b.t.Helper()
 	b.send(method, params)
-	b.await(func(m *message) bool {
-		if m.ID != b.last {
+	b.await(func(m *devToolsMessage) bool {
+		if m.ID != b.lastID {
 			return false
 		}
-		if refusal = m.Error; refusal == nil && result != nil {
+		if callErr = m.Error; callErr == nil && result != nil {
 			if err := json.Unmarshal(m.Result, result); err != nil {
 				b.t.Fatalf("%s: %v", method, err)
 			}
 		}
 		return true
 	})
-	return refusal
+	return callErr
 }
 
 func (b *browser) send(method string, params any) {
 	b.t.Helper()
-	b.last++
-	text, err := json.Marshal(map[string]any{"id": b.last, "method": method, "params": params, "sessionId": b.session})
+	b.lastID++
+	text, err := json.Marshal(map[string]any{"id": b.lastID, "method": method, "params": params, "sessionId": b.session})
 	if params == nil {
-		text, err = json.Marshal(map[string]any{"id": b.last, "method": method, "sessionId": b.session})
+		text, err = json.Marshal(map[string]any{"id": b.lastID, "method": method, "sessionId": b.session})
 	}
 	if b.session == "" {
-		text, err = json.Marshal(map[string]any{"id": b.last, "method": method, "params": params})
+		text, err = json.Marshal(map[string]any{"id": b.lastID, "method": method, "params": params})
 	}
 	if err == nil {
 		_, err = b.in.Write(append(text, 0))
@@ -148,14 +148,14 @@ func (b *browser) send(method string, params any) {
 	}
 }
 
-func (b *browser) await(ok func(*message) bool) {
+func (b *browser) await(ok func(*devToolsMessage) bool) {
 	b.t.Helper()
 	for {
 		text, err := b.out.ReadBytes(0)
 		if err != nil {
-			b.t.Fatalf("the browser is gone: %v", err)
+			b.t.Fatalf("reading from the browser: %v", err)
 		}
-		var m message
+		var m devToolsMessage
 		if err := json.Unmarshal(text[:len(text)-1], &m); err != nil {
 			b.t.Fatal(err)
 		}
@@ -165,25 +165,25 @@ func (b *browser) await(ok func(*message) bool) {
 	}
 }
 
-// loads runs what makes the browser load another page, and waits for that page.
-func (b *browser) loads(method string, params any) {
+// callAndWaitForLoad sends a command that causes a navigation, and waits for the new page to load.
+func (b *browser) callAndWaitForLoad(method string, params any) {
 	b.t.Helper()
 	b.send(method, params)
-	b.await(func(m *message) bool {
-		if m.Method != "Page.lifecycleEvent" || m.Params.Name != "load" || m.Params.LoaderID == b.loader {
+	b.await(func(m *devToolsMessage) bool {
+		if m.Method != "Page.lifecycleEvent" || m.Params.Name != "load" || m.Params.LoaderID == b.loaderID {
 			return false
 		}
-		b.loader = m.Params.LoaderID
+		b.loaderID = m.Params.LoaderID
 		return true
 	})
 }
 
 func (b *browser) open(url string) {
 	b.t.Helper()
-	b.loads("Page.navigate", map[string]any{"url": url})
+	b.callAndWaitForLoad("Page.navigate", map[string]any{"url": url})
 }
 
-// back goes back to the page before.
+// back navigates to the previous history entry.
 func (b *browser) back() {
 	b.t.Helper()
 	var h struct {
@@ -194,7 +194,7 @@ func (b *browser) back() {
 	b.call("Page.navigateToHistoryEntry", map[string]any{"entryId": h.Entries[h.CurrentIndex-1].ID}, nil)
 }
 
-// eval runs JavaScript of the test, also where the page may run none, and returns its value.
+// eval evaluates JavaScript, even if the page has scripts disabled, and returns its value.
 func (b *browser) eval(format string, args ...any) any {
 	b.t.Helper()
 	var r struct {
@@ -208,12 +208,13 @@ func (b *browser) eval(format string, args ...any) any {
 	return r.Result.Value
 }
 
-// until waits until an expression is true, also while another page comes: then the browser refuses to evaluate it. Its pipe has a deadline.
-func (b *browser) until(expression string) {
+// waitUntil polls until a JavaScript expression is true. It ignores the errors that occur during a navigation. The read
+// deadline of the pipe limits the wait.
+func (b *browser) waitUntil(expression string) {
 	b.t.Helper()
 	var r struct{ Result struct{ Value any } }
 	for r.Result.Value != true {
-		b.try("Runtime.evaluate", map[string]any{"expression": expression, "returnByValue": true}, &r)
+		b.tryCall("Runtime.evaluate", map[string]any{"expression": expression, "returnByValue": true}, &r)
 	}
 }
 
@@ -223,57 +224,57 @@ func (b *browser) text() string {
 	return text
 }
 
-// says fails unless the page has all these words, and nothing of what an attacker wrote became a part of it.
-func (b *browser) says(words ...string) {
+// wantText fails the test unless the page contains all the given strings and xssPayload had no effect.
+func (b *browser) wantText(words ...string) {
 	b.t.Helper()
 	text := b.text()
 	for _, w := range words {
 		if !strings.Contains(text, w) {
-			b.t.Errorf("the page does not say %q:\n%s", w, text)
+			b.t.Errorf("the page does not contain %q:\n%s", w, text)
 		}
 	}
 	if title := b.eval("document.title"); strings.Contains(fmt.Sprint(title), "owned") || b.eval("document.querySelector('img')") != nil {
-		b.t.Error("what an attacker wrote is a part of the page")
+		b.t.Error("attacker input was interpreted as HTML")
 	}
 }
 
-// fill writes into a field, as a person does.
+// fill focuses a form field and replaces its text, as a user would.
 func (b *browser) fill(field, text string) {
 	b.t.Helper()
 	b.eval("document.querySelector(%q).focus(); document.querySelector(%[1]q).select?.()", field)
-	b.write(text)
+	b.typeText(text)
 }
 
-// write writes into the field that has the focus.
-func (b *browser) write(text string) {
+// typeText types into the focused field.
+func (b *browser) typeText(text string) {
 	b.t.Helper()
 	b.call("Input.insertText", map[string]any{"text": text}, nil)
 }
 
-// focused waits until an element has the focus: a page gives it after it was loaded.
-func (b *browser) focused(selector string) {
+// waitForFocus waits until an element has the focus, which a page may set after it has loaded.
+func (b *browser) waitForFocus(selector string) {
 	b.t.Helper()
-	b.until(fmt.Sprintf("document.activeElement.matches(%q)", selector))
+	b.waitUntil(fmt.Sprintf("document.activeElement.matches(%q)", selector))
 }
 
-// enter presses Enter, which loads another page, and tab moves on to the next field.
-func (b *browser) enter() {
+// pressEnter presses Enter and waits for the next page to load.
+func (b *browser) pressEnter() {
 	b.t.Helper()
-	b.loads("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13})
+	b.callAndWaitForLoad("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13})
 }
 
-func (b *browser) tab() {
+func (b *browser) pressTab() {
 	b.t.Helper()
 	b.call("Input.dispatchKeyEvent", map[string]any{"type": "keyDown", "key": "Tab", "code": "Tab", "windowsVirtualKeyCode": 9}, nil)
 }
 
-// screenshots is a folder for pictures of the pages; without it none are taken.
-var screenshots = os.Getenv("MXSHIELD_SCREENSHOTS")
+// screenshotDir is the directory for screenshots. If it is empty, none are taken.
+var screenshotDir = os.Getenv("MXSHIELD_SCREENSHOTS")
 
-// picture takes pictures of the page as a desktop and a phone show it, in light and dark.
-func (b *browser) picture(name string) {
+// screenshot saves the page at desktop and phone widths, and in dark mode.
+func (b *browser) screenshot(name string) {
 	b.t.Helper()
-	if screenshots == "" {
+	if screenshotDir == "" {
 		return
 	}
 	for _, as := range []struct {
@@ -284,13 +285,13 @@ func (b *browser) picture(name string) {
 		b.call("Emulation.setDeviceMetricsOverride", map[string]any{"width": as.width, "height": 800, "deviceScaleFactor": 1, "mobile": as.width < 600}, nil)
 		b.call("Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]any{"name": "prefers-color-scheme", "value": as.dark}}}, nil)
 		if b.eval("document.documentElement.scrollWidth > document.documentElement.clientWidth") != false {
-			b.t.Errorf("%s does not fit on a %s", name, as.name)
+			b.t.Errorf("%s overflows horizontally in the %s view", name, as.name)
 		}
 		var shot struct{ Data string }
 		b.call("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true}, &shot)
 		png, err := base64.StdEncoding.DecodeString(shot.Data)
 		if err == nil {
-			err = os.WriteFile(filepath.Join(screenshots, name+"-"+as.name+".png"), png, 0o600)
+			err = os.WriteFile(filepath.Join(screenshotDir, name+"-"+as.name+".png"), png, 0o600)
 		}
 		if err != nil {
 			b.t.Fatal(err)
@@ -299,7 +300,7 @@ func (b *browser) picture(name string) {
 	b.call("Emulation.clearDeviceMetricsOverride", nil, nil)
 }
 
-// freePort returns a port of loopback on which nobody listens.
+// freePort returns a loopback address with an unused port.
 func freePort(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -18,81 +18,82 @@ import (
 )
 
 //go:embed page
-var files embed.FS
+var assets embed.FS
 
-var pages = template.Must(template.New("").Funcs(template.FuncMap{
-	"text": control.Printable, "time": timeWords, "left": leftWords, "count": countWords, "offence": offenceWords, "marked": marked, "short": control.ShortPrefix, "date": dateWords,
-}).ParseFS(files, "page/*.html"))
+var templates = template.Must(template.New("").Funcs(template.FuncMap{
+	"text": control.Printable, "time": formatTime, "left": formatTimeSpan, "count": formatCount, "offence": describeOffence, "marked": backticksToHTML, "short": control.ShortPrefix, "date": formatDate,
+}).ParseFS(assets, "page/*.html"))
 
-// page is what page.html shows.
-type page struct {
-	Visitor visitor
-	Node    string
-	Zone    string // of all times
-	Text    string // what was asked
-	Max     int    // bytes of it
-	Problem *problem
-	Answer  *answer
-	Now     *overview
-	Own     *own
+// pageData is the template data for page.html.
+type pageData struct {
+	Visitor     visitor
+	Node        string
+	TimeZone    string // time zone of all displayed times
+	Text        string // the user's question
+	MaxTextSize int    // maximum length of the question, in bytes
+	Problem     *errorView
+	Answer      *answerView
+	Overview    *overview
+	Reputation  *reputationView
 }
 
-// problem is an error for people.
-type problem struct {
+// errorView is an error as shown to the user.
+type errorView struct {
 	Text, Hint string
-	Away       string // set if the agent does not answer: what holds all the same
+	OutageText string // what remains in effect; set only if the agent is unreachable
 }
 
-// security are the headers of every answer. The referrer stays, because browsers send no Origin without it (Fetch, "serializing a request
-// origin"), and older ones are known by that.
-var security = map[string]string{
+// securityHeaders are set on every response. Same-origin referrers stay enabled, because browsers otherwise omit the
+// Origin header (Fetch, "serializing a request origin"), on which CSRF protection relies for older browsers.
+var securityHeaders = map[string]string{
 	"Content-Security-Policy":      "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
 	"X-Content-Type-Options":       "nosniff",
 	"Referrer-Policy":              "same-origin",
 	"Cross-Origin-Resource-Policy": "same-origin",
 }
 
-// Handler returns the page as a handler. All its links are relative, so that a web server may put it below any folder.
+// Handler returns the HTTP handler of the helpdesk UI. All links are relative, so a reverse proxy may mount it under
+// any path.
 func (s *Server) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", s.with(s.home))
-	mux.HandleFunc("POST /{$}", s.with(s.lookUp))
-	mux.HandleFunc("GET /key/{key}", s.enter)
-	mux.HandleFunc("GET /own", s.with(s.ownPage))
-	mux.HandleFunc("POST /let-in", s.with(s.letIn))
-	mux.HandleFunc("POST /block", s.with(s.block))
+	mux.HandleFunc("GET /{$}", s.withAuth(s.serveHome))
+	mux.HandleFunc("POST /{$}", s.withAuth(s.serveLookup))
+	mux.HandleFunc("GET /key/{key}", s.serveLogin)
+	mux.HandleFunc("GET /own", s.withAuth(s.serveReputation))
+	mux.HandleFunc("POST /let-in", s.withAuth(s.serveUnblock))
+	mux.HandleFunc("POST /block", s.withAuth(s.serveBlock))
 	for _, name := range []string{"style.css", "enter.js", "icon.svg"} {
 		mux.HandleFunc("GET /"+name, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Cache-Control", "max-age=3600")
-			http.ServeFileFS(w, r, files, "page/"+name)
+			http.ServeFileFS(w, r, assets, "page/"+name)
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
-		s.fail(w, page{}, &control.Error{Status: http.StatusNotFound, Text: "there is no such page, so nothing was done", Hint: "begin with a look-up"})
+		s.renderError(w, pageData{}, &control.Error{Status: http.StatusNotFound, Text: "there is no such page, so nothing was done", Hint: "begin with a look-up"})
 	})
 	cross := http.NewCrossOriginProtection()
 	cross.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		s.fail(w, page{}, &control.Error{Status: http.StatusForbidden, Text: "another web site has sent this request, so nothing was done", Hint: "open this page and do it there"})
+		s.renderError(w, pageData{}, &control.Error{Status: http.StatusForbidden, Text: "another web site has sent this request, so nothing was done", Hint: "open this page and do it there"})
 	}))
 	safe := cross.Handler(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for name, v := range security {
+		for name, v := range securityHeaders {
 			w.Header().Set(name, v)
 		}
 		safe.ServeHTTP(w, r)
 	})
 }
 
-// with reads the form and finds out who asks.
-func (s *Server) with(f func(http.ResponseWriter, *http.Request, page)) http.HandlerFunc {
+// withAuth wraps a handler so that the user is authenticated and the form is parsed first.
+func (s *Server) withAuth(f func(http.ResponseWriter, *http.Request, pageData)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		v, err := s.visitorOf(r)
+		v, err := s.authenticate(r)
 		if err != nil {
-			s.fail(w, page{}, err)
+			s.renderError(w, pageData{}, err)
 			return
 		}
-		p := page{Visitor: v}
-		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+		p := pageData{Visitor: v}
+		r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
 		if err := r.ParseForm(); err != nil {
 			var long *http.MaxBytesError
 			if errors.As(err, &long) {
@@ -100,18 +101,18 @@ func (s *Server) with(f func(http.ResponseWriter, *http.Request, page)) http.Han
 			} else {
 				err = &control.Error{Status: http.StatusBadRequest, Text: "the browser sent a form that cannot be read"}
 			}
-			s.fail(w, p, err)
+			s.renderError(w, p, err)
 			return
 		}
 		f(w, r, p)
 	}
 }
 
-// show sends a page. It is made before the first byte goes out, so that slow readers hold nothing but its text.
-func (s *Server) show(w http.ResponseWriter, status int, p page) {
-	p.Max, p.Zone = maxText, time.Now().Format("MST")
+// render sends a page. It executes the template before writing, so a slow client holds only the rendered bytes.
+func (s *Server) render(w http.ResponseWriter, status int, p pageData) {
+	p.MaxTextSize, p.TimeZone = maxTextSize, time.Now().Format("MST")
 	var b bytes.Buffer
-	if err := pages.ExecuteTemplate(&b, "page.html", p); err != nil {
+	if err := templates.ExecuteTemplate(&b, "page.html", p); err != nil {
 		s.Log.Error("make the page", "error", err)
 		http.Error(w, "the page cannot be made; the log of mxshield-web says why", http.StatusInternalServerError)
 		return
@@ -124,111 +125,112 @@ func (s *Server) show(w http.ResponseWriter, status int, p page) {
 	}
 }
 
-// fail shows an error, and what holds if it is that no agent answers.
-func (s *Server) fail(w http.ResponseWriter, p page, err error) {
-	p.Problem = s.problemOf(err)
-	s.show(w, statusOf(err), p)
+// renderError shows an error page. If the agent is unreachable, the page also explains what remains in effect.
+func (s *Server) renderError(w http.ResponseWriter, p pageData, err error) {
+	p.Problem = s.newErrorView(err)
+	s.render(w, httpStatus(err), p)
 }
 
-func (s *Server) problemOf(err error) *problem {
+func (s *Server) newErrorView(err error) *errorView {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return &problem{Text: "this page may not ask the agent for that", Hint: "`mxshieldctl manual web` tells whoever runs this host in which group the user of the page must be"}
+		return &errorView{Text: "this page may not ask the agent for that", Hint: "`mxshieldctl manual web` tells whoever runs this host in which group the user of the page must be"}
 	case !errors.Is(err, control.ErrUnreachable):
-		return &problem{Text: err.Error(), Hint: hint.Of(err)}
+		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
-	_, _ = s.now.get() // which logs it
-	return &problem{Text: "The agent does not answer", Away: s.now.stillHolds()}
+	_, _ = s.status.get() // called only because it logs the failure
+	return &errorView{Text: "The agent does not answer", OutageText: s.status.outageText()}
 }
 
-// home answers what stands in the address of the page, or shows how things are.
-func (s *Server) home(w http.ResponseWriter, r *http.Request, p page) {
+// serveHome answers the question in the URL, or shows the status overview if there is none.
+func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, p pageData) {
 	p.Text = strings.TrimSpace(r.Form.Get("q"))
 	if name := r.Form.Get("asked"); name != "" {
-		text, err := s.asked.find(name)
+		text, err := s.questions.get(name)
 		if err != nil {
-			s.fail(w, p, err)
+			s.renderError(w, p, err)
 			return
 		}
 		p.Text = text
 	}
 	if p.Text != "" {
-		s.answer(w, r, p)
+		s.serveAnswer(w, r, p)
 		return
 	}
-	now, err := s.now.get()
+	now, err := s.status.get()
 	if err != nil {
-		s.fail(w, p, err)
+		s.renderError(w, p, err)
 		return
 	}
-	p.Node, p.Now = now.status.Node, overviewOf(now)
-	s.show(w, http.StatusOK, p)
+	p.Node, p.Overview = now.status.Node, newOverview(now)
+	s.render(w, http.StatusOK, p)
 }
 
-// lookUp sends the browser to the answer of a question. An address or a host's name stands in the address of that page, so that it can be
-// sent to a colleague.
-func (s *Server) lookUp(w http.ResponseWriter, r *http.Request, _ page) {
+// serveLookup redirects the browser to the answer for the submitted question. An IP address or host name goes into the
+// URL, so that the link can be shared with a colleague.
+func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData) {
 	text := strings.TrimSpace(r.PostForm.Get("text"))
 	if len(text) < 256 && !strings.ContainsAny(text, "@ \t\r\n") {
-		goTo(w, url.Values{"q": {text}})
+		redirectHome(w, url.Values{"q": {text}})
 		return
 	}
-	goTo(w, url.Values{"asked": {s.asked.keep(strings.ToValidUTF8(text[:min(len(text), maxText)], "?"))}})
+	redirectHome(w, url.Values{"asked": {s.questions.add(strings.ToValidUTF8(text[:min(len(text), maxTextSize)], "?"))}})
 }
 
-// goTo sends the browser to the page. The address is relative: only the web server in front knows the whole one.
-func goTo(w http.ResponseWriter, q url.Values) {
+// redirectHome redirects to the home page with the query q. The URL is relative, because only the reverse proxy has the
+// full one.
+func redirectHome(w http.ResponseWriter, q url.Values) {
 	w.Header().Set("Location", "./?"+q.Encode())
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-func (s *Server) answer(w http.ResponseWriter, r *http.Request, p page) {
-	p.Text = strings.ToValidUTF8(p.Text[:min(len(p.Text), maxText)], "?")
+func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, p pageData) {
+	p.Text = strings.ToValidUTF8(p.Text[:min(len(p.Text), maxTextSize)], "?")
 	var a control.Answer
-	err := s.ask(r.Context(), func(ctx context.Context) error {
-		return s.desk.Post(ctx, "/v1/ask", control.AskRequest{Text: p.Text}, &a)
+	err := s.callAgent(r.Context(), func(ctx context.Context) error {
+		return s.helpdeskClient.Post(ctx, "/v1/ask", control.AskRequest{Text: p.Text}, &a)
 	})
 	if err != nil {
-		s.fail(w, p, err)
+		s.renderError(w, p, err)
 		return
 	}
-	p.Answer = answerOf(&a, p.Visitor)
-	s.show(w, http.StatusOK, p)
+	p.Answer = newAnswerView(&a, p.Visitor)
+	s.render(w, http.StatusOK, p)
 }
 
-// letIn ends the block of an address and keeps it allowed for a while.
-func (s *Server) letIn(w http.ResponseWriter, r *http.Request, p page) {
+// serveUnblock unblocks an address and allowlists it for the chosen period.
+func (s *Server) serveUnblock(w http.ResponseWriter, r *http.Request, p pageData) {
 	f := r.PostForm
 	req := control.UnblockRequest{Prefixes: []string{f.Get("prefix")}, Allow: f.Get("for"), Ticket: f.Get("ticket"), Person: p.Visitor.Name, Reason: f.Get("note")}
 	if req.Person == "" {
 		req.Person = f.Get("person")
 	}
-	s.change(w, r, p, "/v1/unblock", req, url.Values{"q": {f.Get("prefix")}})
+	s.submitChange(w, r, p, "/v1/unblock", req, url.Values{"q": {f.Get("prefix")}})
 }
 
-// block blocks an address by hand.
-func (s *Server) block(w http.ResponseWriter, r *http.Request, p page) {
+// serveBlock adds a manual block for an address.
+func (s *Server) serveBlock(w http.ResponseWriter, r *http.Request, p pageData) {
 	f := r.PostForm
 	reason := f.Get("note")
 	if p.Visitor.Name != "" {
 		reason = strings.TrimSpace(fmt.Sprintf("%s (by %s)", reason, p.Visitor.Name))
 	}
-	s.change(w, r, p, "/v1/block", control.BlockRequest{Prefix: f.Get("prefix"), For: f.Get("for"), Reason: reason}, url.Values{"q": {f.Get("prefix")}})
+	s.submitChange(w, r, p, "/v1/block", control.BlockRequest{Prefix: f.Get("prefix"), For: f.Get("for"), Reason: reason}, url.Values{"q": {f.Get("prefix")}})
 }
 
-func (s *Server) change(w http.ResponseWriter, r *http.Request, p page, path string, req any, then url.Values) {
+func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, p pageData, path string, req any, then url.Values) {
 	var done control.Done
-	err := s.ask(r.Context(), func(ctx context.Context) error {
-		return s.client(p.Visitor).Post(ctx, path, req, &done)
+	err := s.callAgent(r.Context(), func(ctx context.Context) error {
+		return s.clientFor(p.Visitor).Post(ctx, path, req, &done)
 	})
 	p.Text = r.PostForm.Get("prefix")
 	switch {
 	case err != nil:
-		s.fail(w, p, err)
+		s.renderError(w, p, err)
 	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0:
-		p.Problem = &problem{Text: p.Text + " is unblocked on this host", Hint: done.Cluster.String()}
-		s.show(w, http.StatusOK, p)
+		p.Problem = &errorView{Text: p.Text + " is unblocked on this host", Hint: done.Cluster.String()}
+		s.render(w, http.StatusOK, p)
 	default:
-		goTo(w, then)
+		redirectHome(w, then)
 	}
 }

@@ -15,142 +15,143 @@ import (
 )
 
 const (
-	fresh     = 5 * time.Second // how old the figures of the page may be, however many look at it
-	watchTime = 5 * time.Second
-	newest    = 10 // blocks that are listed
+	statusTTL       = 5 * time.Second // maximum age of the status shown, regardless of the number of users
+	statusTimeout   = 5 * time.Second
+	maxRecentBlocks = 10 // number of recent blocks listed
 )
 
-// snapshot is what the agent says about itself at one time.
+// snapshot is the agent's status at one point in time.
 type snapshot struct {
-	at     time.Time
-	status control.Status
-	past   control.History
-	peers  control.Peers
-	blocks control.List
+	fetchedAt time.Time
+	status    control.Status
+	history   control.History
+	peers     control.Peers
+	blocks    control.List
 }
 
-// watch asks the agent how things are, once for all who want to know.
-type watch struct {
-	client   *control.Client
-	log      *slog.Logger
-	patience time.Duration // how long the agent may take
+// statusCache fetches the agent's status and shares it among all requests.
+type statusCache struct {
+	client  *control.Client
+	log     *slog.Logger
+	timeout time.Duration // time limit for one refresh
 
-	mu    sync.Mutex // held while the agent is asked: the others wait for the same answer
-	last  *snapshot  // the last good one
-	err   error      // why there is no newer one
-	asked time.Time
+	mu          sync.Mutex // held during a refresh, so that concurrent callers share its result
+	last        *snapshot  // last successfully fetched status
+	err         error      // error of the last refresh, or nil
+	lastRefresh time.Time
 }
 
-func newWatch(c *control.Client, log *slog.Logger) *watch {
-	return &watch{client: c, log: log, patience: watchTime}
+func newStatusCache(c *control.Client, log *slog.Logger) *statusCache {
+	return &statusCache{client: c, log: log, timeout: statusTimeout}
 }
 
-func (w *watch) get() (*snapshot, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if time.Since(w.asked) < fresh {
-		return w.last, w.err
+func (c *statusCache) get() (*snapshot, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.lastRefresh) < statusTTL {
+		return c.last, c.err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), w.patience)
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
-	now, before := &snapshot{at: time.Now()}, w.err
+	now, before := &snapshot{fetchedAt: time.Now()}, c.err
 	for _, q := range []struct {
 		path  string
 		query url.Values
 		to    any
 	}{
 		{"/v1/status", nil, &now.status},
-		{"/v1/history", nil, &now.past},
+		{"/v1/history", nil, &now.history},
 		{"/v1/peers", nil, &now.peers},
-		{"/v1/list", url.Values{"kind": {"block"}, "limit": {fmt.Sprint(newest)}}, &now.blocks},
+		{"/v1/list", url.Values{"kind": {"block"}, "limit": {fmt.Sprint(maxRecentBlocks)}}, &now.blocks},
 	} {
-		if w.err = w.client.Get(ctx, q.path, q.query, q.to); w.err != nil {
+		if c.err = c.client.Get(ctx, q.path, q.query, q.to); c.err != nil {
 			break
 		}
 	}
-	if w.err != nil && ctx.Err() != nil { // it hangs
-		w.err = fmt.Errorf("%w in time: %w", control.ErrUnreachable, w.err)
+	if c.err != nil && ctx.Err() != nil { // the agent did not respond in time
+		c.err = fmt.Errorf("%w in time: %w", control.ErrUnreachable, c.err)
 	}
 	switch {
-	case w.err == nil:
-		w.last = now
+	case c.err == nil:
+		c.last = now
 	case before == nil:
-		w.log.Warn("the agent does not tell how things are", "error", w.err, "hint", hint.Of(w.err))
+		c.log.Warn("the agent does not tell how things are", "error", c.err, "hint", hint.Of(c.err))
 	}
-	w.asked = time.Now()
-	return w.last, w.err
+	c.lastRefresh = time.Now()
+	return c.last, c.err
 }
 
-// stillHolds says what the shield does without its agent.
-func (w *watch) stillHolds() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// outageText describes how traffic is filtered while the agent is down.
+func (c *statusCache) outageText() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	const rest = "Who is blocked stays blocked until the end of the block. Nobody new is blocked. Mail of all others arrives as usual."
-	if w.last == nil {
+	if c.last == nil {
 		return rest
 	}
-	if w.last.status.Off != nil || w.last.status.DryRun {
-		return fmt.Sprintf("At %s nothing was dropped, so mail of everybody arrives as usual.", timeWords(w.last.at))
+	if c.last.status.Off != nil || c.last.status.DryRun {
+		return fmt.Sprintf("At %s nothing was dropped, so mail of everybody arrives as usual.", formatTime(c.last.fetchedAt))
 	}
-	return fmt.Sprintf("At %s there were %s blocked senders. %s", timeWords(w.last.at), countWords(w.last.status.Blocks.Blocks), rest)
+	return fmt.Sprintf("At %s there were %s blocked senders. %s", formatTime(c.last.fetchedAt), formatCount(c.last.status.Blocks.Blocks), rest)
 }
 
-// overview is the home page below the question.
+// overview is the template data for the status section of the home page.
 type overview struct {
 	control.Status
-	Look, State string // whether anything is dropped
-	Hour        control.Moment
-	Charts      []chart
-	Peers       control.Peers
-	Newest      []control.Listed
+	CSSClass, State string // CSS class and headline that show whether packets are dropped
+	LastHour        control.Moment
+	Charts          []chart
+	Peers           control.Peers
+	RecentBlocks    []control.Listed
 }
 
-func overviewOf(now *snapshot) *overview {
+func newOverview(now *snapshot) *overview {
 	s := &now.status
-	o := &overview{Status: *s, Look: "good", State: "The shield is on", Peers: now.peers, Newest: now.blocks.Entries}
+	o := &overview{Status: *s, CSSClass: "good", State: "The shield is on", Peers: now.peers, RecentBlocks: now.blocks.Entries}
 	switch {
 	case s.Off != nil:
-		o.Look, o.State = "bad", fmt.Sprintf("The shield is OFF since %s: everybody is let in", timeWords(s.Off.Since))
+		o.CSSClass, o.State = "bad", fmt.Sprintf("The shield is OFF since %s: everybody is let in", formatTime(s.Off.Since))
 	case s.DryRun:
-		o.Look, o.State = "warn", "This is a dry run: everybody is let in"
+		o.CSSClass, o.State = "warn", "This is a dry run: everybody is let in"
 	case s.Flood != nil && !s.Flood.Since.IsZero():
-		o.Look, o.State = "warn", "The mail server is full of strangers. They have to wait, and known senders do not"
+		o.CSSClass, o.State = "warn", "The mail server is full of strangers. They have to wait, and known senders do not"
 	case s.FloodSubmission != nil && !s.FloodSubmission.Since.IsZero():
-		o.Look, o.State = "warn", "Strangers fill the submission ports. Users with a new address may have to try several times until they can log in"
+		o.CSSClass, o.State = "warn", "Strangers fill the submission ports. Users with a new address may have to try several times until they can log in"
 	}
-	for _, m := range now.past.Day {
-		if now.past.Now.Sub(m.Time) <= time.Hour {
-			o.Hour.Drops += m.Drops
-			o.Hour.Made += m.Made
+	for _, m := range now.history.Day {
+		if now.history.Now.Sub(m.Time) <= time.Hour {
+			o.LastHour.Drops += m.Drops
+			o.LastHour.Made += m.Made
 		}
 	}
 	o.Charts = []chart{
-		newChart("The last day", "24 hours ago", now.past.Day, now.past.Now, 24*time.Hour, 15*time.Minute, "at 15:04"),
-		newChart("The last month", "31 days ago", now.past.Month, now.past.Now, 31*24*time.Hour, 6*time.Hour, "on 2 Jan"),
+		newChart("The last day", "24 hours ago", now.history.Day, now.history.Now, 24*time.Hour, 15*time.Minute, "at 15:04"),
+		newChart("The last month", "31 days ago", now.history.Month, now.history.Now, 31*24*time.Hour, 6*time.Hour, "on 2 Jan"),
 	}
 	return o
 }
 
-// chart is a time with two strips of bars, one above the other.
+// chart shows two bar graphs for the same period, one above the other.
 type chart struct {
-	Title, From string
-	Bars        int
-	Strips      []strip
+	Title, StartLabel string
+	BarCount          int
+	Graphs            []barGraph
 }
 
-// strip has a path in a box that is as wide as there are bars, and 100 high.
-type strip struct{ Look, Name, Words, Path string }
+// barGraph is an SVG path in a view box that is one unit wide per bar and 100 units high.
+type barGraph struct{ CSSClass, Name, Caption, Path string }
 
-// newChart sums up moments in bars of the same length. form writes a time. Times in which no agent ran stay empty.
-func newChart(title, begin string, list []control.Moment, now time.Time, span, bar time.Duration, form string) chart {
+// newChart aggregates samples into bars of equal duration. layout is the time format for the captions. Periods in which
+// the agent did not run stay empty.
+func newChart(title, begin string, list []control.Moment, now time.Time, span, bar time.Duration, layout string) chart {
 	from := now.Add(-span)
-	c := chart{Title: title, From: begin, Bars: int(span / bar)}
-	drops, blocks := make([]float64, c.Bars), make([]float64, c.Bars)
+	c := chart{Title: title, StartLabel: begin, BarCount: int(span / bar)}
+	drops, blocks := make([]float64, c.BarCount), make([]float64, c.BarCount)
 	var sum uint64
 	var last, busiest, fullest control.Moment
 	for _, m := range list {
 		i := int(m.Time.Sub(from) / bar)
-		if m.Time.Before(from) || i >= c.Bars {
+		if m.Time.Before(from) || i >= c.BarCount {
 			continue
 		}
 		drops[i] += float64(m.Drops)
@@ -165,17 +166,17 @@ func newChart(title, begin string, list []control.Moment, now time.Time, span, b
 	}
 	dropped, blocked := "none", "none"
 	if sum > 0 {
-		dropped = fmt.Sprintf("%s, most %s", countWords(sum), busiest.Time.Local().Format(form))
+		dropped = fmt.Sprintf("%s, most %s", formatCount(sum), busiest.Time.Local().Format(layout))
 	}
 	if fullest.Blocks > 0 {
-		blocked = fmt.Sprintf("%s now, at most %s %s", countWords(last.Blocks), countWords(fullest.Blocks), fullest.Time.Local().Format(form))
+		blocked = fmt.Sprintf("%s now, at most %s %s", formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(layout))
 	}
-	c.Strips = []strip{{"drops", "Dropped packets", dropped, path(drops)}, {"blocks", "Blocked senders", blocked, path(blocks)}}
+	c.Graphs = []barGraph{{"drops", "Dropped packets", dropped, barsPath(drops)}, {"blocks", "Blocked senders", blocked, barsPath(blocks)}}
 	return c
 }
 
-// path draws the bars. The highest reaches the top, and what is not nothing can be seen.
-func path(bars []float64) string {
+// barsPath returns the SVG path of a bar graph. The largest value reaches the top, and every nonzero value is visible.
+func barsPath(bars []float64) string {
 	top := slices.Max(bars)
 	var b strings.Builder
 	for i, v := range bars {

@@ -1,17 +1,19 @@
-// Package web is the page on which the helpdesk looks up whether a sender is blocked, and lets him in.
+// Package web serves the UI in which the helpdesk checks whether a sender is blocked, and unblocks it.
 //
-// The page decides nothing. It asks the agent on the helpdesk's socket, and sends the changes of an admin to the control socket. So
-// the agent refuses what somebody may not do, and the user of this program needs the rights of these sockets and no others.
+// The UI does not enforce permissions itself. It queries the agent on the helpdesk socket and sends an admin's changes
+// to the control socket. The agent rejects what a role may not do, and this process needs no privileges beyond access
+// to these sockets.
 //
-// Who may use the page (visitor.go):
+// Users are authenticated in one of two ways (auth.go):
 //
-//   - On a unix socket the web server in front says who somebody is, in the headers Mxshield-Role and Mxshield-User. They are believed
-//     if the kernel says that the web server's user is at the other end.
-//   - On a port of the loopback interface whoever has the key belongs to the helpdesk. Only the address that the program prints has it.
+//   - On a Unix socket, a reverse proxy identifies the user in the headers Mxshield-Role and Mxshield-User. They are
+//     trusted if the socket's peer credentials are those of the proxy.
+//   - On a loopback port, the access key in the URL printed at startup grants the helpdesk role.
 //
-// All text of the agent goes through html/template and [control.Printable], because much of it was written by attackers.
+// All text from the agent passes through html/template and [control.Printable], because attackers control much of it.
 //
-// [Sender] is another page with a listener of its own, for everybody: a blocked sender reads there why he is blocked.
+// [SenderServer] serves a separate, public page on its own listener, where blocked senders can see why they are
+// blocked.
 package web
 
 import (
@@ -33,72 +35,73 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// DefaultListen is where the service listens.
+// DefaultListen is the default socket path of the helpdesk UI.
 const DefaultListen = "/run/mxshield-web/web.sock"
 
 const (
-	maxConns   = 64
-	maxText    = 64 << 10         // bytes of a question; the rest is cut off
-	maxForm    = 3*maxText + 4096 // a form may write a byte as three
-	maxAsks    = 8                // requests to the agent at one time
-	answerTime = 30 * time.Second // for the answer of the agent, waiting included
+	maxConns         = 64
+	maxTextSize      = 64 << 10             // longer questions are truncated to this many bytes
+	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size
+	maxAgentRequests = 8                    // maximum number of concurrent requests to the agent
+	agentTimeout     = 30 * time.Second     // time limit for a request to the agent, including queueing
 )
 
-// Options say where the page is, and whom it asks.
+// Options configures the listener of a server and its connection to the agent.
 type Options struct {
-	Listen  string   // the path of a unix socket, or a port on loopback: 127.0.0.1:8025
-	Socket  string   // the agent's control socket; that of the helpdesk is beside it
-	Proxies []uint32 // users whose headers are believed on a unix socket
+	Listen  string   // path of a Unix socket, or a loopback address such as 127.0.0.1:8025
+	Socket  string   // the agent's control socket; the helpdesk socket is in the same directory
+	Proxies []uint32 // users whose proxy headers are trusted on a Unix socket
 	Log     *slog.Logger
 
-	// Opened gets the address of a page on a port. Its key opens the page, so it must not get into a log.
+	// OnListen is called with the login URL if the server listens on a TCP port. The URL contains the access key and
+	// must not be logged.
 	Opened func(address string) error
 }
 
-// Server serves the page.
+// Server serves the helpdesk UI.
 type Server struct {
 	Options
-	desk, admin *control.Client
-	now         *watch
-	asked       questions
-	asks        chan struct{}
-	key         string // opens the page on a port
+	helpdeskClient, adminClient *control.Client
+	status                      *statusCache
+	questions                   questionStore
+	requestSlots                chan struct{}
+	accessKey                   string // grants access on a loopback port
 }
 
-// New returns a server; Run serves.
+// New returns a server for the helpdesk UI. Call Run to start it.
 func New(o Options) *Server {
-	const longest = 2 * answerTime // ask gives up before
-	desk := control.NewClient(control.DeskSocket(o.Socket).Path, longest)
-	return &Server{Options: o, desk: desk, admin: control.NewClient(o.Socket, longest), now: newWatch(desk, o.Log), asks: make(chan struct{}, maxAsks), key: rand.Text()}
+	const clientTimeout = 2 * agentTimeout // longer than the timeout in callAgent, which should fire first
+	helpdesk := control.NewClient(control.DeskSocket(o.Socket).Path, clientTimeout)
+	return &Server{Options: o, helpdeskClient: helpdesk, adminClient: control.NewClient(o.Socket, clientTimeout), status: newStatusCache(helpdesk, o.Log), requestSlots: make(chan struct{}, maxAgentRequests), accessKey: rand.Text()}
 }
 
-// Run serves until ctx ends.
+// Run serves the helpdesk UI until ctx ends.
 func (s *Server) Run(ctx context.Context) error {
 	l, err := listen(s.Listen)
 	if err != nil {
 		return err
 	}
 	if l.Addr().Network() == "tcp" {
-		if err := s.Opened("http://" + l.Addr().String() + "/key/" + s.key); err != nil {
+		if err := s.Opened("http://" + l.Addr().String() + "/key/" + s.accessKey); err != nil {
 			return errors.Join(err, l.Close())
 		}
 	}
-	return run(ctx, l, s.Log, s.Handler())
+	return runHTTPServer(ctx, l, s.Log, s.Handler())
 }
 
-// run serves a handler until ctx ends.
-func run(ctx context.Context, l net.Listener, log *slog.Logger, h http.Handler) error {
+// runHTTPServer serves h on l until ctx ends.
+func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http.Handler) error {
 	srv := &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       15 * time.Second,
-		WriteTimeout:      answerTime + 20*time.Second,
+		WriteTimeout:      agentTimeout + 20*time.Second,
 		IdleTimeout:       30 * time.Second,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			uid, known := door.User(c.(*door.Conn).Conn)
-			return context.WithValue(ctx, peerKey{}, peer{uid, known})
+			return context.WithValue(ctx, peerCredKey{}, peerCred{uid, known})
 		},
 	}
 	log.Info("the page is served", "at", l.Addr().String())
@@ -118,7 +121,8 @@ func run(ctx context.Context, l net.Listener, log *slog.Logger, h http.Handler) 
 	return nil
 }
 
-// listen opens a unix socket to everybody, because the kernel says who connects, or a port on loopback.
+// listen opens a loopback port or a Unix socket. The socket is world-writable, because clients are identified by their
+// peer credentials.
 func listen(at string) (net.Listener, error) {
 	if !strings.HasPrefix(at, "/") {
 		a, err := netip.ParseAddrPort(at)
@@ -129,7 +133,7 @@ func listen(at string) (net.Listener, error) {
 		return net.Listen("tcp", at)
 	}
 	if fi, err := os.Lstat(at); err == nil && fi.Mode()&os.ModeSocket != 0 && !control.Answers(at) {
-		_ = os.Remove(at) // of a server that was killed; if it stays, listening says why
+		_ = os.Remove(at) // stale socket of a killed server; if removal fails, Listen reports an error
 	}
 	l, err := net.Listen("unix", at)
 	if err != nil {
@@ -141,13 +145,13 @@ func listen(at string) (net.Listener, error) {
 	return l, nil
 }
 
-// ask calls f, which asks the agent, when there is room for it.
-func (s *Server) ask(ctx context.Context, f func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+// callAgent runs f, which makes a request to the agent, subject to the concurrency limit and the timeout.
+func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	select {
-	case s.asks <- struct{}{}:
-		defer func() { <-s.asks }()
+	case s.requestSlots <- struct{}{}:
+		defer func() { <-s.requestSlots }()
 		err := f(ctx)
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return fmt.Errorf("%w in time: %w", control.ErrUnreachable, err)
@@ -158,8 +162,8 @@ func (s *Server) ask(ctx context.Context, f func(ctx context.Context) error) err
 	}
 }
 
-// statusOf is the HTTP status that tells of an error.
-func statusOf(err error) int {
+// httpStatus returns the HTTP status code for an error.
+func httpStatus(err error) int {
 	var e *control.Error
 	if errors.As(err, &e) {
 		return cmp.Or(e.Status, http.StatusServiceUnavailable)
@@ -167,4 +171,4 @@ func statusOf(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-var errTooLong = &control.Error{Status: http.StatusRequestEntityTooLarge, Text: "this text is too long", Hint: fmt.Sprintf("its first page is enough: at most %d kB", maxText>>10)}
+var errTooLong = &control.Error{Status: http.StatusRequestEntityTooLarge, Text: "this text is too long", Hint: fmt.Sprintf("its first page is enough: at most %d kB", maxTextSize>>10)}

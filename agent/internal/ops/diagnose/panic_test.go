@@ -8,15 +8,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 )
 
-type faultyResolver struct{ fault tasktest.Fault }
+type panickingResolver struct{ fault tasktest.Fault }
 
-func (r *faultyResolver) Lookup(context.Context, string, uint16) (resolve.Answer, error) {
+func (r *panickingResolver) Lookup(context.Context, string, uint16) (resolve.Answer, error) {
 	r.fault.Check()
 	return resolve.Answer{NXDomain: true}, nil
 }
 
 func TestPanicInLookupReachesCaller(t *testing.T) {
-	r := new(faultyResolver)
+	r := new(panickingResolver)
 	r.fault.Arm()
 	tasktest.Start(t, func(ctx context.Context) { FindSenders(ctx, r, "example.org") }).WantPanic()
 }

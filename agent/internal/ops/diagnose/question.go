@@ -8,53 +8,53 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file determines what a text from a helpdesk asks about. The text may be an address, a CIDR, a host name, a mail
-// domain or a mail address, or a pasted bounce, SMTP reply, message header or log line.
+// This file parses a helpdesk question. The text may be an IP address, a CIDR prefix, a host name, a mail domain or an
+// email address, or a pasted bounce, SMTP reply, message header or log line.
 //
-// It asks nobody, and believes nobody: who sends mail wrote most of these texts. So it only tells what they say.
-// ParseQuestion takes linear time.
+// Most of these texts were written by the sender and are untrusted. The parser only extracts what they claim, and makes
+// no DNS queries. ParseQuestion runs in linear time.
 //
 //	q := ParseQuestion("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
-//	q.Refusals[0].By     // mx1.example.org, 192.0.2.25
-//	q.Refusals[0].Reply  // 550 5.1.1 User unknown
+//	q.Rejections[0].By     // mx1.example.org, 192.0.2.25
+//	q.Rejections[0].Reply  // 550 5.1.1 User unknown
 
-// Kind says what was asked about.
+// Kind is the type of input that a question consists of.
 type Kind uint8
 
-// The kinds of questions.
+// These are the kinds of input that ParseQuestion distinguishes.
 const (
-	Text    Kind = iota // pasted
-	Address             // an address or a CIDR
-	Name                // of a host, or a mail domain
-	Mailbox             // a mail address
+	Text    Kind = iota // pasted text, such as a bounce
+	Address             // an IP address or a CIDR prefix
+	Name                // a host name or a mail domain
+	Mailbox             // an email address
 )
 
-// Question is what a text asks about.
+// Question is a parsed helpdesk question.
 type Question struct {
 	Kind    Kind
-	Prefix  netip.Prefix // of an Address
-	Name    string       // of a Name, and the domain of a Mailbox; in lower case, as the DNS has it
-	Mailbox string       // the mail address as it was written
+	Prefix  netip.Prefix // set if Kind is Address
+	Name    string       // host name or domain in lower-case ASCII; set if Kind is Name or Mailbox
+	Mailbox string       // the email address as it was written
 
-	// The rest is about a Text. Each list has at most maxFinds.
-	Refusals []Refusal
-	Taken    Host         // the host that took the message, if the text is a log that says so
-	Reporter string       // the host that wrote the bounce
-	Hops     []Hop        // the hosts that passed the message on, the last one first
-	From     []string     // mail addresses of senders
-	To       []string     // mail addresses of recipients
-	Others   []string     // mail addresses of which the text does not say whether they send or receive
-	Names    []string     // of hosts and domains, but for those of the mail addresses
-	Addrs    []netip.Addr // all addresses in it
+	// The remaining fields are set if Kind is Text. Each list has at most maxMatches elements.
+	Refusals     []Rejection
+	AcceptedBy   Host         // the host that accepted the message, if the text is a delivery log line
+	ReportingMTA string       // the host that generated the bounce
+	Hops         []Hop        // the Received headers, most recent first
+	From         []string     // email addresses of senders
+	To           []string     // email addresses of recipients
+	Others       []string     // email addresses that may be senders or recipients
+	Names        []string     // host and domain names outside email addresses
+	Addrs        []netip.Addr // all IP addresses in the text
 }
 
-// Host is a host as a text names it. Either may be missing.
+// Host is a host mentioned in a text. Its name, its address or both may be missing.
 type Host struct {
 	Name string
 	Addr netip.Addr
 }
 
-// Known says whether the text names the host at all.
+// Known reports whether the host has a name or an address.
 func (h Host) Known() bool { return h.Name != "" || h.Addr.IsValid() }
 
 func (h Host) String() string {
@@ -67,41 +67,41 @@ func (h Host) String() string {
 	return ""
 }
 
-// Refusal is a refusal that a text tells of.
-type Refusal struct {
-	By     Host         // who refused; not known: the text does not say
-	Whom   Host         // whose connection was refused, if the text says so
-	Reply  string       // what By answered, with its code
-	Named  []netip.Addr // addresses in Reply: mostly that of the client
-	Silent bool         // By did not answer in time
-	Kind   maillog.Kind // why; None: this is no line of By's own log
+// Rejection is an SMTP rejection or connection failure described in a text.
+type Rejection struct {
+	By         Host         // the rejecting server; zero if the text does not identify it
+	Client     Host         // the rejected client, if the text identifies it
+	Reply      string       // the server's SMTP reply, including its code
+	ReplyAddrs []netip.Addr // IP addresses in Reply, usually the client's
+	Silent     bool         // the server did not respond in time
+	Kind       maillog.Kind // the reason; None unless the text is from the server's own log
 }
 
-// Hop is a Received header: By got the message from From.
+// Hop is a parsed Received header: the host By received the message from the host From.
 type Hop struct{ From, By Host }
 
-const maxFinds = 20
+const maxMatches = 20
 
-// ParseQuestion finds out what a text asks about.
+// ParseQuestion classifies text and extracts the hosts, addresses and rejections that it mentions.
 func ParseQuestion(text string) Question {
 	text = decode(text)
-	if q, ok := single(text); ok {
+	if q, ok := parseSingleValue(text); ok {
 		return q
 	}
-	return readText(text)
+	return parseText(text)
 }
 
-// single reads a text that is one thing.
-func single(text string) (q Question, ok bool) {
+// parseSingleValue parses a text that consists of one IP address, prefix, name or email address.
+func parseSingleValue(text string) (q Question, ok bool) {
 	word := strings.TrimSpace(text)
 	if i := strings.LastIndexByte(word, '<'); i >= 0 && strings.HasSuffix(word, ">") && !strings.ContainsAny(word[:i], "\r\n<>@:[") {
-		word = word[i:] // "Joe Doe" <joe@example.org>
+		word = word[i:] // drop the display name of "Joe Doe" <joe@example.org>
 	}
 	word = strings.TrimPrefix(strings.Trim(word, `<>"',;`), "mailto:")
 	if len(word) > 320 || strings.ContainsAny(word, " \t\r\n") {
 		return q, false
 	}
-	if p, ok := prefix(word); ok {
+	if p, ok := parsePrefix(word); ok {
 		return Question{Kind: Address, Prefix: p}, true
 	}
 	if name, ok := resolve.HostName(word); ok {
@@ -118,20 +118,20 @@ func single(text string) (q Question, ok bool) {
 	return q, false
 }
 
-// prefix reads an address, also as logs write it in brackets, or a CIDR.
-func prefix(s string) (netip.Prefix, bool) {
+// parsePrefix parses a CIDR prefix or an IP address, optionally in brackets as in mail logs.
+func parsePrefix(s string) (netip.Prefix, bool) {
 	if strings.HasPrefix(s, "[") {
 		s = strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")
 	}
-	if a, ok := address(s); ok {
+	if a, ok := parseAddr(s); ok {
 		return netip.PrefixFrom(a, a.BitLen()), true
 	}
 	p, err := netip.ParsePrefix(s)
 	return p.Masked(), err == nil && !p.Addr().Is4In6()
 }
 
-func address(s string) (netip.Addr, bool) {
-	if len(s) > 5 && strings.EqualFold(s[:5], "IPv6:") { // RFC 5321, section 4.1.3
+func parseAddr(s string) (netip.Addr, bool) {
+	if len(s) > 5 && strings.EqualFold(s[:5], "IPv6:") { // IPv6 address literal (RFC 5321, section 4.1.3)
 		s = s[5:]
 	}
 	a, err := netip.ParseAddr(s)

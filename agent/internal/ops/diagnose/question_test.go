@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-func TestSingle(t *testing.T) {
+func TestParseQuestionClassifiesSingleValues(t *testing.T) {
 	for text, want := range map[string]Question{
 		" 192.0.2.7\n":                       {Kind: Address},
 		"[192.0.2.7]":                        {Kind: Address},
@@ -34,7 +34,7 @@ func TestSingle(t *testing.T) {
 	}
 }
 
-// FuzzRead: no text makes it panic, or find names that the DNS cannot have.
+// FuzzRead checks that ParseQuestion never panics, returns only valid DNS names and limits its lists.
 func FuzzRead(f *testing.F) {
 	files, _ := filepath.Glob("testdata/texts/*.txt")
 	for _, path := range files {
@@ -46,9 +46,9 @@ func FuzzRead(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		q := ParseQuestion(text)
-		names := []string{q.Reporter, q.Name}
+		names := []string{q.ReportingMTA, q.Name}
 		for _, r := range q.Refusals {
-			if r.Kind == 0 { // a log has short names
+			if r.Kind == 0 { // skip log lines, which have short host names
 				names = append(names, r.By.Name)
 			}
 		}
@@ -57,16 +57,16 @@ func FuzzRead(f *testing.F) {
 		}
 		for _, n := range names {
 			if same, ok := resolve.HostName(n); n != "" && (!ok || same != n) {
-				t.Errorf("name %q", n)
+				t.Errorf("invalid host name %q", n)
 			}
 		}
-		if len(q.Refusals) > maxFinds || len(q.From) > maxFinds || len(q.To) > maxFinds || len(q.Addrs) > maxFinds || len(q.Hops) > maxFinds {
-			t.Errorf("too much: %+v", q)
+		if len(q.Refusals) > maxMatches || len(q.From) > maxMatches || len(q.To) > maxMatches || len(q.Addrs) > maxMatches || len(q.Hops) > maxMatches {
+			t.Errorf("a list exceeds maxMatches: %+v", q)
 		}
 	})
 }
 
-// BenchmarkLongest reads the longest texts that the agent takes, of what costs most.
+// BenchmarkLongest parses worst-case texts of the maximum size that the agent accepts.
 func BenchmarkLongest(b *testing.B) {
 	for _, part := range []string{"a.", "host a.example[", "550 ", "Dec 23 10:00:00 mx1 postfix/smtpd[1]: x\n", "a@b.example "} {
 		text := strings.Repeat(part, 256<<10/len(part))

@@ -17,94 +17,94 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// This file finds the hosts that send mail for a name: those that its SPF record allows, its mail exchangers, and the
-// host of that name. It uses only a bounded number of DNS queries (package dnsallow has the limits for an SPF record).
+// This file finds the hosts that send mail for a domain: those that its SPF record authorizes, its MX hosts, and the
+// host of the same name. The number of DNS queries is bounded; package dnsallow has the limits for an SPF record.
 
-// How a sender is known.
+// These constants identify the type of DNS record in which a sender was found.
 const (
-	ByName = "address" // the name itself has this address
+	ByName = "address" // an A or AAAA record of the name itself
 	ByMX   = "mx"
 	BySPF  = "spf"
 )
 
 const (
-	maxHosts = 10 // mail exchangers that are looked at
+	maxMXHosts = 10 // maximum number of MX records used
 )
 
-// Sender is an address or network that sends for a name.
+// Sender is an IP address or network that sends mail for a domain.
 type Sender struct {
-	Prefix netip.Prefix
-	Name   string // of the host, if the DNS told it
-	Known  []string
+	Prefix  netip.Prefix
+	Name    string // host name, if found in the DNS
+	FoundBy []string
 }
 
-// Senders is who sends for a name.
+// Senders is the result of looking up the senders of a domain.
 type Senders struct {
-	All     []Sender // sorted by prefix
-	Closed  bool     // the SPF record is known whole and says that no other host may use the name
-	Hidden  bool     // there may be more: the SPF record has macros, for example, or the DNS did not answer
-	Unknown bool     // the DNS does not know the name
-	Missing []string // what the DNS did not tell, and why
+	All          []Sender // senders, sorted by prefix
+	StrictSPF    bool     // the SPF record was fully resolved and forbids all other hosts
+	Incomplete   bool     // there may be more senders, for example because of SPF macros or a DNS timeout
+	NXDomain     bool     // the name does not exist in the DNS
+	LookupErrors []string // the failed lookups, each with its error
 }
 
-// FindSenders asks the DNS who sends for a name. It returns when ctx ends at the latest, with what is known then.
+// FindSenders looks up the hosts that send mail for name. If ctx ends first, it returns the partial result.
 func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders {
-	f := finder{ctx: ctx, r: r}
+	f := senderFinder{ctx: ctx, resolver: r}
 	var all task.Group
-	all.Go(func() { f.host(name, ByName) })
-	all.Go(func() { f.mx(name) })
-	all.Go(func() { f.spf(name) })
+	all.Go(func() { f.lookupHost(name, ByName) })
+	all.Go(func() { f.lookupMXHosts(name) })
+	all.Go(func() { f.lookupSPF(name) })
 	all.Wait()
-	slices.SortFunc(f.found.All, func(a, b Sender) int { return a.Prefix.Compare(b.Prefix) })
-	slices.Sort(f.found.Missing)
-	f.found.Hidden = f.found.Hidden || len(f.found.Missing) > 0
-	return f.found
+	slices.SortFunc(f.result.All, func(a, b Sender) int { return a.Prefix.Compare(b.Prefix) })
+	slices.Sort(f.result.LookupErrors)
+	f.result.Incomplete = f.result.Incomplete || len(f.result.LookupErrors) > 0
+	return f.result
 }
 
-type finder struct {
-	ctx context.Context // of one Find
-	r   dnsallow.Resolver
+type senderFinder struct {
+	ctx      context.Context // context of the FindSenders call
+	resolver dnsallow.Resolver
 
-	mu    sync.Mutex
-	found Senders
+	mu     sync.Mutex
+	result Senders
 }
 
-func (f *finder) miss(format string, args ...any) {
+func (f *senderFinder) recordError(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.found.Missing = append(f.found.Missing, fmt.Sprintf(format, args...))
+	f.result.LookupErrors = append(f.result.LookupErrors, fmt.Sprintf(format, args...))
 }
 
-func (f *finder) add(p netip.Prefix, name, known string) {
+func (f *senderFinder) addSender(p netip.Prefix, name, known string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for i := range f.found.All {
-		if s := &f.found.All[i]; s.Prefix == p {
+	for i := range f.result.All {
+		if s := &f.result.All[i]; s.Prefix == p {
 			s.Name = cmp.Or(s.Name, name)
-			if !slices.Contains(s.Known, known) {
-				s.Known = append(s.Known, known)
-				slices.Sort(s.Known)
+			if !slices.Contains(s.FoundBy, known) {
+				s.FoundBy = append(s.FoundBy, known)
+				slices.Sort(s.FoundBy)
 			}
 			return
 		}
 	}
-	f.found.All = append(f.found.All, Sender{Prefix: p, Name: name, Known: []string{known}})
+	f.result.All = append(f.result.All, Sender{Prefix: p, Name: name, FoundBy: []string{known}})
 }
 
-// host adds the addresses of a host.
-func (f *finder) host(name, known string) {
-	for _, a := range dnsallow.Addresses(f.ctx, f.r, name, func(err error) { f.miss("the addresses of %s: %s", name, words(err)) }) {
-		f.add(netip.PrefixFrom(a, a.BitLen()), name, known)
+// lookupHost adds the addresses of a host as senders.
+func (f *senderFinder) lookupHost(name, known string) {
+	for _, a := range dnsallow.Addresses(f.ctx, f.resolver, name, func(err error) { f.recordError("the addresses of %s: %s", name, describeDNSError(err)) }) {
+		f.addSender(netip.PrefixFrom(a, a.BitLen()), name, known)
 	}
 }
 
-// Exchangers returns the hosts that take mail for a name, at most 10. exists says whether the DNS knows the name.
-func Exchangers(ctx context.Context, r dnsallow.Resolver, name string) (hosts []string, exists bool, err error) {
+// LookupMX returns up to 10 MX hosts of name, and reports whether the name exists in the DNS.
+func LookupMX(ctx context.Context, r dnsallow.Resolver, name string) (hosts []string, exists bool, err error) {
 	ans, err := r.Lookup(ctx, dns.Fqdn(name), dns.TypeMX)
 	if err != nil {
 		return nil, true, err
 	}
-	for _, rr := range ans.Records[:min(len(ans.Records), maxHosts)] {
+	for _, rr := range ans.Records[:min(len(ans.Records), maxMXHosts)] {
 		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." {
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
@@ -112,47 +112,47 @@ func Exchangers(ctx context.Context, r dnsallow.Resolver, name string) (hosts []
 	return hosts, !ans.NXDomain, nil
 }
 
-func (f *finder) mx(name string) {
-	hosts, exists, err := Exchangers(f.ctx, f.r, name)
+func (f *senderFinder) lookupMXHosts(name string) {
+	hosts, exists, err := LookupMX(f.ctx, f.resolver, name)
 	if err != nil {
-		f.miss("the mail exchangers of %s: %s", name, words(err))
+		f.recordError("the mail exchangers of %s: %s", name, describeDNSError(err))
 	}
 	f.mu.Lock()
-	f.found.Unknown = !exists
+	f.result.NXDomain = !exists
 	f.mu.Unlock()
 	var all task.Group
 	defer all.Wait()
 	for _, h := range hosts {
-		all.Go(func() { f.host(h, ByMX) })
+		all.Go(func() { f.lookupHost(h, ByMX) })
 	}
 }
 
-func (f *finder) spf(name string) {
-	got, err := dnsallow.ExpandKnown(f.ctx, f.r, name)
+func (f *senderFinder) lookupSPF(name string) {
+	got, err := dnsallow.ExpandKnown(f.ctx, f.resolver, name)
 	if err != nil {
 		if !errors.Is(err, dnsallow.ErrNoSPF) {
-			f.miss("the SPF record of %s: %s", name, words(err))
+			f.recordError("the SPF record of %s: %s", name, describeDNSError(err))
 		}
 		return
 	}
 	for _, m := range got.Missing {
-		f.miss("a part of the SPF record of %s: %s", name, m)
+		f.recordError("a part of the SPF record of %s: %s", name, m)
 	}
 	for _, p := range got.Ranges {
-		f.add(p, "", BySPF)
+		f.addSender(p, "", BySPF)
 	}
 	hidden := got.Hidden || len(got.Missing) > 0
-	closed := !hidden && f.closed(name)
+	closed := !hidden && f.isSPFStrict(name)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.found.Closed, f.found.Hidden = closed, hidden
+	f.result.StrictSPF, f.result.Incomplete = closed, hidden
 }
 
-// closed says whether an SPF record ends with -all or ~all (RFC 7208, section 5.1), also behind redirects. The record has been read: the
-// resolver has it in its cache.
-func (f *finder) closed(name string) bool {
+// isSPFStrict reports whether the SPF record of name ends with -all or ~all (RFC 7208, section 5.1), following
+// redirects. The resolver has the record in its cache from the earlier expansion.
+func (f *senderFinder) isSPFStrict(name string) bool {
 	for range maxRedirects {
-		ans, err := f.r.Lookup(f.ctx, dns.Fqdn(name), dns.TypeTXT)
+		ans, err := f.resolver.Lookup(f.ctx, dns.Fqdn(name), dns.TypeTXT)
 		if err != nil {
 			return false
 		}
@@ -181,7 +181,7 @@ func (f *finder) closed(name string) bool {
 
 const maxRedirects = 10
 
-func words(err error) string {
+func describeDNSError(err error) string {
 	var e *resolve.Error
 	if errors.As(err, &e) {
 		return e.Kind.String()

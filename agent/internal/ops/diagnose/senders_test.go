@@ -13,16 +13,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// answers is a resolver that counts its questions. Without an answer it waits until nobody waits for it.
-type answers struct {
-	txt func(name string) string
-	mu  sync.Mutex
-	n   int
+// txtResolver serves TXT records and counts queries. If it has no record, it blocks until the context ends.
+type txtResolver struct {
+	txt     func(name string) string
+	mu      sync.Mutex
+	queries int
 }
 
-func (a *answers) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+func (a *txtResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	a.mu.Lock()
-	a.n++
+	a.queries++
 	a.mu.Unlock()
 	text := a.txt(name)
 	if text == "" {
@@ -35,8 +35,9 @@ func (a *answers) Lookup(ctx context.Context, name string, qtype uint16) (resolv
 	return resolve.Answer{Records: []dns.RR{&dns.TXT{Txt: []string{text}}}}, nil
 }
 
-// TestEndlessRecord: a record that includes ever new ones costs a bounded number of questions, and what was known before counts.
-func TestEndlessRecord(t *testing.T) {
+// TestFindSendersBoundsSPFQueries checks that an SPF record with endless includes costs a bounded number of queries and
+// still yields the senders found so far.
+func TestFindSendersBoundsSPFQueries(t *testing.T) {
 	for what, text := range map[string]func(string) string{
 		"new names": func(name string) string {
 			return "v=spf1 ip4:192.0.2.1 include:a." + name + " include:b." + name + " -all"
@@ -44,10 +45,10 @@ func TestEndlessRecord(t *testing.T) {
 		"a circle": func(string) string { return "v=spf1 ip4:192.0.2.1 include:evil.example redirect=evil.example" },
 		"wide":     func(string) string { return "v=spf1 ip4:192.0.2.1 ip4:0.0.0.0/0 +all" },
 	} {
-		r := &answers{txt: text}
+		r := &txtResolver{txt: text}
 		got := FindSenders(t.Context(), r, "evil.example")
-		if r.n > 250 {
-			t.Errorf("%s: %d questions", what, r.n)
+		if r.queries > 250 {
+			t.Errorf("%s: %d DNS queries, want at most 250", what, r.queries)
 		}
 		if len(got.All) != 1 || got.All[0].Prefix.String() != "192.0.2.1/32" {
 			t.Errorf("%s: %+v", what, got)
@@ -55,9 +56,8 @@ func TestEndlessRecord(t *testing.T) {
 	}
 }
 
-// TestSilentDNS: the answer comes in time, and names what is missing.
-func TestSendersSilentDNS(t *testing.T) {
-	r := &answers{txt: func(name string) string {
+func TestFindSendersReportsTimedOutLookups(t *testing.T) {
+	r := &txtResolver{txt: func(name string) string {
 		if strings.HasPrefix(name, "silent") {
 			return ""
 		}
@@ -66,22 +66,22 @@ func TestSendersSilentDNS(t *testing.T) {
 	ctx, stop := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer stop()
 	got := FindSenders(ctx, r, "partner.example")
-	if len(got.All) != 1 || got.Closed || !strings.Contains(fmt.Sprint(got.Missing), "include:silent.example") {
+	if len(got.All) != 1 || got.StrictSPF || !strings.Contains(fmt.Sprint(got.LookupErrors), "include:silent.example") {
 		t.Errorf("%+v", got)
 	}
 	got = FindSenders(ctx, r, "silent.example")
-	if len(got.All) != 0 || len(got.Missing) != 4 {
-		t.Errorf("%q", got.Missing)
+	if len(got.All) != 0 || len(got.LookupErrors) != 4 {
+		t.Errorf("%q", got.LookupErrors)
 	}
 }
 
-func TestClosed(t *testing.T) {
+func TestFindSendersDetectsStrictSPF(t *testing.T) {
 	records := map[string]string{
 		"hard.example.": "v=spf1 ip4:192.0.2.1 -all", "soft.example.": "v=spf1 ip4:192.0.2.1 ~ALL", "neutral.example.": "v=spf1 ip4:192.0.2.1 ?all",
 		"open.example.": "v=spf1 ip4:192.0.2.1", "on.example.": "v=spf1 redirect=hard.example", "circle.example.": "v=spf1 redirect=circle.example",
 	}
 	for name, want := range map[string]bool{"hard": true, "soft": true, "neutral": false, "open": false, "on": true, "circle": false} {
-		if got := FindSenders(t.Context(), &answers{txt: func(n string) string { return records[n] }}, name+".example"); got.Closed != want {
+		if got := FindSenders(t.Context(), &txtResolver{txt: func(n string) string { return records[n] }}, name+".example"); got.StrictSPF != want {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

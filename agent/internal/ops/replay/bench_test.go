@@ -15,8 +15,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// BenchmarkReplay replays a made-up day of a mail host. It measures everything but the start of the process. of-scanner
-// compares the processor time of all threads with that of a bufio.Scanner over the same file in the same run.
+// BenchmarkReplay replays one day of a synthetic log, excluding process startup. The of-scanner metric is the CPU time
+// of all threads relative to that of a bufio.Scanner over the same file in the same run.
 func BenchmarkReplay(b *testing.B) {
 	spent := func() time.Duration {
 		var t unix.Timespec
@@ -38,27 +38,27 @@ func BenchmarkReplay(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {
-		began := spent()
-		r, err := newReplay(config.Default(), replayOptions{files: []string{path}, json: true}, nil, io.Discard, io.Discard)
+		start := spent()
+		r, err := newReplay(config.Default(), options{files: []string{path}, json: true}, nil, io.Discard, io.Discard)
 		if err != nil {
 			b.Fatal(err)
 		}
 		if err := r.run(b.Context()); err != nil {
 			b.Fatal(err)
 		}
-		ours += spent() - began
+		ours += spent() - start
 		b.StopTimer()
 		if len(r.blocks) == 0 {
-			b.Fatal("no block")
+			b.Fatal("the replay produced no block")
 		}
 		f, err := os.Open(path)
 		if err != nil {
 			b.Fatal(err)
 		}
-		began = spent()
+		start = spent()
 		for in := bufio.NewScanner(f); in.Scan(); {
 		}
-		bare += spent() - began
+		bare += spent() - start
 		f.Close()
 		b.StartTimer()
 	}

@@ -14,25 +14,26 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
-	var o replayOptions
+	var o options
 	var format, mta string
-	var against fileList
+	var against stringList
 	return &cli.Command{
 		Name: "replay", Usage: "say who would have been blocked, when and why, by the old logs of this host or by those in FILE; changes nothing", ArgsUsage: "[FILE...|-]",
 		OnUsageError: onUsage,
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "events", Usage: "print the events instead, one per line", Destination: &o.events},
+			&cli.BoolFlag{Name: "events", Usage: "print the events instead, one per line", Destination: &o.printEvents},
 			&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Value: "table", Usage: "`FORMAT`: table or json", Destination: &format},
 			&cli.StringFlag{Name: "mta", Value: "auto", Usage: "`SERVER` whose lines they are: " + maillog.MTAWords(), Destination: &mta},
 			&cli.IntFlag{Name: "year", Usage: "`Y` of the first line, if timestamps have no year (default: from the file's time; through a pipe, the last twelve months)", Destination: &o.year},
-			&cli.BoolFlag{Name: "trust-lists", Usage: "count rejections by DNS lists, although the list may have erred", Destination: &o.trust},
+			&cli.BoolFlag{Name: "trust-lists", Usage: "count rejections by DNS lists, although the list may have erred", Destination: &o.trustDNSBLs},
 			&cli.BoolFlag{Name: "no-dns", Usage: "do not ask the DNS about those who would be blocked"},
 			&cli.GenericFlag{Name: "against", Value: &against, Usage: "compare with `FILE`, a log of fail2ban or another config: who would be blocked, who let in? (several logs: once for each; without FILE: fail2ban's own log)"},
 			&cli.GenericFlag{Name: "jail", Value: &o.jails, Usage: "`NAME` of a jail of fail2ban that counts, whatever it is called (default: those with the name of a mail server)"},
 		},
 		Action: func(x *cli.Context) error {
-			o.files, o.began = x.Args().Slice(), time.Now()
+			o.files, o.startTime = x.Args().Slice(), time.Now()
 			switch format {
 			case "json":
 				o.json = true
@@ -47,16 +48,16 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 			if o.year != 0 && (o.year < 1971 || o.year > 2100) {
 				return cmdline.UsageError{Err: fmt.Errorf("--year %d is out of range", o.year)}
 			}
-			cfg, err := replayConfig(x.String("config"), x.IsSet("config"), stderr)
+			cfg, err := loadConfig(x.String("config"), x.IsSet("config"), stderr)
 			if err != nil {
 				return err
 			}
 			if len(o.files) == 0 {
-				if err := o.findLogs(x.Context, cfg, stderr); err != nil {
+				if err := o.discoverLogs(x.Context, cfg, stderr); err != nil {
 					return err
 				}
 			}
-			end, err := o.lookAround(x.Context, cfg, x.Bool("no-dns"), stderr)
+			end, err := o.prepareLookups(x.Context, cfg, x.Bool("no-dns"), stderr)
 			if err != nil {
 				return err
 			}
@@ -73,9 +74,10 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 	}
 }
 
-// replayConfig returns the config for replay. Everybody may replay a log that they can read. But not everybody may read the
-// config of this host, because it names the traps.
-func replayConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
+// loadConfig returns the config for a replay. Any user may replay a log that they can read, but the host's config is
+// restricted because it lists the spamtraps. If the default config is unreadable, loadConfig returns the built-in
+// defaults.
+func loadConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
 	cfg, err := config.Read(path, named)
 	if !named && errors.Is(err, os.ErrPermission) {
 		fmt.Fprintf(stderr, "note: you may not read %s: replay uses the defaults, and not this host's traps, allows and weights (sudo does)\n", path)

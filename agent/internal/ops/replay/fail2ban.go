@@ -14,136 +14,137 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file reads the bans in fail2ban's log. Its lines are made in fail2ban/server/actions.py, and what stands in front of them in
-// getVerbosityFormat of fail2ban/helpers.py. Stamps are local time, with a comma in front of the milliseconds:
+// This file parses the bans in fail2ban's log. The messages come from fail2ban/server/actions.py, and their prefix from
+// getVerbosityFormat in fail2ban/helpers.py. Timestamps are in local time, with a comma before the milliseconds:
 //
 //	2026-03-02 10:00:00,123 fail2ban.actions        [415]: NOTICE  [postfix-sasl] Ban 192.0.2.1
 //	2026-03-02 10:10:00,456 fail2ban.actions        [415]: NOTICE  [postfix-sasl] Unban 192.0.2.1
 //
-// "Restore Ban" is a ban that outlived a restart, "Reban" one that a firewall had lost, and "Repeal Ban" ends one when fail2ban stops.
-// In syslog and the journal the same text stands behind their own stamps.
+// "Restore Ban" reinstates a ban after a restart, "Reban" one that the firewall had lost, and "Repeal Ban" lifts one
+// when fail2ban stops. In syslog and the journal, the same text follows their own timestamps.
 
-// fail2banLine matches the beginning of a line of fail2ban's log, also after a stamp of syslog.
+// fail2banLine matches the start of a fail2ban log line, with or without a syslog header.
 var fail2banLine = regexp.MustCompile(`(?m)^[^#\n]*\bfail2ban(-server|\.[a-z]+)?\s*(\[\d+\])?\s*: `)
 
-// mailJails are words in the names of jails that close the ports of mail servers. Bans of other jails, such as sshd, say
-// nothing about mail.
+// mailJails are substrings of the names of fail2ban jails that protect mail ports. Bans by other jails, such as sshd,
+// are irrelevant to mail.
 var mailJails = []string{"postfix", "exim", "sendmail", "smtp", "sasl", "dovecot", "courier", "cyrus", "imap", "pop3", "sieve", "mail", "spam", "recidive"}
 
-// bans are the bans of fail2ban, by address.
-type bans struct {
-	hosts map[netip.Addr]*banned
-	jails map[string]int // number of bans by jail, for the jails that count
-	other map[string]int // the same for the other jails
-	named []string       // jails that count whatever their name is
-	since time.Time      // the time of the first line with a stamp, and of the last
-	last  time.Time
+// banIndex holds the bans found in fail2ban's logs, by address.
+type banIndex struct {
+	hosts         map[netip.Addr]*bannedHost
+	bansByJail    map[string]int // number of bans for each jail included in the comparison
+	ignoredByJail map[string]int // number of bans for each ignored jail
+	selectedJails []string       // jails selected with --jail
+	startTime     time.Time      // start and end of the period that the logs cover
+	endTime       time.Time
 }
 
-// banned is what is known about one address.
-type banned struct {
-	bans     []ban
-	accepted int // messages accepted from it in the mail logs
-	lost     int // how many of these came while it was banned
+// bannedHost holds the bans and the message counts of one address.
+type bannedHost struct {
+	bans                []ban
+	accepted            int // number of messages accepted from the host in the mail logs
+	acceptedWhileBanned int // number of those messages that arrived during a ban
 }
 
-// ban is one ban. If nothing ends it, it lasts until the end of the log.
+// ban is one fail2ban ban. If until is zero, the ban lasts to the end of the log.
 type ban struct {
 	jail        string
 	from, until time.Time
 }
 
-// covers reports whether the address was banned at a time.
+// covers reports whether the ban was in effect at the given time.
 func (b *ban) covers(at time.Time) bool {
 	return !at.Before(b.from) && (b.until.IsZero() || at.Before(b.until))
 }
 
-func newBans(named []string) *bans {
-	return &bans{hosts: map[netip.Addr]*banned{}, jails: map[string]int{}, other: map[string]int{}, named: named}
+func newBanIndex(named []string) *banIndex {
+	return &banIndex{hosts: map[netip.Addr]*bannedHost{}, bansByJail: map[string]int{}, ignoredByJail: map[string]int{}, selectedJails: named}
 }
 
-// read reads one log.
-func (b *bans) read(l *replayLog) error {
-	stamps := maillog.New(maillog.Options{})
+// readLog adds the bans in one fail2ban log to the index.
+func (b *banIndex) readLog(l *logFile) error {
+	parser := maillog.New(maillog.Options{})
 	for {
 		line, err := l.next()
 		if len(line) > 0 {
-			l.number++
-			b.line(line, func() (time.Time, bool) { return banTime(line, stamps, l.ref) })
+			l.lineNumber++
+			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, l.refTime) })
 		}
 		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return l.fault(err)
+			return l.wrapError(err)
 		}
 	}
 }
 
-// banTime reads the stamp of a line, in the format of fail2ban or of syslog.
-func banTime(line []byte, stamps *maillog.Parser, ref time.Time) (time.Time, bool) {
+// parseBanTime parses the timestamp of a line in fail2ban or syslog format.
+func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time, bool) {
 	if n := len(time.DateTime); len(line) > n {
 		if at, err := time.ParseInLocation(time.DateTime, string(line[:n]), time.Local); err == nil {
 			return at, true
 		}
 	}
-	return stamps.Stamp(line, ref)
+	return parser.Stamp(line, ref)
 }
 
-// line reads one line. A line without a ban is only used to find out which time the log covers.
-func (b *bans) line(line []byte, stamp func() (time.Time, bool)) {
-	jail, begins, a, ok := banOf(line)
-	if !ok && !b.since.IsZero() {
+// addLine records the ban or unban in a line. Other lines only serve to determine when the log starts.
+func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
+	jail, begins, a, ok := parseBanLine(line)
+	if !ok && !b.startTime.IsZero() {
 		return
 	}
-	if at, ok := stamp(); ok {
-		if b.since.IsZero() {
-			b.since = at
+	if at, ok := timestamp(); ok {
+		if b.startTime.IsZero() {
+			b.startTime = at
 		}
-		b.last = at
+		b.endTime = at
 	}
 	if !ok {
 		return
 	}
-	if !b.counts(jail) {
+	if !b.includesJail(jail) {
 		if begins {
-			b.other[jail]++
+			b.ignoredByJail[jail]++
 		}
 		return
 	}
 	h := b.hosts[a]
 	if h == nil {
-		h = &banned{}
+		h = &bannedHost{}
 		b.hosts[a] = h
 	}
 	open := slices.IndexFunc(h.bans, func(x ban) bool { return x.jail == jail && x.until.IsZero() })
 	switch {
 	case begins && open < 0:
-		b.jails[jail]++
-		h.bans = append(h.bans, ban{jail: jail, from: b.last})
+		b.bansByJail[jail]++
+		h.bans = append(h.bans, ban{jail: jail, from: b.endTime})
 	case !begins && open >= 0:
-		h.bans[open].until = b.last
-	case !begins: // it was banned before the log begins
-		b.jails[jail]++
-		h.bans = append(h.bans, ban{jail: jail, until: b.last})
+		h.bans[open].until = b.endTime
+	case !begins: // the ban started before the log does
+		b.bansByJail[jail]++
+		h.bans = append(h.bans, ban{jail: jail, until: b.endTime})
 	}
 }
 
-// counts reports whether a jail closes the ports of a mail server.
-func (b *bans) counts(jail string) bool {
-	if len(b.named) > 0 {
-		return slices.Contains(b.named, jail)
+// includesJail reports whether a jail is part of the comparison: it was selected with --jail or, by default, has a
+// mail-related name.
+func (b *banIndex) includesJail(jail string) bool {
+	if len(b.selectedJails) > 0 {
+		return slices.Contains(b.selectedJails, jail)
 	}
 	return IsMailJail(jail)
 }
 
-// IsMailJail reports whether the name of a jail suggests that it closes the ports of a mail server.
+// IsMailJail reports whether the name of a fail2ban jail suggests that it protects mail ports.
 func IsMailJail(jail string) bool {
 	name := strings.ToLower(jail)
 	return slices.ContainsFunc(mailJails, func(word string) bool { return strings.Contains(name, word) })
 }
 
-// banOf reads the jail and what follows it in a line, such as "Ban 192.0.2.1".
-func banOf(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
+// parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1".
+func parseBanLine(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
 	end := bytes.LastIndex(line, []byte("] "))
 	if end < 0 {
 		return "", false, a, false
@@ -160,7 +161,7 @@ func banOf(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
 		if i := bytes.IndexAny(rest, " ,"); i >= 0 {
 			rest = rest[:i]
 		}
-		a, err := netip.ParseAddr(string(rest)) // a jail can ban things that are no addresses
+		a, err := netip.ParseAddr(string(rest)) // jails can also ban identifiers that are not IP addresses
 		begin := bytes.LastIndexByte(line[:end], '[')
 		if err != nil || begin < 0 || !bytes.Contains(line[:begin], []byte("fail2ban")) {
 			return "", false, a, false
@@ -170,21 +171,21 @@ func banOf(line []byte) (jail string, begins bool, a netip.Addr, ok bool) {
 	return "", false, a, false
 }
 
-// delivered counts accepted messages of a source. n is negative if a message turns out not to be accepted.
-func (b *bans) delivered(source netip.Addr, at time.Time, n int) {
+// countAccepted adds n to the accepted messages of a banned source. n is negative if the MTA later discarded a message.
+func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
 	h := b.hosts[source]
 	if h == nil {
 		return
 	}
 	h.accepted = max(0, h.accepted+n)
 	if n > 0 && slices.ContainsFunc(h.bans, func(x ban) bool { return x.covers(at) }) {
-		h.lost += n
+		h.acceptedWhileBanned += n
 	}
-	h.lost = min(h.lost, h.accepted)
+	h.acceptedWhileBanned = min(h.acceptedWhileBanned, h.accepted)
 }
 
-// within removes the bans that ended before the mail logs begin, and those that began after their end.
-func (b *bans) within(since, until time.Time) {
+// trimToPeriod removes the bans that lie entirely outside the period of the mail logs.
+func (b *banIndex) trimToPeriod(since, until time.Time) {
 	for a, h := range b.hosts {
 		h.bans = slices.DeleteFunc(h.bans, func(x ban) bool { return !x.until.IsZero() && x.until.Before(since) || x.from.After(until) })
 		if len(h.bans) == 0 {
@@ -193,8 +194,8 @@ func (b *bans) within(since, until time.Time) {
 	}
 }
 
-// words names the jails that banned a host.
-func (h *banned) words() string {
+// describe returns how often the host was banned and by which jails.
+func (h *bannedHost) describe() string {
 	var jails []string
 	for _, x := range h.bans {
 		if !slices.Contains(jails, x.jail) {
@@ -205,8 +206,8 @@ func (h *banned) words() string {
 	return fmt.Sprintf("banned %dx by %s", len(h.bans), strings.Join(jails, ", "))
 }
 
-// countWords lists names with their numbers, the largest number first.
-func countWords(m map[string]int) string {
+// formatCounts lists names with their counts, highest count first.
+func formatCounts(m map[string]int) string {
 	names := make([]string, 0, len(m))
 	for n := range m {
 		names = append(names, n)
@@ -223,10 +224,10 @@ func countWords(m map[string]int) string {
 	return strings.Join(names, ", ")
 }
 
-// firstBanTime returns the first stamp near the start of a log.
-func firstBanTime(head []byte, stamps *maillog.Parser, ref time.Time) (time.Time, bool) {
+// firstBanTime returns the first timestamp in the head of a fail2ban log.
+func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) (time.Time, bool) {
 	for line := range bytes.Lines(head) {
-		if at, ok := banTime(line, stamps, ref); ok {
+		if at, ok := parseBanTime(line, parser, ref); ok {
 			return at, true
 		}
 	}

@@ -16,11 +16,12 @@ import (
 	"time"
 )
 
-// TestReplayChild is the process whose memory is measured. It replays standard input, and then prints its peak memory.
-func TestReplayChild(t *testing.T) {
+// TestReplayMemoryHelperProcess is the child process of TestReplayMemoryIsBounded. It replays standard input and prints
+// its peak memory use.
+func TestReplayMemoryHelperProcess(t *testing.T) {
 	conf := os.Getenv("AGENT_TEST_REPLAY")
 	if conf == "" {
-		t.Skip("run by TestReplayMemory")
+		t.Skip("run only as a child of TestReplayMemoryIsBounded")
 	}
 	code := runProgram(context.Background(), []string{"mxshield-agent", "--config", conf, "replay", "-o", "json", "-"}, os.Stdout, io.Discard)
 	status, err := os.ReadFile("/proc/self/status")
@@ -32,27 +33,27 @@ func TestReplayChild(t *testing.T) {
 	fmt.Printf("peak %s kB, exit %d\n", strings.TrimSpace(peak), code)
 }
 
-// stream writes about n bytes of a log with many new sources. Half of the sessions are of hosts that were never seen before.
-// The log also has hosts that come back, dictionary attacks (one in 256 sessions is by a new attacker), failed logins from as
-// many /64s, long lines, and messages that are not delivered yet. Each reported block takes about 400 bytes.
-func stream(w io.Writer, n int64) (sources int, err error) {
+// writeSyntheticLog writes about n bytes of a log in which half of the sessions come from new hosts. The log also has
+// returning hosts, dictionary attacks (one session in 256 is from a new attacker), failed logins from many /64s, long
+// lines and undelivered messages. Each reported block takes about 400 bytes.
+func writeSyntheticLog(w io.Writer, n int64) (sources int, err error) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	out := bufio.NewWriterSize(w, 1<<16)
 	at := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	var stamp string
+	var timestamp string
 	line := make([]byte, 0, 4096)
 	written := int64(0)
 	put := func(format string, args ...any) {
-		line = fmt.Appendf(append(append(line[:0], stamp...), " mx1 postfix/"...), format, args...)
+		line = fmt.Appendf(append(append(line[:0], timestamp...), " mx1 postfix/"...), format, args...)
 		line = append(line, '\n')
-		k, _ := out.Write(line) // Flush returns the error
+		k, _ := out.Write(line) // Flush reports any write error
 		written += int64(k)
 	}
 	junk := strings.Repeat("x", 100_000)
 	for i := 0; written < n; i++ {
 		if i%64 == 0 {
 			at = at.Add(time.Second)
-			stamp = at.Format("2006-01-02T15:04:05.000000-07:00")
+			timestamp = at.Format("2006-01-02T15:04:05.000000-07:00")
 		}
 		x := uint32(i/2) * 2654435761 >> 5 // spread over 101.0.0.0 to 108.255.255.255, without duplicates
 		if i%2 == 1 && i%256 != 7 {
@@ -73,12 +74,12 @@ func stream(w io.Writer, n int64) (sources int, err error) {
 			}
 		case 6:
 			put("submission/smtpd[7]: warning: unknown[2001:db8:%x:%x::%x]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, sasl_username=user%d@example.org", x>>16, x&0xffff, i&0xffff, i)
-			put("smtpd[7]: 5%09X: client=unknown[%s]", i, ip) // no message follows
+			put("smtpd[7]: 5%09X: client=unknown[%s]", i, ip) // a queue ID for which no message follows
 		case 7:
 			if i%4096 == 7 {
 				put("smtpd[7]: %s", junk)
 			}
-			for range 12 { // odd numbers are hosts that come back, except one in 32
+			for range 12 { // odd values of i are returning hosts, except one in 32
 				put("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <n@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.com> to=<n@example.org> proto=ESMTP helo=<h>", ip)
 			}
 		}
@@ -86,14 +87,14 @@ func stream(w io.Writer, n int64) (sources int, err error) {
 	return sources, out.Flush()
 }
 
-// TestReplayMemory: the peak memory of a replay does not grow with the log. The limit is 80 MB for a log of 200 MB, and with
-// MXSHIELD_TEST_LONG=1 for one of 10 GB.
-func TestReplayMemory(t *testing.T) {
+// TestReplayMemoryIsBounded checks that peak memory does not grow with the log. It replays 200 MB, or 10 GB with
+// MXSHIELD_TEST_LONG=1.
+func TestReplayMemoryIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		t.Skip("the race detector takes memory of its own")
+		t.Skip("the race detector increases memory use")
 	}
 	size := int64(200 << 20)
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
@@ -107,10 +108,10 @@ func TestReplayMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(self, "-test.run=^TestReplayChild$", "-test.v", "-test.timeout=0")
+	cmd := exec.Command(self, "-test.run=^TestReplayMemoryHelperProcess$", "-test.v", "-test.timeout=0")
 	cmd.Env = append(os.Environ(), "AGENT_TEST_REPLAY="+conf)
-	var said lastLines
-	cmd.Stdout, cmd.Stderr = &said, os.Stderr
+	var output tailWriter
+	cmd.Stdout, cmd.Stderr = &output, os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -118,26 +119,26 @@ func TestReplayMemory(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	sources, werr := stream(in, size)
+	sources, werr := writeSyntheticLog(in, size)
 	in.Close()
 	if err := cmd.Wait(); err != nil || werr != nil {
-		t.Fatalf("%v, %v\n%s", err, werr, said.b)
+		t.Fatalf("%v, %v\n%s", err, werr, output.b)
 	}
-	_, rest, _ := strings.Cut(string(said.b), "\npeak ")
+	_, rest, _ := strings.Cut(string(output.b), "\npeak ")
 	var peak, code int
 	if n, err := fmt.Sscanf(rest, "%d kB, exit %d", &peak, &code); n != 2 || code != 0 {
-		t.Fatalf("%v: %s", err, said.b)
+		t.Fatalf("%v: %s", err, output.b)
 	}
-	t.Logf("%d MB, %d sources: peak %d MB\n%s", size>>20, sources, peak>>10, said.b)
-	if peak > 96<<10 { // it is about 75 MB, and more when the garbage collector gets little time
-		t.Errorf("peak memory %d kB", peak)
+	t.Logf("%d MB, %d sources: peak %d MB\n%s", size>>20, sources, peak>>10, output.b)
+	if peak > 96<<10 { // the peak is about 75 MB, or more if the garbage collector is starved of CPU
+		t.Errorf("peak memory is %d kB, want at most 96 MB", peak)
 	}
 }
 
-// lastLines keeps the end of what is written to it.
-type lastLines struct{ b []byte }
+// tailWriter keeps the last 1200 bytes written to it.
+type tailWriter struct{ b []byte }
 
-func (l *lastLines) Write(p []byte) (int, error) {
+func (l *tailWriter) Write(p []byte) (int, error) {
 	l.b = append(l.b, p...)
 	if cut := len(l.b) - 1200; cut > 0 {
 		l.b = append(l.b[:0], l.b[cut:]...)

@@ -13,9 +13,9 @@ import (
 	"time"
 )
 
-// days writes three days of a log as logrotate leaves them. It has one unknown recipient an hour, and one attack that continues
-// over midnight. It returns the paths in the order of a shell.
-func days(t *testing.T) (dir string, paths []string) {
+// writeRotatedLogs writes three days of logs as logrotate leaves them, with one unknown recipient per hour. It returns
+// the paths in shell glob order.
+func writeRotatedLogs(t *testing.T) (dir string, paths []string) {
 	t.Helper()
 	dir = t.TempDir()
 	start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -58,9 +58,10 @@ func replayFiles(t *testing.T, args ...string) (stdout, stderr string, code int)
 	return out.String(), errs.String(), code
 }
 
-// TestReplayInOrderOfTime: `replay mail.log*` names the newest file first. The oldest is read first.
-func TestReplayInOrderOfTime(t *testing.T) {
-	_, paths := days(t)
+// TestReplayReadsOldestLogFirst checks that argument order is irrelevant. `replay mail.log*` passes the newest file
+// first.
+func TestReplayReadsOldestLogFirst(t *testing.T) {
+	_, paths := writeRotatedLogs(t)
 	first := ""
 	for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 2, 0}} {
 		args := []string{"--events"}
@@ -83,14 +84,14 @@ func TestReplayInOrderOfTime(t *testing.T) {
 		if first == "" {
 			first = out
 		} else if out != first {
-			t.Error("another order gives other events")
+			t.Error("the events depend on the order of the arguments")
 		}
 	}
 }
 
-// TestReplayInTurns: logs of the same hours are merged, so that one failed login counts once. No line is left out, although one
-// log has no stamps, one is empty, and one has no newline at its end.
-func TestReplayInTurns(t *testing.T) {
+// TestReplayMergesOverlappingLogs checks that a failed login in two logs counts once. No line may be lost, although one
+// log has no timestamps, one is empty and one lacks a final newline.
+func TestReplayMergesOverlappingLogs(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -111,30 +112,30 @@ func TestReplayInTurns(t *testing.T) {
 		t.Errorf("exit %d, %d failures of 2000, %s", code, n, errs)
 	}
 	if n := strings.Count(out, " other "); n != 2000 {
-		t.Errorf("%d lines told again", n)
+		t.Errorf("got %d duplicate failures, want 2000", n)
 	}
 	if out, _, _ = replayFiles(t, append([]string{"-o", "json"}, files...)...); !strings.Contains(out, `"lines":6002,`) {
 		t.Errorf("summary %s", out[max(0, len(out)-300):])
 	}
 }
 
-func TestReplayPacked(t *testing.T) {
+func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {
 	dir := t.TempDir()
-	for magic, says := range map[string]string{"\xfd7zXZ\x00\x00": "xz -dc", "\x28\xb5\x2f\xfdxx": "zstd -dc", "BZh91AY": "bzip2 -dc", "\x1f\x8b\x08\x00": "EOF",
+	for magic, wantMessage := range map[string]string{"\xfd7zXZ\x00\x00": "xz -dc", "\x28\xb5\x2f\xfdxx": "zstd -dc", "BZh91AY": "bzip2 -dc", "\x1f\x8b\x08\x00": "EOF",
 		"\xff\xfeM\x00a\x00": "iconv -f UTF-16 -t UTF-8", "\xfe\xff\x00M\x00a": "iconv -f UTF-16"} {
 		path := filepath.Join(dir, "log")
 		if err := os.WriteFile(path, []byte(magic), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if out, errs, code := replayFiles(t, path); code != 1 || !strings.Contains(errs, says) || !strings.Contains(errs, path) {
+		if out, errs, code := replayFiles(t, path); code != 1 || !strings.Contains(errs, wantMessage) || !strings.Contains(errs, path) {
 			t.Errorf("%q: exit %d, %q, %q", magic, code, out, errs)
 		}
 	}
 }
 
-// TestReplayNeverTrustsListErrors: with --trust-lists, an error that a list returns to everybody does not count against the
+// TestTrustListsIgnoresDNSBLErrors checks that an error that a DNSBL returns for every query does not count against the
 // client.
-func TestReplayNeverTrustsListErrors(t *testing.T) {
+func TestTrustListsIgnoresDNSBLErrors(t *testing.T) {
 	reject := func(a, why string) string {
 		return fmt.Sprintf("2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; Client host [%s] blocked using zen.example; %s; from=<open.resolver@example.net> to=<u@example.org> proto=ESMTP helo=<error: h>\n", a, a, why)
 	}
@@ -154,9 +155,10 @@ func TestReplayNeverTrustsListErrors(t *testing.T) {
 	}
 }
 
-// TestReplayWrapped: what grep and docker put around lines is removed, and the files are still read in the order of time.
-func TestReplayWrapped(t *testing.T) {
-	_, paths := days(t)
+// TestReplayUnwrapsGrepAndContainerLogs checks that wrappers are removed and that the files are still read in
+// chronological order.
+func TestReplayUnwrapsGrepAndContainerLogs(t *testing.T) {
+	_, paths := writeRotatedLogs(t)
 	plain, errs, code := replayFiles(t, "--events", "-o", "json", paths[0], paths[1])
 	if code != 0 || strings.Count(plain, "\n") != 48 {
 		t.Fatalf("exit %d, %s", code, errs)
@@ -174,7 +176,7 @@ func TestReplayWrapped(t *testing.T) {
 			return "2026-03-04T00:00:00.1Z stdout P " + l[:i] + "\n2026-03-04T00:00:00.1Z stdout F " + l[i:]
 		},
 	} {
-		_, wrapped := days(t)
+		_, wrapped := writeRotatedLogs(t)
 		for _, p := range wrapped[:2] {
 			b, err := os.ReadFile(p)
 			if err != nil {

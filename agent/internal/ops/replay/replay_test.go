@@ -22,8 +22,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
 
-// sampleLog has an attacker with 14 unknown recipients and one accepted message, an honest sender with a typing error, a source
-// that the config allows, and one that a list refuses.
+// sampleLog returns a log with an attacker that has 14 unknown recipients and one accepted message, a legitimate sender
+// with a typo, an allowlisted source, and a source rejected because of a DNSBL.
 func sampleLog() string {
 	var b strings.Builder
 	at := time.Date(2025, 12, 31, 23, 59, 50, 0, time.UTC)
@@ -31,7 +31,7 @@ func sampleLog() string {
 		fmt.Fprintf(&b, "%s mx1 postfix/%s\n", at.Format(time.Stamp), fmt.Sprintf(format, args...))
 		at = at.Add(time.Second)
 	}
-	names := 0 // a new name for each guess, because the same name counts once
+	names := 0 // each attempt uses a new recipient, because repeats count once
 	reject := func(a string) {
 		names++
 		line("smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; from=<s@example.net> to=<x%d@example.org> proto=ESMTP helo=<h>", a, names, names)
@@ -57,7 +57,7 @@ func runReplay(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
 	t.Setenv("TZ", "UTC")
 	dir := t.TempDir()
-	t.Setenv("PATH", dir) // no Postfix here
+	t.Setenv("PATH", dir) // hide any installed Postfix
 	conf := filepath.Join(dir, "conf.yaml")
 	if err := os.WriteFile(conf, []byte("allow: [198.18.8.0/24]\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -91,7 +91,7 @@ func runReplay(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	return out.String(), errs.String(), code
 }
 
-func TestReplay(t *testing.T) {
+func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 	first := ""
 	for _, form := range [][]string{{"-o", "json", "LOG"}, {"-o", "json", "LOG.gz"}} {
 		out, errs, code := runReplay(t, form...)
@@ -108,10 +108,10 @@ func TestReplay(t *testing.T) {
 		case form[len(form)-1] == "LOG" && first == "":
 			first = lines[0]
 			if !strings.Contains(first, `"first":"2025-12-31T23:59:53Z"`) || !strings.Contains(first, `"at":"2026-01-01T00:00`) {
-				t.Errorf("the year of a stamp without one: %s", first)
+				t.Errorf("wrong year inferred for a timestamp: %s", first)
 			}
 		case form[len(form)-1] == "LOG.gz" && lines[0] != first:
-			t.Errorf("packed, the same file gives\n%s, not\n%s", lines[0], first)
+			t.Errorf("the compressed log gives\n%s, want\n%s", lines[0], first)
 		}
 	}
 	out, _, _ := runReplay(t, "-o", "json", "--year", "2024", "LOG")
@@ -129,7 +129,7 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-func TestReplayEvents(t *testing.T) {
+func TestEventsFlagPrintsParsedEvents(t *testing.T) {
 	out, _, code := runReplay(t, "--events", "-o", "json", "LOG")
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	if code != 0 || lines[0] != `{"line":2,"source":"203.0.113.10","event":"delivered"}` || lines[1] != `{"line":3,"source":"203.0.113.10","event":"unknown_recipient"}` {
@@ -143,24 +143,24 @@ func TestReplayEvents(t *testing.T) {
 	}
 }
 
-func TestReplayFaults(t *testing.T) {
+func TestReplayRejectsInvalidArguments(t *testing.T) {
 	for _, c := range []struct {
-		args []string
-		code int
-		says string
+		args        []string
+		code        int
+		wantMessage string
 	}{
 		{[]string{"-o", "xml", "LOG"}, 2, "xml"}, {[]string{"--year", "7", "LOG"}, 2, "out of range"},
 		{[]string{"--mta", "qmail", "LOG"}, 2, "qmail"},
 		{[]string{"LOG.none"}, 1, "no such file"}, {[]string{"/"}, 1, "directory"}, {[]string{"--frob"}, 2, "frob"},
 	} {
-		if _, errs, code := runReplay(t, c.args...); code != c.code || !strings.Contains(errs, c.says) {
+		if _, errs, code := runReplay(t, c.args...); code != c.code || !strings.Contains(errs, c.wantMessage) {
 			t.Errorf("%q: exit %d, %q", c.args, code, errs)
 		}
 	}
 }
 
-// TestReplayLongLine: a line of ten megabytes needs no more memory than others, and the next line is read.
-func TestReplayLongLine(t *testing.T) {
+// TestReplayContinuesAfterOverlongLine checks that the line after a 10 MB line is read.
+func TestReplayContinuesAfterOverlongLine(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	line, _, _ := strings.Cut(sampleLog(), "\n")
 	if err := os.WriteFile(path, []byte(strings.Repeat("x", 10<<20)+"\n"+strings.Replace(line, "4A0000000001: client=", "connect from ", 1)+"\nno newline"), 0o600); err != nil {
@@ -172,9 +172,9 @@ func TestReplayLongLine(t *testing.T) {
 	}
 }
 
-// TestReplayIdleEvents: leaving out events that change nothing does not change the result. This is also true if stamps go back,
-// and if a config gives points to such events.
-func TestReplayIdleEvents(t *testing.T) {
+// TestSkippingNoOpEventsKeepsResult checks the optimization in emitEvent, including with out-of-order timestamps and
+// with a config that scores connects.
+func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
@@ -196,31 +196,31 @@ func TestReplayIdleEvents(t *testing.T) {
 		var last string
 		for _, all := range []bool{true, false} {
 			var out bytes.Buffer
-			r, err := newReplay(cfg, replayOptions{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
+			r, err := newReplay(cfg, options{files: []string{"-"}, json: true}, strings.NewReader(text), &out, io.Discard)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r.idle[maillog.Connect] != (connect == 0) || !r.idle[maillog.Disconnect] || r.idle[maillog.Delivered] {
-				t.Fatalf("weight %v: %v", connect, r.idle)
+			if r.skipKinds[maillog.Connect] != (connect == 0) || !r.skipKinds[maillog.Disconnect] || r.skipKinds[maillog.Delivered] {
+				t.Fatalf("weight %v: %v", connect, r.skipKinds)
 			}
 			if all {
-				r.idle = [maillog.NumKinds]bool{}
+				r.skipKinds = [maillog.NumKinds]bool{}
 			}
 			if err := r.run(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			got, _, _ := strings.Cut(out.String(), `,"seconds":`)
 			if len(r.blocks) == 0 || !all && got != last {
-				t.Fatalf("weight %v, %d blocks: without idle events\n%s\nnot\n%s", connect, len(r.blocks), got, last)
+				t.Fatalf("weight %v, %d blocks: with skipped events got\n%s\nwant\n%s", connect, len(r.blocks), got, last)
 			}
 			last = got
 		}
 	}
 }
 
-// TestReplayUndone: a message that a milter of Sendmail discards is no accepted mail in a replay either, although this line is
-// of a kind that changes nothing.
-func TestReplayUndone(t *testing.T) {
+// TestDiscardedMessageIsNotCountedAsAccepted checks that a Sendmail milter discard cancels the acceptance, although its
+// event kind is normally skipped.
+func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 	var lines []string
 	say := func(i int, format string, a ...any) {
 		lines = append(lines, fmt.Sprintf("2026-03-02T%02d:%02d:00Z mx1 sm-mta[7]: 622A%06d012345: ", 10+i/60, i%60, i)+fmt.Sprintf(format, a...))
@@ -236,45 +236,43 @@ func TestReplayUndone(t *testing.T) {
 		say(61+i, "from=<s@example.com>, size=25, class=0, nrcpts=1, msgid=<%d@example.com>, proto=ESMTP, daemon=MTA-v4, relay=[198.18.0.1]", i)
 		say(61+i, "Milter: data, discard")
 	}
-	r := replayedLines(t, lines)
-	if len(r.blocks) != 1 || r.blocks[0].Later != 10 || r.blocks[0].Accepted != 0 || r.blocks[0].Lost != 0 {
+	r := replayLines(t, lines)
+	if len(r.blocks) != 1 || r.blocks[0].LaterOffences != 10 || r.blocks[0].Accepted != 0 || r.blocks[0].AcceptedWhileBlocked != 0 {
 		t.Errorf("%d blocks: %+v", len(r.blocks), r.blocks)
 	}
 }
 
-// TestReplayBlockJSON: the output is the same as that of encoding/json.
-func TestReplayBlockJSON(t *testing.T) {
+func TestAppendJSONMatchesEncodingJSON(t *testing.T) {
 	at := time.Date(2026, 3, 2, 10, 0, 0, 123456000, time.UTC)
-	unasked := []string{unaskedName, unaskedMX}
+	missing := []string{missingPTRLookup, missingMXLookup}
 	for _, after := range []float64{0, 1, 0.000001, 1e-9, 5e-7, 41.123456, 1e6, 86399.999999, 3e9} {
 		for _, evidence := range []string{"", "10 unknown recipients, 0 accepted, in 41 s", "3 failed logins (about 3 names), 0 accepted; on other nodes 20 points, 1 accepted", `a "b" \ <c> & é` + "\x01\x7f\xff"} {
-			b := replayBlock{Prefix: netip.MustParsePrefix("2001:db8::/64"), Cause: block.Dictionary, Scope: block.ScopeMX, At: at, First: at.Truncate(time.Second),
-				After: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, Later: 3, Rules: "relay 7x",
-				usage: usage{5, 2, 4}, Lost: 1, LostLogins: 6, Unasked: unasked[:len(evidence)%3]}
+			b := simulatedBlock{Prefix: netip.MustParsePrefix("2001:db8::/64"), Cause: block.Dictionary, Scope: block.ScopeMX, BlockedAt: at, FirstOffence: at.Truncate(time.Second),
+				SecondsToBlock: after, Until: at.Add(72 * time.Hour).Truncate(time.Second), Evidence: evidence, LaterOffences: 3, Rules: "relay 7x",
+				usage: usage{5, 2, 4}, AcceptedWhileBlocked: 1, LoginsWhileBlocked: 6, MissingLookups: missing[:len(evidence)%3]}
 			want, err := json.Marshal(b)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := b.append(nil); string(got) != string(want)+"\n" {
+			if got := b.appendJSON(nil); string(got) != string(want)+"\n" {
 				t.Errorf("got  %swant %s", got, want)
 			}
 		}
 	}
 }
 
-// TestReplayBlockOf: blockOf finds the same block as a search in the map of all blocks.
-func TestReplayBlockOf(t *testing.T) {
-	r, err := newReplay(config.Default(), replayOptions{json: true}, nil, io.Discard, io.Discard)
+func TestBlockIndexMatchesLinearSearch(t *testing.T) {
+	r, err := newReplay(config.Default(), options{json: true}, nil, io.Discard, io.Discard)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, text := range []string{"198.18.0.7/32", "198.18.1.0/24", "2001:db8::/64", "2001:db8:1:200::/56", "2001:db8:2::/48", "0.0.0.0/24", "255.255.255.0/24"} {
 		p := netip.MustParsePrefix(text)
-		r.blocks = append(r.blocks, &replayBlock{Prefix: p, Later: i, wide: i%2 == 1 || i > 2})
-		r.addBlock(r.blocks[i])
+		r.blocks = append(r.blocks, &simulatedBlock{Prefix: p, LaterOffences: i, isNetwork: i%2 == 1 || i > 2})
+		r.indexBlock(r.blocks[i])
 	}
 	rnd := rand.New(rand.NewPCG(seeds.Of(t), 2))
-	found := map[*replayBlock]int{}
+	found := map[*simulatedBlock]int{}
 	for range 200_000 {
 		a := netip.AddrFrom4([4]byte{byte(198 * rnd.IntN(2)), byte(18 * rnd.IntN(2)), byte(rnd.IntN(3)), byte(rnd.IntN(256))})
 		switch rnd.IntN(3) {
@@ -283,18 +281,18 @@ func TestReplayBlockOf(t *testing.T) {
 		case 1:
 			a = netip.AddrFrom4([4]byte{255, 255, byte(254 + rnd.IntN(2)), byte(rnd.IntN(256))})
 		}
-		var want *replayBlock
+		var want *simulatedBlock
 		for _, b := range r.blocks {
 			if b.Prefix.Contains(a) {
 				want = b
 			}
 		}
-		if got := r.blockOf(a); got != want {
+		if got := r.narrowestBlock(a); got != want {
 			t.Fatalf("%v: %+v, want %+v", a, got, want)
 		}
 		found[want]++
 	}
 	if len(found) != len(r.blocks)+1 {
-		t.Errorf("only %d of them were asked for", len(found))
+		t.Errorf("the random addresses covered only %d cases", len(found))
 	}
 }

@@ -10,11 +10,11 @@ import (
 //
 // Rotated logs are in order around the calendar. If their first lines leave a gap of more than half a year, the oldest
 // log is the one after that gap.
-func (r *replay) alignYears(logs []*replayLog) {
+func (r *replay) alignYears(logs []*logFile) {
 	var firsts []time.Time
 	for _, l := range logs {
-		if l.first.Year() == r.opts.year {
-			firsts = append(firsts, l.first)
+		if l.firstTime.Year() == r.opts.year {
+			firsts = append(firsts, l.firstTime)
 		}
 	}
 	if len(firsts) == 0 {
@@ -27,13 +27,13 @@ func (r *replay) alignYears(logs []*replayLog) {
 			start = at
 		}
 	}
-	// Lines are not strictly in order, so the twelve months begin a day early. The parser accepts timestamps up to a day
-	// after the reference.
+	// Lines are not strictly in order, so the twelve months begin a day early. The parser accepts timestamps up to a
+	// day after the reference.
 	start = start.AddDate(0, 0, -1)
 	ref := start.AddDate(1, 0, -1).Add(-time.Second)
 	for _, l := range logs {
-		if ref.After(l.ref) {
-			l.ref = ref
+		if ref.After(l.refTime) {
+			l.refTime = ref
 			l.readHead(r.parser, true)
 		}
 	}

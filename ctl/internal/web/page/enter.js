@@ -1,4 +1,5 @@
-// Enter looks it up, as in a field of one line. With Shift it begins a new line. Without JavaScript there is the button.
+// Enter submits the form, as in a single-line field, and Shift+Enter inserts a newline. Without JavaScript, the user
+// presses the button.
 document.getElementById("text").addEventListener("keydown", function (e) {
 	if (e.key === "Enter" && !e.shiftKey && !e.isComposing) {
 		e.preventDefault();
@@ -6,7 +7,7 @@ document.getElementById("text").addEventListener("keydown", function (e) {
 	}
 });
 
-// Who goes back sees how things are now, and not the page that the browser has kept.
+// Reload a page restored from the browser's back/forward cache, so that it shows the current state.
 addEventListener("pageshow", function (e) {
 	if (e.persisted) {
 		location.reload();

@@ -1,0 +1,260 @@
+package diagnose
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// diagnoseText answers a question that consists of a pasted bounce, SMTP reply, message header or log line.
+func (c *inquiry) diagnoseText(q *Question) {
+	if len(q.Refusals) == 0 {
+		c.diagnoseWithoutRejection(q)
+		return
+	}
+	c.assignRoles(q)
+	r, ours := c.pickRejection(q)
+	if !ours && !r.By.Known() && len(q.To) == 0 && !c.isOwnMailRejected(r) {
+		c.diagnoseUnattributed(q, r)
+		return
+	}
+	c.answer.Refusal = &control.Rejection{By: r.By.String(), Ours: ours, Whom: r.Client.String(), Reply: r.Reply, Silent: r.Silent}
+	if !ours {
+		c.diagnoseExternal(q, r)
+		return
+	}
+	c.checkRejectedSender(q, r)
+	c.concludeRejection(r)
+}
+
+// assignRoles classifies the email addresses that the text does not mark as sender or recipient. It assumes that one
+// side of the exchange belongs to this site.
+func (c *inquiry) assignRoles(q *Question) {
+	toOthers := slices.ContainsFunc(q.To, func(m string) bool { return !c.isOwnMailbox(m) })
+	for _, m := range q.Others {
+		switch ours := c.isOwnMailbox(m); {
+		case ours && toOthers, !ours && !toOthers:
+			q.From = append(q.From, m)
+		case ours:
+			q.To = append(q.To, m)
+		}
+	}
+	q.Others = nil
+}
+
+// diagnoseUnattributed handles an SMTP reply that identifies neither the rejecting server nor a recipient. The text may
+// still identify the client.
+func (c *inquiry) diagnoseUnattributed(q *Question, r Rejection) {
+	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.Silent}
+	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
+		c.answer.Result = control.ResultUnclear
+		c.answer.Words = "This text does not say who refused whom. Ask with the sender's mail address, or with the whole bounce."
+		return
+	}
+	c.addNote("The text does not say who refused the mail.")
+	c.diagnoseWithoutRejection(q)
+}
+
+// pickRejection returns the first rejection by one of this site's servers, or else the first rejection in the text.
+func (c *inquiry) pickRejection(q *Question) (r Rejection, ours bool) {
+	for _, r := range q.Refusals {
+		if c.rejectedByOwnServer(q, r) {
+			return r, true
+		}
+	}
+	return q.Refusals[0], false
+}
+
+// rejectedByOwnServer reports whether one of this site's servers issued the rejection.
+func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
+	if c.isOwnMailRejected(r) {
+		return false
+	}
+	if r.By.Known() && c.isOwnHost(r.By) {
+		return true
+	}
+	toUs := slices.ContainsFunc(q.To, c.isOwnMailbox)
+	switch {
+	// A log line may have an internal host name that cannot be resolved, or no host name.
+	case r.Kind != maillog.None:
+		return toUs || len(q.To) == 0 || !r.By.Known()
+	case r.By.Known():
+		return false
+	}
+	// For a timeout, the addresses in the text identify the server that did not respond.
+	return toUs || r.Silent && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Us.hasAddr)
+}
+
+// isOwnMailRejected reports whether one of this site's servers was the rejected client. An address in an SMTP reply is
+// either the client's or that of the rejecting server.
+func (c *inquiry) isOwnMailRejected(r Rejection) bool {
+	if c.Us.hasAddr(r.Client.Addr) {
+		return true
+	}
+	byUs := c.Us.hasAddr(r.By.Addr) || c.Us.hasName(r.By.Name)
+	return !byUs && !r.Silent && slices.ContainsFunc(r.ReplyAddrs, c.Us.hasAddr)
+}
+
+// diagnoseExternal writes the answer for mail that another site's server rejected.
+func (c *inquiry) diagnoseExternal(q *Question, r Rejection) {
+	by := r.By.String()
+	if by == "" && len(q.To) > 0 {
+		if d, ok := DomainOf(q.To[0]); ok {
+			by = "the mail server of " + d
+			c.answer.Refusal.By = d
+		}
+	}
+	c.answer.About = by
+	c.answer.Result, c.answer.Words = control.ResultElsewhere, externalRejectionText(by, r)
+	if caveat := c.ownershipCaveat(r.By, q.To); caveat != "" && !c.isOwnMailRejected(r) {
+		c.answer.Result, c.answer.Words = control.ResultUnclear, "This was refused by "+by+". "+caveat
+		if r.Silent {
+			c.answer.Words = by + " did not answer. " + caveat
+		}
+	}
+}
+
+// checkRejectedSender identifies the sender of mail that this site rejected, and checks whether it is blocked.
+func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
+	var hosts []Sender
+	add := func(a netip.Addr, name string) {
+		if a.IsValid() && !c.Us.hasAddr(a) {
+			hosts = append(hosts, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), Name: name, FoundBy: []string{"text"}})
+		}
+	}
+	add(r.Client.Addr, r.Client.Name)
+	if q.ReportingMTA != "" && !c.Us.hasName(q.ReportingMTA) {
+		c.answer.About = q.ReportingMTA
+		for _, a := range c.lookupAddrs(c.dnsCtx, q.ReportingMTA) {
+			add(a, q.ReportingMTA)
+		}
+	}
+	if r.Client.Addr.IsValid() {
+		c.answer.About = r.Client.Addr.String()
+	}
+	from := slices.IndexFunc(q.From, func(m string) bool { return !c.isOwnMailbox(m) })
+	if from < 0 {
+		if r.Client.Addr.IsValid() {
+			c.searchLogs(logsearch.Query{Clients: []netip.Prefix{netip.PrefixFrom(r.Client.Addr, r.Client.Addr.BitLen())}})
+		} else if q.ReportingMTA != "" {
+			c.checkSendersOf(q.ReportingMTA, "")
+		} else if hosts = c.externalSenders(q.Addrs); len(hosts) == 0 {
+			if name, _, _ := c.pickSender(q); name != "" {
+				c.answer.About = name
+				c.checkSendersOf(name, "")
+			}
+		}
+		c.checkSenders(hosts, nil)
+		return
+	}
+	domain, _ := DomainOf(q.From[from])
+	c.answer.About = q.From[from]
+	c.checkSendersOf(domain, q.From[from])
+	c.checkSenders(hosts, nil)
+}
+
+// externalSenders returns a Sender for each address that does not belong to this site.
+func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
+	for _, a := range addrs {
+		if !c.Us.hasAddr(a) {
+			list = append(list, Sender{Prefix: netip.PrefixFrom(a, a.BitLen()), FoundBy: []string{"text"}})
+		}
+	}
+	return list
+}
+
+// maxCandidates limits how many domains in a text have their senders looked up in the DNS.
+const maxCandidates = 4
+
+// pickSender selects the sender that a text is about: the first blocked one, else the first email address, else the
+// first name that exists in the DNS. The result own is the first name or email address in the text that belongs to this
+// site.
+func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
+	lookups := 0
+	for i, word := range slices.Concat(q.From, q.Others, q.To, q.Names) {
+		m := word
+		if i >= len(q.From)+len(q.Others)+len(q.To) {
+			m = ""
+		}
+		d, ok := DomainOf(word)
+		switch {
+		case !ok:
+			continue
+		case c.Us.hasName(d), c.acceptsMailFor(d):
+			own = cmp.Or(own, word)
+			continue
+		case lookups >= maxCandidates:
+			return name, mailbox, own
+		}
+		lookups++
+		ctx, stop := context.WithTimeout(c.dnsCtx, candidateTimeout)
+		found := FindSenders(ctx, c.Resolver, d)
+		stop()
+		if c.anyBlocked(found.All) {
+			return d, m, own
+		}
+		if name == "" && (m != "" || len(found.All)+len(found.LookupErrors) > 0) {
+			name, mailbox = d, m
+		}
+	}
+	return name, mailbox, own
+}
+
+func (c *inquiry) anyBlocked(list []Sender) bool {
+	return slices.ContainsFunc(list, func(s Sender) bool {
+		inside := 0
+		if !s.Prefix.IsSingleIP() {
+			_, inside = c.Shield.Inside(s.Prefix, 1)
+		}
+		return inside > 0 || c.Shield.Decide(s.Prefix).Drop
+	})
+}
+
+// diagnoseWithoutRejection answers a question whose text contains no usable rejection.
+func (c *inquiry) diagnoseWithoutRejection(q *Question) {
+	if q.AcceptedBy.Known() {
+		by := q.AcceptedBy.String()
+		if !c.isOwnHost(q.AcceptedBy) {
+			c.answer.Result, c.answer.Words = control.ResultElsewhere, "The text says that "+by+" took this mail. That is none of your servers, so ask there."
+			if caveat := c.ownershipCaveat(q.AcceptedBy, nil); caveat != "" {
+				c.answer.Result, c.answer.Words = control.ResultUnclear, "The text says that "+by+" took this mail. "+caveat
+			}
+			return
+		}
+		c.addNote("The text says that " + by + " took this mail.")
+	}
+	for _, h := range q.Hops {
+		if c.isOwnHost(h.By) && h.From.Addr.IsValid() && !c.isOwnHost(h.From) {
+			c.addNote("The header says that " + h.By.String() + " took this message from " + h.From.Addr.String() + ".")
+			c.diagnosePrefix(netip.PrefixFrom(h.From.Addr, h.From.Addr.BitLen()))
+			return
+		}
+	}
+	name, mailbox, own := c.pickSender(q)
+	list := c.externalSenders(q.Addrs)
+	switch {
+	case mailbox != "", name != "" && (len(list) == 0 || !c.anyBlocked(list)):
+		c.diagnoseName(name, mailbox)
+	case len(list) == 1:
+		c.diagnosePrefix(list[0].Prefix)
+	case len(list) > 1:
+		c.checkSenders(list, nil)
+		c.conclude()
+	case len(q.Addrs) > 0:
+		c.diagnosePrefix(netip.PrefixFrom(q.Addrs[0], q.Addrs[0].BitLen()))
+	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:
+		c.answer.Result = control.ResultUnclear
+		c.answer.Words = "Somebody got no answer from " + own + ", which belongs to you. Ask with the address from which he tried."
+	case own != "":
+		c.answer.About = own
+		c.concludeOwnSite(own + " belongs to you. Ask about the sender whose mail is missed.")
+	default:
+		c.answer.Result = control.ResultUnclear
+		c.answer.Words = "This text names no sender and no refusal. Ask with the sender's mail address, or with the whole bounce."
+	}
+}

@@ -1,0 +1,123 @@
+package diagnose
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+)
+
+const (
+	maxSenders          = 100
+	maxBlocksPerNetwork = 20 // maximum number of blocks listed within one network
+	byMailFrom          = "mail_from"
+)
+
+// checkSenders adds senders to the answer, each with its block status. The senders in known come from the DNS or the
+// question; those in logged used the domain in MAIL FROM according to the logs.
+func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
+	for _, s := range known {
+		c.addSender(s.Prefix, s.Name, s.FoundBy)
+	}
+	for _, s := range logged {
+		foundBy := []string{byMailFrom}
+		if i := slices.IndexFunc(known, func(k Sender) bool { return k.Prefix.Contains(s.Addr) }); i >= 0 {
+			foundBy = append(foundBy, known[i].FoundBy...)
+		}
+		c.addSender(netip.PrefixFrom(s.Addr, s.Addr.BitLen()), "", foundBy)
+	}
+	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int { return cmp.Compare(sortRank(&a), sortRank(&b)) })
+	if more := len(c.answer.Senders) - maxSenders; more > 0 {
+		c.answer.More += more
+		c.answer.Senders = c.answer.Senders[:maxSenders]
+	}
+	c.explainSenders()
+}
+
+// addSender adds a sender to the answer, or merges the new details into its existing entry.
+func (c *inquiry) addSender(p netip.Prefix, name string, known []string) {
+	i := c.senderIndex(p)
+	if i < 0 {
+		for _, s := range c.senderEntries(p, name, known) {
+			if c.senderIndex(s.Prefix) < 0 {
+				c.answer.Senders = append(c.answer.Senders, s)
+			}
+		}
+		return
+	}
+	s := &c.answer.Senders[i]
+	s.Name = cmp.Or(s.Name, name)
+	for _, k := range known {
+		if !slices.Contains(s.Known, k) {
+			s.Known = append(slices.Clone(s.Known), k)
+		}
+	}
+}
+
+func (c *inquiry) senderIndex(p netip.Prefix) int {
+	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
+}
+
+// sortRank orders blocked senders first. Within each group, senders known only from an unverified MAIL FROM come last.
+func sortRank(s *control.AskSender) int {
+	r := 0
+	if !s.Blocked {
+		r += 2
+	}
+	if s.Claimed() {
+		r++
+	}
+	return r
+}
+
+// senderEntries returns the entry for p with its block status. If p is a network that is not blocked as a whole,
+// entries for the blocks inside it follow.
+func (c *inquiry) senderEntries(p netip.Prefix, name string, known []string) []control.AskSender {
+	d := c.Shield.Decide(p)
+	list := []control.AskSender{{Prefix: p, Name: name, Known: known, Blocked: d.Drop}}
+	if p.IsSingleIP() || d.Drop {
+		return list
+	}
+	inside, total := c.Shield.Inside(p, maxBlocksPerNetwork)
+	for _, e := range inside {
+		if c.Shield.Decide(e.Prefix).Drop {
+			list = append(list, control.AskSender{Prefix: e.Prefix, Known: known, Blocked: true})
+		}
+	}
+	c.answer.More += total - len(inside)
+	return list
+}
+
+// maxExplained limits how many blocked senders get a full explanation, because the history of each is read from disk.
+const maxExplained = 5
+
+func (c *inquiry) explainSenders() {
+	for i := range c.answer.Senders {
+		s := &c.answer.Senders[i]
+		if s.Blocked {
+			s.Undo = "mxshieldctl unblock " + control.ShortPrefix(s.Prefix)
+		}
+		if s.Why != nil || i >= maxExplained || !s.Blocked && len(c.answer.Senders) > 1 {
+			continue
+		}
+		if w, err := c.Shield.Why(s.Prefix); err != nil {
+			c.addNote("Not everything is known about " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
+		} else {
+			s.Why = &w
+		}
+	}
+}
+
+// blockedSenders returns the blocked senders of the domain, except those that its SPF record shows to be forgers.
+func (c *inquiry) blockedSenders() (list []control.AskSender) {
+	for _, s := range c.answer.Senders {
+		if s.Blocked && !(s.Claimed() && c.strictSPF) {
+			list = append(list, s)
+		}
+	}
+	return list
+}
+
+func (c *inquiry) hasBlockedSender() bool { return len(c.blockedSenders()) > 0 }

@@ -1,0 +1,12 @@
+package diagnose
+
+import (
+	"regexp"
+	"sync"
+)
+
+// lazyRegexp returns a regular expression that is compiled on first use. fail2ban starts mxshieldctl for each ban, and
+// compiling all patterns of this package would take most of its run time.
+func lazyRegexp(text string) func() *regexp.Regexp {
+	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(text) })
+}

@@ -1,0 +1,258 @@
+package diagnose
+
+import (
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// parseText parses pasted text. The delivery report and the returned message are parsed separately, because the sender
+// controls the content of the message.
+func parseText(text string) Question {
+	q, rest := parseReport(text)
+	for range maxForwards {
+		if len(q.Refusals) > 0 || rest == "" {
+			break
+		}
+		// The bounce may have been forwarded. In that case, what looks like the returned message is the bounce itself.
+		_, rest, _ = strings.Cut(rest, "\n")
+		forwarded, more := parseReport(rest)
+		if rest = more; len(forwarded.Refusals) > 0 || forwarded.AcceptedBy.Known() {
+			return forwarded
+		}
+		q.Others, q.Names = appendUnique(q.Others, forwarded.Others), appendUnique(q.Names, forwarded.Names)
+		q.To = appendUnique(q.To, forwarded.To)
+		for _, a := range forwarded.Addrs {
+			if !slices.Contains(q.Addrs, a) && len(q.Addrs) < maxMatches {
+				q.Addrs = append(q.Addrs, a)
+			}
+		}
+	}
+	return q
+}
+
+const maxForwards = 3
+
+// parseReport parses the delivery report in text. It also returns the original message attached to the report.
+func parseReport(text string) (q Question, message string) {
+	report, message := splitBounce(text)
+	all := message
+	report, message = truncatePart(report), truncatePart(message)
+	q = Question{Kind: Text, Hops: parseReceivedHeaders(truncatePart(text)), Addrs: findAddrs(report)}
+	flatText := strings.Join(strings.Fields(report), " ")
+	q.ReportingMTA = findReportingMTA(flatText)
+	q.From = findMailboxes(report, envelopeFrom)
+	q.From = appendUnique(q.From, findMailboxes(message, envelopeFrom))
+	q.From = appendUnique(q.From, findMailboxes(message, headerFrom))
+	if message == "" {
+		q.From = appendUnique(q.From, findMailboxes(report, headerFrom))
+	}
+	rejected := findMailboxes(report, rejectedSender)
+	q.From = appendUnique(q.From, rejected)
+	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
+	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
+	// Outside a bounce, an address on its own line may be a signature above the quoted text.
+	if q.ReportingMTA != "" || message != "" {
+		q.To = appendUnique(q.To, findMailboxes(aboveReply(report), addressAtLineStart))
+	}
+	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
+	// As a fallback, look for the recipient in a provider's explanatory sentences.
+	if len(q.To) == 0 {
+		q.To = slices.DeleteFunc(findMailboxes(report, recipientPhrase), func(m string) bool { return slices.Contains(q.From, m) })
+	}
+	if q.Refusals = parseLoggedRejections(report); len(q.Refusals) == 0 {
+		q.Refusals = parseReportedRejections(flatText, q.ReportingMTA)
+	}
+	if len(q.Refusals) == 0 {
+		q.AcceptedBy = findAcceptingHost(flatText)
+	}
+	words := withoutReplies(report)
+	q.Others = slices.DeleteFunc(findMailboxes(words, anyMailbox), func(m string) bool {
+		return isMailerDaemon(m) || slices.Contains(q.From, m) || slices.Contains(q.To, m)
+	})
+	q.Names = findNames(words, len(q.Refusals) == 0)
+	return q, all
+}
+
+// returnedMessageStart matches the start of the original message in a bounce. It covers Postfix and other MIME bounces,
+// Exim, qmail, GMX, Gmail, OpenSMTPD and Exchange, whose text is localized.
+var returnedMessageStart = lazyRegexp(`(?im)^(?:content-type: *(?:message/rfc822|text/rfc822-headers)|-+ ?this is a copy of |--- below this line is a copy|` +
+	`-+ ?the header of the original|-+ ?original message ?-+|-+ ?(?:ursprüngliche nachricht|message d'origine) ?-+|\s*below is a copy of the original|original message headers:|` +
+	`ursprüngliche nachrichtenkopfzeilen:|ursprüngliche nachrichtenköpfe:|en-têtes de(?: message d'origine|s? messages? d'origine| l'original) ?:)`)
+
+// maxPartSize limits the bytes parsed of a delivery report and of the returned message. The relevant information is at
+// the start of each.
+const maxPartSize = 32 << 10
+
+func truncatePart(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), maxPartSize)], "")
+}
+
+func splitBounce(text string) (report, message string) {
+	if at := returnedMessageStart().FindStringIndex(text); at != nil && strings.TrimSpace(text[:at[0]]) != "" {
+		return text[:at[0]], text[at[0]:]
+	}
+	return text, ""
+}
+
+const (
+	hostNameExpr = `((?:[\pL\d_-]+\.)+[\pL\d-]+)`
+	mailboxExpr  = "([\\pL\\d.!#$%&'*+/=?^_{|}~-]+@(?:[\\pL\\d_-]+\\.)+[\\pL\\d-]+)"
+)
+
+var (
+	envelopeFrom = lazyRegexp(`(?im)(?:^return-path: *<?|^x-postfix-sender: *rfc822; *|^x-envelope-from: *<?|\bmail from: ?<|\b(?:from|F)=<|envelope-from <|a message sent by\s+<|<= )` + mailboxExpr)
+	headerFrom   = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
+	headerTo     = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
+	envelopeTo   = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|\brejected RCPT <|\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
+	// rejectedSender matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.
+	rejectedSender = lazyRegexp(`(?i)` + mailboxExpr + `>?:? sender address rejected`)
+	// addressAtLineStart matches how many bounces list a recipient. It also matches signatures.
+	addressAtLineStart = lazyRegexp(`(?m)^\s*"?` + mailboxExpr)
+	// recipientPhrase matches a recipient in a sentence in English, German, French, Spanish, Italian or Dutch. It does
+	// not match "reply to", which refers to a sender.
+	recipientPhrase = lazyRegexp(`(?i)(?:messages?|e?-?mails?|delivered|deliver|sent|wrote|nachricht|zugestellt|zustellung|remis|parvenu|distribué|mensaje|correo|entregado|messaggio|consegnato|bericht|bezorgd)` +
+		`(?: (?:to|for|an|für|à|pour|a|para|per|aan|voor)):? ["'<(]*` + mailboxExpr)
+	anyMailbox = lazyRegexp(mailboxExpr)
+)
+
+// withoutReplies removes the paragraphs that are SMTP replies, because the names in them refer to services that the
+// server uses, not to the sender.
+func withoutReplies(text string) string {
+	parts := slices.DeleteFunc(strings.Split(text, "\n\n"), replyParagraph().MatchString)
+	return strings.Join(parts, "\n\n")
+}
+
+// aboveReply returns the text before the first SMTP reply. An email address after the reply may be part of a signature.
+func aboveReply(text string) string {
+	if at := replyCode().FindStringIndex(text); at != nil {
+		return text[:at[0]]
+	}
+	return text
+}
+
+var (
+	replyParagraph  = lazyRegexp(`^\s*[45]\d\d[ -]`)
+	replyCode       = lazyRegexp(`(?m)(?:^|[\s:;'"<(>#])(?:[45]\d\d[ -]|#?[45]\.\d{1,3}\.\d{1,3}\b)`)
+	hostNamePattern = lazyRegexp(hostNameExpr)
+	urlPattern      = lazyRegexp(`(?i)\bhttps?://\S+`)
+)
+
+// findNames returns the host and domain names in text. Names in URLs count only if web is true, because bounces link to
+// help pages.
+func findNames(text string, web bool) (list []string) {
+	text = anyMailbox().ReplaceAllString(text, " ")
+	if !web {
+		text = urlPattern().ReplaceAllString(text, " ")
+	}
+	for _, s := range hostNamePattern().FindAllString(text, 4*maxMatches) {
+		if name, ok := resolve.HostName(s); ok {
+			list = appendUnique(list, []string{strings.TrimPrefix(name, "www.")})
+		}
+	}
+	return list
+}
+
+func findMailboxes(text string, form func() *regexp.Regexp) (found []string) {
+	for _, m := range form().FindAllStringSubmatch(text, 4*maxMatches) {
+		found = appendUnique(found, []string{strings.Trim(m[1], ".")})
+	}
+	return found
+}
+
+func appendUnique(list, more []string) []string {
+	for _, s := range more {
+		if len(list) < maxMatches && !slices.ContainsFunc(list, func(o string) bool { return strings.EqualFold(o, s) }) {
+			list = append(list, s)
+		}
+	}
+	return list
+}
+
+// isMailerDaemon reports whether mailbox is an address from which MTAs send bounces.
+func isMailerDaemon(mailbox string) bool {
+	local, _, _ := strings.Cut(strings.ToLower(mailbox), "@")
+	return local == "mailer-daemon" || local == "postmaster" || strings.HasPrefix(local, "microsoftexchange")
+}
+
+// reporterPatterns match the host that generated a bounce, for Postfix, qmail, Exchange in four languages, and any DSN
+// (RFC 3464, section 2.2.2).
+var reporterPatterns = []func() *regexp.Regexp{
+	lazyRegexp(`(?i)mail system at host ` + hostNameExpr),
+	lazyRegexp(`(?i)qmail-send program at ` + hostNameExpr),
+	lazyRegexp(`(?i)(?:generating server|generierender server|serveur de génération|server di generazione|dsn generated by) ?: ` + hostNameExpr),
+	lazyRegexp(`(?i)reporting-mta: ?dns; ?` + hostNameExpr),
+	lazyRegexp(`(?i)delivery status notification from ` + hostNameExpr),
+	lazyRegexp(`(?i)from: (?:mail delivery (?:system|subsystem) )?<?mailer-daemon@` + hostNameExpr),
+}
+
+func findReportingMTA(flatText string) string {
+	for _, r := range reporterPatterns {
+		if m := r().FindStringSubmatch(flatText); m != nil {
+			if name, ok := resolve.HostName(m[1]); ok {
+				return name
+			}
+		}
+	}
+	return ""
+}
+
+var addrPattern = lazyRegexp(`(?i)(?:\d{1,3}\.){3}\d{1,3}|[0-9a-f]{1,4}:[0-9a-f:]+:[0-9a-f:.]*`)
+
+func findAddrs(text string) (found []netip.Addr) {
+	for _, s := range addrPattern().FindAllString(text, 20*maxMatches) {
+		a, ok := parseAddr(strings.TrimRight(s, ".:"))
+		if ok && a.IsGlobalUnicast() && !slices.Contains(found, a) && len(found) < maxMatches {
+			found = append(found, a)
+		}
+	}
+	return found
+}
+
+// These patterns parse a Received header (RFC 5321, section 4.4). The address in brackets is the one that the server
+// observed; the name after "from" is the client's HELO name.
+var (
+	receivedHeader   = lazyRegexp(`(?im)^received: +from `)
+	headerFieldStart = lazyRegexp(`(?m)^[A-Za-z][\w-]*: `)
+	receivedBy       = lazyRegexp(`(?i)\bby ` + hostNameExpr)
+	receivedName     = lazyRegexp(`(?i)\(` + hostNameExpr + `\.? [\[(]`)
+)
+
+func parseReceivedHeaders(text string) (list []Hop) {
+	for _, m := range receivedHeader().FindAllStringIndex(text, maxMatches) {
+		field := text[m[1]:min(len(text), m[1]+maxLineLength)]
+		// The header ends at the next field name. Indentation is unreliable, because pasting may remove it.
+		if end := headerFieldStart().FindStringIndex(field); end != nil {
+			field = field[:end[0]]
+		}
+		line := strings.Join(strings.Fields(field), " ")
+		by := receivedBy().FindStringSubmatchIndex(line)
+		if by == nil {
+			continue
+		}
+		client := line[:by[0]]
+		h := Hop{By: parseHost(line[by[2]:by[3]], "")}
+		if addrs := findAddrs(client); len(addrs) > 0 {
+			h.From.Addr = addrs[len(addrs)-1]
+		}
+		if n := receivedName().FindStringSubmatch(client); n != nil {
+			h.From.Name, _ = resolve.HostName(n[1])
+		} else if word, _, _ := strings.Cut(client, " "); word != "" {
+			h.From.Name, _ = resolve.HostName(word)
+		}
+		list = append(list, h)
+	}
+	return list
+}
+
+func parseHost(name, addr string) (h Host) {
+	if a, ok := parseAddr(name); ok {
+		return Host{Addr: a}
+	}
+	h.Name, _ = resolve.HostName(name)
+	h.Addr, _ = parseAddr(addr)
+	return h
+}

@@ -1,0 +1,303 @@
+package diagnose
+
+import (
+	"bytes"
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// parseLoggedRejections extracts rejections from lines of the rejecting server's own log.
+func parseLoggedRejections(text string) (list []Rejection) {
+	parser := maillog.New(maillog.Options{MaxPending: 64})
+	for _, line := range logLines(text, parser) {
+		if r, ok := parseRspamdLine(line); ok && len(list) < maxMatches {
+			list = append(list, r)
+			continue
+		}
+		var e maillog.Event
+		if len(list) == maxMatches || !parser.Parse([]byte(line), time.Now(), &e) || !isRejection(e.Kind) || bytes.Contains([]byte(line), eximPTRWarning) {
+			continue
+		}
+		r := Rejection{Client: Host{Addr: e.Source}, Reply: findReply(line), Kind: e.Kind}
+		if m := syslogHost().FindStringSubmatch(line); m != nil {
+			r.By.Name = strings.ToLower(m[1])
+		}
+		list = append(list, r)
+	}
+	return list
+}
+
+// logLines returns the lines that begin with a timestamp, each joined with its continuation lines, because a mail
+// client may have wrapped them.
+func logLines(text string, parser *maillog.Parser) (lines []string) {
+	for line := range strings.Lines(text) {
+		line = strings.TrimSpace(line)
+		if _, ok := parser.Stamp([]byte(line), time.Now()); ok {
+			lines = append(lines, line)
+		} else if n := len(lines); n > 0 && len(lines[n-1]) < maxLineLength {
+			lines[n-1] += " " + line
+		}
+	}
+	return lines
+}
+
+// eximPTRWarning is what Exim logs for a client without a PTR record. Exim may still accept the client's mail.
+var eximPTRWarning = []byte("no host name found for IP address")
+
+const maxLineLength = 4096
+
+// rspamdRejectLine matches Rspamd's log line for a rejected or deferred message (log_format in its conf/logging.inc).
+var rspamdRejectLine = lazyRegexp(`rspamd_task_write_log: .*\bip: \[?([0-9a-fA-F.:]+).*\(default: [TF] \((reject|soft reject|greylist)\)`)
+
+// parseRspamdLine parses a rejection in a line of Rspamd's log.
+func parseRspamdLine(line string) (r Rejection, ok bool) {
+	m := rspamdRejectLine().FindStringSubmatch(line)
+	if m == nil {
+		return r, false
+	}
+	r.Kind = maillog.SpamReject
+	if m[2] != "reject" {
+		r.Kind = maillog.Greylisted
+	}
+	r.Client.Addr, ok = parseAddr(m[1])
+	return r, ok
+}
+
+// syslogHost captures the host name in a syslog header with an RFC 3164 or RFC 3339 timestamp, such as "Mar 2 10:00:01
+// mx1 postfix/smtpd[12]: ".
+var syslogHost = lazyRegexp(`^\s*(?:<\d+>1? ?)?(?:[A-Z][a-z]{2} [ \d]\d [\d:]{8}|\d{4}-\d\d-\d\dT\S+) ([\w.-]+) [\w./-]+(?:\[\d+\])?: `)
+
+func isRejection(k maillog.Kind) bool {
+	switch k {
+	case maillog.UnknownRecipient, maillog.DNSBLReject, maillog.RelayDenied, maillog.NoRDNS, maillog.HeloReject, maillog.SenderReject,
+		maillog.RateLimit, maillog.Greylisted, maillog.SpamReject, maillog.Trap, maillog.TooManyErrors, maillog.ProtocolError, maillog.AuthFailure:
+		return true
+	}
+	return false
+}
+
+const (
+	// bracketedAddrExpr matches the address in "mx.example.org[192.0.2.1]" and "mx.example.org. (192.0.2.1)".
+	bracketedAddrExpr = `\.? ?[\[(] ?((?:ipv6:)?[0-9a-f][0-9a-f.:]+)[\])]`
+	addrExpr          = `((?:\d{1,3}\.){3}\d{1,3}|(?:[0-9a-f]{0,4}:){2,7}[0-9a-f]{0,4})`
+)
+
+// remoteHostPatterns match the destination server in a bounce or in the sender's log.
+var remoteHostPatterns = lazyRegexpsIgnoreCase(
+	// Postfix and Exim bounces
+	`\bhost:? `+hostNameExpr+bracketedAddrExpr,
+	// GMX bounces
+	`\bhost:? `+hostNameExpr+`(?: \(`+addrExpr+`\))?`,
+	// Courier bounces
+	hostNameExpr+bracketedAddrExpr+`: (?:rcpt to|mail from|data|<<<)`,
+	// Postfix connection errors
+	`\b(?:connect to|connected to|conversation with|connection with|timed out with|while talking to|session with) `+hostNameExpr+bracketedAddrExpr,
+	// Sendmail bounces
+	`\b(?:while talking to|timed out with|refused by|during user open with) `+hostNameExpr,
+	// Gmail bounces
+	`\bfor the (?:recipient )?domain \S+ by `+hostNameExpr+bracketedAddrExpr,
+	// Gmail bounces after a connection timeout
+	`\[(?:\(\d+\) )?`+hostNameExpr+`\.? \[?`+addrExpr+`\]?(?::\d+)?: `,
+	// Exchange Online reports of each delivery attempt
+	`\bserver at `+hostNameExpr+`(?: \(`+addrExpr+`\))? returned`,
+	`\[LastAttemptedServerName=`+hostNameExpr+`\](?: \[LastAttemptedIP=`+addrExpr+`)?`,
+	// The Remote-MTA field of a DSN (RFC 3464, section 2.3.5)
+	`\bremote-mta: ?(?:dns; ?)?`+hostNameExpr+`(?:`+bracketedAddrExpr+`)?`,
+	// Gmail's form of the Remote-MTA field
+	`\bremote-mta: ?(?:dns; ?)?`+hostNameExpr+`\. \(`+addrExpr+`, the server for`,
+	// Exchange bounces
+	`@\S+ `+hostNameExpr+` (?:remote server returned|#?<|#\d)`,
+	// Bounces of Exchange 2007 to 2013
+	`#<`+hostNameExpr+` #\d`,
+	// Exchange Online's "Remote server" field, in several languages
+	`\b(?:remote server|remoteserver|serveur distant|servidor remoto|server remoto|externe server) ?: `+hostNameExpr,
+	// Sun Messaging Server bounces
+	`\bremote system: dns; ?`+hostNameExpr,
+	// Exchange Online bounces in English, German and French
+	hostNameExpr+` (?:rejected your message to|gave this error|hat ihre nachricht an|hat diesen fehler ausgegeben|hat folgenden fehler|a rejeté votre message|a généré cette erreur|a renvoyé cette erreur)`,
+	// qmail bounces for a rejected sender or recipient
+	addrExpr+` does not like (?:recipient|sender)`,
+	// Bounces of patched qmail versions
+	`\bremote host `+addrExpr+` said`,
+	// qmail bounces for a failed session
+	`\bconnected to `+addrExpr+` but `,
+	`\bgiving up on `+addrExpr,
+	// Exim delivery log lines
+	`(?:=>|->|\*\*|==) \S+ (?:[A-Z]+=\S+ |<\S+> )*H=`+hostNameExpr+` \[`+addrExpr+`\]`,
+	// Postfix and Sendmail delivery log lines
+	`\brelay=`+hostNameExpr+bracketedAddrExpr,
+	// OpenSMTPD delivery log lines
+	`\brelay="`+addrExpr+` \(`+hostNameExpr+`\)`,
+)
+
+func lazyRegexpsIgnoreCase(forms ...string) (list []func() *regexp.Regexp) {
+	for _, f := range forms {
+		list = append(list, lazyRegexp(`(?i)`+f))
+	}
+	return list
+}
+
+// parseReportedRejections extracts the servers that rejected mail or did not respond, according to a bounce or the
+// sender's log. reporter is the host that generated the text.
+func parseReportedRejections(flatText, reporter string) (list []Rejection) {
+	for _, form := range remoteHostPatterns {
+		for _, m := range form().FindAllStringSubmatchIndex(flatText, maxMatches) {
+			h := hostFromMatch(flatText, m)
+			// In "the mail system at host ...", Postfix refers to itself, not to the destination.
+			if h.Known() && !strings.HasSuffix(flatText[:m[0]], "system at ") {
+				list = mergeRejection(list, Rejection{By: h, Reply: findReply(textAfter(flatText, m[1])), Silent: isConnectionFailure(flatText, m[0], m[1])})
+			}
+		}
+	}
+	reply := findReply(flatText)
+	for i := range list {
+		if list[i].Reply == "" && !list[i].Silent {
+			list[i].Reply = reply
+		}
+	}
+	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
+	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.Silent })
+	if len(list) > 1 {
+		list = slices.DeleteFunc(list, func(r Rejection) bool { return exchangeExpired().MatchString(r.Reply) })
+	} else if len(list) == 1 && exchangeExpired().MatchString(list[0].Reply) {
+		list[0].By = Host{}
+	}
+	own := localMailboxError().FindString(flatText)
+	switch {
+	case len(list) > 0:
+	case own != "":
+		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, own)}}
+	case reply != "", connectionFailure().MatchString(flatText):
+		list = []Rejection{{Reply: reply, Silent: reply == ""}}
+	}
+	for i := range list {
+		r := &list[i]
+		r.ReplyAddrs, r.Silent = findAddrs(r.Reply), r.Silent || noResponseReply().MatchString(r.Reply)
+	}
+	return list
+}
+
+// noResponseReply matches the pseudo-replies that a sending MTA generates when it gets no response: the codes of RFC
+// 3463, section 3.5, and those of Exchange Online.
+var noResponseReply = lazyRegexp(`(?i)\b4\.4\.1\b|\b[45]\.4\.(?:7|316|317)\b|\b(?:unable to|cannot|could not) connect\b|connection (?:timed out|refused)|message (?:expired|delayed)`)
+
+// exchangeExpired matches the error that Exchange attributes to one of its own hosts when the destination never
+// responded.
+var exchangeExpired = lazyRegexp(`(?i)message (?:expired|delayed)`)
+
+// deliveredPatterns match successful deliveries in the logs of Postfix, Sendmail, OpenSMTPD and Exim.
+var deliveredPatterns = lazyRegexpsIgnoreCase(
+	`\brelay=`+hostNameExpr+`(?:`+bracketedAddrExpr+`)?[^()]* stat(?:us)?=sent\b`,
+	`\brelay="`+addrExpr+` \(`+hostNameExpr+`\)"[^()]* stat="250`,
+	`(?:=>|->) \S+ (?:[A-Z]+=\S+ |<\S+> )*H=`+hostNameExpr+` \[`+addrExpr+`\]`,
+)
+
+// findAcceptingHost returns the host that accepted the message, if the text logs a delivery.
+func findAcceptingHost(flatText string) (h Host) {
+	for _, form := range deliveredPatterns {
+		if m := form().FindStringSubmatchIndex(flatText); m != nil {
+			return hostFromMatch(flatText, m)
+		}
+	}
+	return h
+}
+
+// localMailboxError matches a failed local mailbox lookup by Exchange or by Postfix's local, virtual and pipe delivery
+// agents.
+var localMailboxError = lazyRegexp(`RESOLVER\.\w+\.\w+|>: unknown user: "|>: user unknown`)
+
+// hostFromMatch returns the host in the submatches of a regular expression. They hold a name, an address, or both in
+// any order.
+func hostFromMatch(flatText string, match []int) (h Host) {
+	for i := 2; i < len(match); i += 2 {
+		if match[i] < 0 {
+			continue
+		}
+		word := flatText[match[i]:match[i+1]]
+		if a, ok := parseAddr(word); ok {
+			h.Addr = a
+		} else if name, ok := resolve.HostName(word); ok {
+			h.Name = name
+		}
+	}
+	return h
+}
+
+// mergeRejection adds r to list, merging it with an earlier rejection by the same host.
+func mergeRejection(list []Rejection, r Rejection) []Rejection {
+	for i := range list {
+		o := &list[i]
+		if o.By.Name != "" && o.By.Name == r.By.Name || o.By.Addr.IsValid() && o.By.Addr == r.By.Addr {
+			if !o.By.Addr.IsValid() {
+				o.By.Addr = r.By.Addr
+			}
+			if o.By.Name == "" {
+				o.By.Name = r.By.Name
+			}
+			if o.Reply == "" {
+				o.Reply = r.Reply
+			}
+			o.Silent = o.Reply == "" && (o.Silent || r.Silent)
+			return list
+		}
+	}
+	if len(list) == maxMatches {
+		return list
+	}
+	return append(list, r)
+}
+
+// maxReplyDistance is how many bytes after a host name are searched for that host's SMTP reply.
+const maxReplyDistance = 500
+
+func textAfter(flatText string, at int) string {
+	return flatText[at:min(len(flatText), at+maxReplyDistance)]
+}
+
+// connectionFailure matches the phrases that MTAs use for a failed or lost connection.
+var connectionFailure = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|connection refused|lost connection|socket error|` +
+	`did not accept our requests to connect|able to establish an SMTP connection|not responding|antwortet nicht|zeitüberschreitung|ne répond pas|délai d'attente`)
+
+func isConnectionFailure(flatText string, from, to int) bool {
+	text := flatText[max(0, from-40):min(len(flatText), to+120)]
+	return connectionFailure().MatchString(text) && findReply(text) == ""
+}
+
+// These patterns match an SMTP reply: a reply code, an enhanced status code (RFC 3463) or both, followed by text.
+var (
+	basicReply    = lazyRegexp(`(?:^|[\s:;'"<(>#])([45]\d\d(?:[ -]#?[45]\.\d{1,3}\.\d{1,3})?[ :-]+[\pL<\[(].*)`)
+	enhancedReply = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
+	// replyEnd matches the point where an SMTP reply ends and the surrounding text resumes.
+	replyEnd = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$| (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]| -> `)
+)
+
+const maxReplyLength = 200
+
+// findReply returns the first SMTP reply in text.
+func findReply(text string) string {
+	text = strings.TrimSpace(text)
+	m := basicReply().FindStringSubmatch(text)
+	if m == nil {
+		m = enhancedReply().FindStringSubmatch(text)
+	}
+	if m == nil {
+		return ""
+	}
+	replyText := m[1]
+	if end := replyEnd().FindStringIndex(replyText); end != nil {
+		replyText = replyText[:end[0]]
+	}
+	if len(replyText) > maxReplyLength {
+		replyText = strings.ToValidUTF8(replyText[:maxReplyLength], "") + "…"
+	}
+	return strings.TrimRight(replyText, " '\")>")
+}
+
+// Reply returns the SMTP reply in a log line, including its code, or "" if there is none.
+func Reply(line string) string { return findReply(line) }

@@ -1,0 +1,165 @@
+// Package diagnose answers the helpdesk question of whether this host blocks or rejects a sender's mail.
+//
+// The question may be an IP address, a domain, an email address or a pasted bounce (question.go). The package finds the
+// sending hosts in the DNS (senders.go) and in the mail logs (log_search.go), and checks each against the block table.
+// The first sentence of an answer is meant to be read to the customer.
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+)
+
+// dnsTimeout limits all DNS queries for one question. A domain with dead name servers must leave time for looking up
+// the sender, so ownNamesTimeout limits all queries that check whether names belong to this site, and candidateTimeout
+// limits the queries for each candidate sender domain.
+const (
+	dnsTimeout       = 5 * time.Second
+	ownNamesTimeout  = 2 * time.Second
+	candidateTimeout = time.Second
+)
+
+// BlockChecker reports which prefixes are blocked, and why.
+type BlockChecker interface {
+	Why(p netip.Prefix) (control.Why, error)
+	Decide(p netip.Prefix) block.Decision
+	Inside(p netip.Prefix, limit int) (blocks []block.Entry, total int)
+}
+
+// Service answers helpdesk questions about blocked or rejected senders.
+type Service struct {
+	Shield   BlockChecker
+	Resolver dnsallow.Resolver
+	Search   func(context.Context, logsearch.Query) logsearch.Found // nil if the logs cannot be searched
+	Peers    logsearch.Peers                                        // nil if this node is not in a cluster
+	Us       Us
+	// DelayReason returns why admission control may delay new connections from an address, such as "waits: ...". It is
+	// nil if no client is ever delayed.
+	Waits func(netip.Addr) string
+	// PassReason explains why packets of blocked senders are not dropped. It is empty if they are dropped.
+	Passes string
+	Now    func() time.Time
+}
+
+// Ask answers one helpdesk question. It takes at most a few seconds.
+func (s *Service) Ask(ctx context.Context, text string) control.Answer {
+	q := ParseQuestion(control.AskText(text))
+	dns, stop := context.WithTimeout(ctx, dnsTimeout)
+	defer stop()
+	us, stopUs := context.WithTimeout(dns, ownNamesTimeout)
+	defer stopUs()
+	c := &inquiry{Service: s, ctx: ctx, dnsCtx: dns, ownNamesCtx: us, now: s.Now()}
+	switch q.Kind {
+	case Address:
+		c.diagnosePrefix(q.Prefix)
+	case Name, Mailbox:
+		c.diagnoseName(q.Name, q.Mailbox)
+	default:
+		c.diagnoseText(&q)
+		if word := strings.TrimSpace(text); c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
+			c.answer.Words = fmt.Sprintf("%s is neither an address nor a name. Is it spelled right?", quoted(word[:min(len(word), 100)]))
+		}
+	}
+	if r := c.answer.Result; len(c.answer.PeersNotSearched) > 0 && (r == control.ResultFree || r == control.ResultRefused || r == control.ResultUnclear) {
+		c.answer.Words += " The logs of " + control.Few(c.answer.PeersNotSearched) + " were not searched, so a blocked sender may be missing."
+	}
+	c.answer.Now = c.now.UTC()
+	if c.answer.Senders == nil {
+		c.answer.Senders = []control.AskSender{}
+	}
+	return c.answer
+}
+
+// inquiry holds the state for answering one helpdesk question.
+type inquiry struct {
+	*Service
+	ctx               context.Context // context of the whole question
+	dnsCtx            context.Context // context for all DNS queries
+	ownNamesCtx       context.Context // context for queries that check whether names belong to this site
+	now               time.Time
+	ownLookups        int      // number of names looked up to check whether they belong to this site
+	unresolved        []string // names that may belong to this site but could not be resolved
+	sendersIncomplete bool     // the DNS does not list all senders of the domain
+	strictSPF         bool     // the SPF record forbids all hosts that it does not list
+	mailLabel         string   // phrase for the mail found in the logs, such as "its last mail"
+	answer            control.Answer
+}
+
+func (c *inquiry) addNote(text string) {
+	if text != "" && !slices.Contains(c.answer.Notes, text) {
+		c.answer.Notes = append(c.answer.Notes, text)
+	}
+}
+
+// diagnosePrefix answers a question about an IP address or a CIDR prefix.
+func (c *inquiry) diagnosePrefix(p netip.Prefix) {
+	c.answer.About = control.ShortPrefix(p)
+	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
+	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
+	if p.IsSingleIP() && c.Us.hasAddr(p.Addr()) {
+		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. Ask about the sender whose mail is missed.")
+		return
+	}
+	c.conclude()
+}
+
+// diagnoseName answers a question about a host name, a mail domain or one email address in that domain.
+func (c *inquiry) diagnoseName(name, mailbox string) {
+	c.answer.About = name
+	if mailbox != "" {
+		c.answer.About = mailbox
+	}
+	// Check ownership first, because the log search may outlast the DNS timeout.
+	own := c.Us.hasName(name) || c.acceptsMailFor(name)
+	unknown := c.checkSendersOf(name, mailbox)
+	switch {
+	case c.hasBlockedSender():
+	case own:
+		c.concludeOwnSite(c.answer.About + " belongs to you. Ask about the sender whose mail is missed.")
+		return
+	case unknown && c.answer.Passed == nil && c.answer.Refused == nil:
+		c.answer.Result, c.answer.Words = control.ResultUnclear, "The DNS does not know "+name+". Is it spelled right?"
+		return
+	}
+	c.conclude()
+}
+
+// maxClients limits how many addresses of a host name are searched for in the logs, because each search takes time.
+const maxClients = 4
+
+// checkSendersOf finds the hosts that send mail for name, in the DNS and in the logs, and checks whether they are
+// blocked. It reports whether the name does not exist in the DNS.
+func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
+	found := FindSenders(c.dnsCtx, c.Resolver, name)
+	for _, m := range found.LookupErrors {
+		c.addNote("The DNS did not tell in time: " + m + ".")
+	}
+	c.sendersIncomplete = found.Incomplete
+	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
+	if c.strictSPF = found.StrictSPF; c.strictSPF {
+		q.Allowed = func(a netip.Addr) bool {
+			return slices.ContainsFunc(found.All, func(s Sender) bool { return s.Prefix.Contains(a) })
+		}
+	}
+	for _, s := range found.All {
+		// Also search by client address, because a host sends mail for domains other than its own name.
+		if mailbox == "" && len(q.Clients) < maxClients && slices.Contains(s.FoundBy, ByName) {
+			q.Clients = append(q.Clients, s.Prefix)
+		}
+	}
+	c.checkSenders(found.All, c.searchLogs(q))
+	return found.NXDomain
+}
+
+func (c *inquiry) concludeOwnSite(words string) {
+	c.answer.Result, c.answer.Words = control.ResultOwn, words
+}

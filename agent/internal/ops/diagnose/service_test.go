@@ -1,0 +1,389 @@
+package diagnose
+
+import (
+	"context"
+	"html"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// zone holds the DNS records for the tests. The local site is ours.example. The second host of partner.example is
+// blocked.
+const zone = `
+mx1.ours.example.      A   203.0.113.5
+mx2.ours.example.      A   203.0.113.6
+partner.example.       A   192.0.2.80
+partner.example.       MX  10 mail.partner.example.
+partner.example.       TXT "v=spf1 mx ip4:192.0.2.20 include:list.example -all"
+mail.partner.example.  A   192.0.2.10
+mail2.partner.example. A   192.0.2.20
+list.example.          TXT "v=spf1 ip4:192.0.2.128/28 include:partner.example -all"
+friend.example.        MX  10 out.friend.example.
+friend.example.        TXT "v=spf1 a:out.friend.example -all"
+out.friend.example.    A   198.51.100.7
+mx.far.example.        A   198.51.100.99
+hosted.example.        MX  10 mx1.ours.example.
+macro.example.         TXT "v=spf1 ip4:198.51.100.30 include:%{i}.spf.far.example -all"
+parked.example.        TXT "v=spf1 -all"
+slow.example.          A   192.0.2.66
+slow.example.          TXT "v=spf1 ip4:192.0.2.20 include:silent.example -all"
+`
+
+// zoneResolver answers queries from zone. Queries for names that contain "silent" time out.
+type zoneResolver map[string][]dns.RR
+
+func newZoneResolver(t *testing.T) zoneResolver {
+	l := zoneResolver{}
+	p := dns.NewZoneParser(strings.NewReader(strings.ReplaceAll(zone, ". ", ". 300 IN ")), "", "")
+	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
+		k := rr.Header().Name + dns.Type(rr.Header().Rrtype).String()
+		l[k] = append(l[k], rr)
+	}
+	if p.Err() != nil {
+		t.Fatal(p.Err())
+	}
+	return l
+}
+
+func (l zoneResolver) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	if strings.Contains(name, "silent") {
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout, Name: name, Type: qtype}
+	}
+	found := l[dns.Fqdn(name)+dns.Type(qtype).String()]
+	return resolve.Answer{Records: found, NoData: len(found) == 0, NXDomain: strings.HasPrefix(name, "typo.")}, nil
+}
+
+// fakeShield implements BlockChecker with a block table and no BPF maps.
+type fakeShield struct {
+	*block.Table
+	now time.Time
+}
+
+func (s fakeShield) Decide(p netip.Prefix) block.Decision { return s.Table.Decide(p, s.now) }
+
+func (s fakeShield) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
+	return s.Table.Inside(p, limit, s.now)
+}
+
+func (s fakeShield) Why(p netip.Prefix) (control.Why, error) {
+	return control.Why{Prefix: p, Decision: s.Decide(p)}, nil
+}
+
+var now = time.Date(2026, 12, 23, 10, 30, 0, 0, time.Local)
+
+func newTestService(t *testing.T, logs logsearch.Found) *Service {
+	s := fakeShield{block.New(block.Options{Origin: "mx1"}), now}
+	s.block(t, "192.0.2.20/32")
+	return &Service{
+		Shield: s, Resolver: newZoneResolver(t), Now: func() time.Time { return now },
+		Us:     Us{Domains: []string{"ours.example"}, Hosts: []string{"mx1"}, Addrs: []netip.Addr{netip.MustParseAddr("203.0.113.5"), netip.MustParseAddr("203.0.113.6")}},
+		Search: func(context.Context, logsearch.Query) logsearch.Found { return logs },
+	}
+}
+
+func (s fakeShield) block(t *testing.T, p string) {
+	t.Helper()
+	e := block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: s.now.Add(72 * time.Hour)}
+	if _, err := s.Apply(e, s.now); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestAskPastedTexts checks each text in testdata in every form in which users may paste it.
+func TestAskPastedTexts(t *testing.T) {
+	files, _ := filepath.Glob("testdata/texts/*.txt")
+	if len(files) < 25 {
+		t.Fatalf("found %d test texts, want at least 25", len(files))
+	}
+	for _, f := range files {
+		b, err := os.ReadFile(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		head, text, _ := strings.Cut(string(b), "---\n")
+		want := map[string]string{}
+		for line := range strings.Lines(head) {
+			k, v, _ := strings.Cut(strings.TrimSpace(line), ": ")
+			want[k] = v
+		}
+		for form, change := range pasteForms {
+			t.Run(strings.TrimSuffix(filepath.Base(f), ".txt")+"/"+form, func(t *testing.T) {
+				got := newTestService(t, logsearch.Found{}).Ask(t.Context(), change(text))
+				by := ""
+				if got.Refusal != nil {
+					by = got.Refusal.By
+				}
+				seen := map[netip.Prefix]bool{}
+				for _, s := range got.Senders {
+					if seen[s.Prefix] {
+						t.Errorf("sender %s is listed twice", s.Prefix)
+					}
+					seen[s.Prefix] = true
+				}
+				if string(got.Result) != want["result"] || want["by"] != "" && by != want["by"] || !strings.Contains(got.Words, want["words"]) || want["not"] != "" && strings.Contains(got.Words, want["not"]) {
+					t.Errorf("want %v\ngot %s, by %q: %s\nrefusal %+v", want, got.Result, by, got.Words, got.Refusal)
+				}
+			})
+		}
+	}
+}
+
+var pasteForms = map[string]func(string) string{
+	"plain":  func(s string) string { return s },
+	"crlf":   func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") },
+	"quoted": func(s string) string { return "> " + strings.ReplaceAll(s, "\n", "\n> ") },
+	"quoted twice": func(s string) string {
+		return "On Monday the customer wrote:\n>> " + strings.ReplaceAll(s, "\n", "\n>> ")
+	},
+	"forwarded": func(s string) string {
+		return "Hello, what does this mean?\n\n-----Original Message-----\nFrom: MAILER-DAEMON\nSubject: Undelivered mail\n\n" + s
+	},
+	"wrapped": wrapLines,
+	"html": func(s string) string {
+		return "<html><body><p>" + strings.ReplaceAll(html.EscapeString(s), "\n", "<br>\n") + "</p></body></html>"
+	},
+	"latin1": func(s string) string {
+		b, err := charmap.Windows1252.NewEncoder().String(s)
+		if err != nil { // the text has characters outside Windows-1252
+			return s
+		}
+		return b
+	},
+	"utf16": func(s string) string {
+		b, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(s)
+		return b
+	},
+}
+
+// wrapLines wraps lines at 60 characters, as mail clients do.
+func wrapLines(s string) string {
+	var b strings.Builder
+	for line := range strings.Lines(s) {
+		for len(line) > 60 {
+			i := strings.LastIndexByte(line[:60], ' ')
+			if i <= 0 || strings.TrimSpace(line[:i]) == "" {
+				break
+			}
+			b.WriteString(line[:i] + "\n")
+			line = line[i+1:]
+		}
+		b.WriteString(line)
+	}
+	return b.String()
+}
+
+func TestAskNamesAndAddresses(t *testing.T) {
+	accepted := &logsearch.Find{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
+	rejected := &logsearch.Find{Time: now.Add(-10 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.UnknownRecipient}
+	forger := []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), Last: now}}
+	for _, tt := range []struct {
+		question string
+		logs     logsearch.Found
+		result   control.AskResult
+		words    string
+	}{
+		{"partner.example", logsearch.Found{}, control.ResultBlocked, "partner.example is BLOCKED: 1 of its 4 known senders, 192.0.2.20, because it wrote to addresses that do not exist, until 10:30 on 2026-12-26; this lets it in: mxshieldctl unblock 192.0.2.20"},
+		{"partner.example", logsearch.Found{Accepted: &logsearch.Find{Time: now.Add(time.Minute), Source: netip.MustParseAddr("192.0.2.10"), Kind: maillog.Delivered}}, control.ResultBlocked, "partner.example is partly BLOCKED: 1 of its 4 known senders"},
+		{"<gone@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nFrom: news@partner.example", logsearch.Found{}, control.ResultBlocked, "Your mail server refused this mail: user unknown. Besides, news@partner.example is BLOCKED"},
+		{"news@Partner.Example", logsearch.Found{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
+		{"Newsletter <news@partner.example>", logsearch.Found{}, control.ResultBlocked, "news@partner.example is BLOCKED"},
+		{"friend.example", logsearch.Found{Accepted: accepted}, control.ResultFree, "The only known sender of friend.example is not blocked; its last mail was accepted at 10:12."},
+		{"orders@friend.example", logsearch.Found{Accepted: accepted, Refused: rejected}, control.ResultRefused, "but your mail server refused its last mail at 10:20: user unknown."},
+		{"orders@friend.example", logsearch.Found{Accepted: accepted, Others: true}, control.ResultFree, "; the last mail of friend.example was accepted at 10:12."},
+		{"friend.example", logsearch.Found{Sources: forger}, control.ResultFree, "The only known sender of friend.example is not blocked"},
+		{"unknown.example", logsearch.Found{Sources: forger}, control.ResultBlocked, "unknown.example is BLOCKED: its only known sender, 192.0.2.20, because"},
+		{"slow.example", logsearch.Found{}, control.ResultBlocked, "slow.example is BLOCKED"},
+		{"[192.0.2.20]", logsearch.Found{}, control.ResultBlocked, "192.0.2.20 is BLOCKED, because"},
+		{"198.51.100.7", logsearch.Found{Accepted: accepted}, control.ResultFree, "198.51.100.7 is not blocked; its last mail was accepted at 10:12."},
+		{"192.0.2.0/24", logsearch.Found{}, control.ResultBlocked, "192.0.2.0/24 as a whole is not blocked, but 192.0.2.20 in it is BLOCKED, because it wrote"},
+		{"silent.example", logsearch.Found{Since: now.Add(-time.Hour)}, control.ResultUnclear, "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server."},
+		{"203.0.113.5", logsearch.Found{}, control.ResultOwn, "your own"},
+		{"info@ours.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
+		{"info@hosted.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
+		{"info@typo.example", logsearch.Found{}, control.ResultUnclear, "The DNS does not know typo.example. Is it spelled right?"},
+		{"198.18.0.300", logsearch.Found{}, control.ResultUnclear, `"198.18.0.300" is neither an address nor a name. Is it spelled right?`},
+		{"parked.example", logsearch.Found{Sources: forger}, control.ResultUnclear, "The SPF record of parked.example lets nobody send mail, so who does is probably a forger."},
+		{"mx1.ours.example", logsearch.Found{}, control.ResultOwn, "belongs to you"},
+	} {
+		t.Run(tt.question, func(t *testing.T) {
+			got := newTestService(t, tt.logs).Ask(t.Context(), tt.question)
+			if got.Result != tt.result || !strings.Contains(got.Words, tt.words) {
+				t.Errorf("%s: %s\nwant %s: %s\nsenders %+v, notes %q", got.Result, got.Words, tt.result, tt.words, got.Senders, got.Notes)
+			}
+		})
+	}
+}
+
+// TestDNSTimeoutMakesResultUnclear checks that the answer is not definite if a failed lookup could have changed it.
+func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
+	for question, words := range map[string]string{
+		"silent.example":      "The DNS does not tell who sends for silent.example. Ask again, or with the address of its mail server.",
+		"news@silent.example": "The DNS does not tell who sends for news@silent.example.",
+		"<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown":                                                                      "This was refused by mx.silent.example. The DNS does not tell now whether that is one of your servers.",
+		"Dec 23 10:00:00 out postfix/smtp[9]: 4Xk1ZX0aBc: to=<joe@far.example>, relay=mx.silent.example[198.51.100.99]:25, delay=1, dsn=2.0.0, status=sent (250 ok)": "mx.silent.example took this mail. The DNS does not tell now whether that is one of your servers.",
+		"<joe@silent.example>: 550 5.1.1 User unknown": "The DNS does not tell now whether that is one of your servers.",
+	} {
+		if got := newTestService(t, logsearch.Found{}).Ask(t.Context(), question); got.Result != control.ResultUnclear || !strings.Contains(got.Words, words) {
+			t.Errorf("%s\n%s: %s\nwant %s", question, got.Result, got.Words, words)
+		}
+	}
+	accepted := &logsearch.Find{Time: now.Add(-18 * time.Minute), Source: netip.MustParseAddr("198.51.100.7"), Kind: maillog.Delivered}
+	if got := newTestService(t, logsearch.Found{Accepted: accepted}).Ask(t.Context(), "silent.example"); got.Result != control.ResultFree {
+		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
+	}
+}
+
+func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
+	got := newTestService(t, logsearch.Found{}).Ask(t.Context(), "macro.example")
+	if want := "The only known sender of macro.example is not blocked. The DNS does not tell all its senders: if the mail does not arrive, ask with the address of its mail server."; got.Words != want {
+		t.Errorf("%s: %s\nnotes %q", got.Result, got.Words, got.Notes)
+	}
+	found := logsearch.Found{Sources: []logsearch.Source{{Addr: netip.MustParseAddr("192.0.2.20"), Last: now}}}
+	if got := newTestService(t, found).Ask(t.Context(), "macro.example"); got.Result != control.ResultBlocked {
+		t.Errorf("the macro may allow the blocked host: %s: %s", got.Result, got.Words)
+	}
+}
+
+// TestResultUnclearBehindNAT checks that a host without own domains or a public address does not attribute a rejection
+// to another site.
+func TestResultUnclearBehindNAT(t *testing.T) {
+	d := newTestService(t, logsearch.Found{})
+	d.Us = Us{Hosts: []string{"mail"}, Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.5")}}
+	got := d.Ask(t.Context(), "<joe@ours.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown")
+	if got.Result != control.ResultUnclear || !strings.Contains(got.Words, "own_domains") {
+		t.Errorf("%s: %s", got.Result, got.Words)
+	}
+}
+
+func TestAskReportsSenderDelayedByFlood(t *testing.T) {
+	d := newTestService(t, logsearch.Found{})
+	d.Waits = func(a netip.Addr) string {
+		if a == netip.MustParseAddr("198.51.100.7") {
+			return "may have to wait: the mail server is full of strangers since 10:20"
+		}
+		return ""
+	}
+	got := d.Ask(t.Context(), "friend.example")
+	if want := "The only known sender of friend.example is not blocked, but 198.51.100.7 may have to wait: the mail server is full of strangers since 10:20. Its mail arrives later by itself; this lets it in at once: mxshieldctl allow add 198.51.100.7 --for 1d"; got.Result != control.ResultRefused || got.Words != want {
+		t.Errorf("%s: %s", got.Result, got.Words)
+	}
+}
+
+// TestUnblockSupersedesEarlierRejection checks that only a rejection after an unblock affects the result.
+func TestUnblockSupersedesEarlierRejection(t *testing.T) {
+	at := func(minute int, k maillog.Kind) *logsearch.Find {
+		return &logsearch.Find{Time: now.Add(time.Duration(minute) * time.Minute), Source: netip.MustParseAddr("192.0.2.20"), Kind: k}
+	}
+	const unblockedSuffix = "any more: it was let in at 10:30. Its mail arrives when its server tries again, mostly within an hour."
+	for _, c := range []struct {
+		question string
+		logs     logsearch.Found
+		result   control.AskResult
+		words    string
+	}{
+		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
+		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient), Accepted: at(-9, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked " + unblockedSuffix},
+		{"partner.example", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient)}, control.ResultFree, "None of the 4 known senders of partner.example is blocked any more: 192.0.2.20 was let in at 10:30."},
+		{"192.0.2.20", logsearch.Found{Refused: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)}, control.ResultFree, "192.0.2.20 is not blocked; its last mail was accepted at 10:32."},
+		{"192.0.2.20", logsearch.Found{Refused: at(2, maillog.UnknownRecipient)}, control.ResultRefused, "but your mail server refused its last mail at 10:32: user unknown."},
+	} {
+		d := newTestService(t, c.logs)
+		for _, e := range []block.Entry{{Kind: block.Clear, Until: now.Add(time.Hour)}, {Kind: block.Allow, Until: now.AddDate(0, 0, 30)}} {
+			e.Prefix = netip.MustParsePrefix("192.0.2.20/32")
+			if _, err := d.Shield.(fakeShield).Apply(e, now); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := d.Ask(t.Context(), c.question); got.Result != c.result || !strings.Contains(got.Words, c.words) || got.LetIn.IsZero() == strings.Contains(got.Words, "let in") {
+			t.Errorf("%s: %s\nwant %s: %s", got.Result, got.Words, c.result, c.words)
+		}
+	}
+}
+
+// TestTimeoutBounceMentionsEarlierBlock pastes a bounce from a sender that was blocked then and is not blocked now.
+func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
+	d := newTestService(t, logsearch.Found{})
+	d.Shield = shieldWithHistory{d.Shield.(fakeShield)}
+	got := d.Ask(t.Context(), "<info@ours.example>: connect to mx1.ours.example[203.0.113.5]:25: Connection timed out\nFrom: news@friend.example")
+	if want := "Your mail server did not answer then: 198.51.100.7 was blocked at 09:50. Now: The only known sender of news@friend.example is not blocked. A message that came back must be sent again."; got.Words != want {
+		t.Errorf("%s: %s", got.Result, got.Words)
+	}
+}
+
+// shieldWithHistory is a fakeShield whose history shows a block 40 minutes ago for every prefix.
+type shieldWithHistory struct{ fakeShield }
+
+func (s shieldWithHistory) Why(p netip.Prefix) (control.Why, error) {
+	return control.Why{Prefix: p, Decision: s.Decide(p), History: []control.Audit{{Time: s.now.Add(-40 * time.Minute), Who: "agent", Action: "block", Prefix: p}}}, nil
+}
+
+func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
+	d := newTestService(t, logsearch.Found{})
+	d.Passes = control.PassWords(false, true)
+	if got := d.Ask(t.Context(), "partner.example"); !strings.Contains(got.Words, "would be BLOCKED") || !strings.HasSuffix(got.Words, "; this is a dry run: its packets pass.") || got.Passes != d.Passes {
+		t.Error(got.Words)
+	}
+}
+
+// hangingResolver blocks until the context ends for names that contain "hang".
+type hangingResolver struct{ zoneResolver }
+
+func (h hangingResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	if strings.Contains(name, "hang") {
+		<-ctx.Done()
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout, Name: name, Type: qtype}
+	}
+	if ctx.Err() != nil {
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout, Name: name, Type: qtype}
+	}
+	return h.zoneResolver.Lookup(ctx, name, qtype)
+}
+
+// TestHangingLookupLeavesTimeForSender checks that a domain with dead name servers does not use up the whole DNS
+// timeout.
+func TestHangingLookupLeavesTimeForSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newTestService(t, logsearch.Found{})
+		d.Resolver = hangingResolver{newZoneResolver(t)}
+		for _, question := range []string{
+			"<joe@hang.example>: host mx1.ours.example[203.0.113.5] said: 550 5.1.1 User unknown\nCc: ann@hang2.example\nFrom: news@partner.example",
+			"Neither ann@hang.example nor bob@hang2.example nor news@partner.example can reach us",
+			"Our mails to joe@hang.example and from news@partner.example do not arrive",
+		} {
+			start := time.Now()
+			got := d.Ask(t.Context(), question)
+			if got.Result != control.ResultBlocked || time.Since(start) > dnsTimeout {
+				t.Errorf("after %s: %s: %s, notes %q", time.Since(start), got.Result, got.Words, got.Notes)
+			}
+		}
+	})
+}
+
+func TestOwnDomainDetectedDespiteSlowLogSearch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newTestService(t, logsearch.Found{})
+		d.Resolver = hangingResolver{newZoneResolver(t)}
+		d.Search = func(context.Context, logsearch.Query) logsearch.Found {
+			time.Sleep(8 * time.Second)
+			return logsearch.Found{}
+		}
+		if got := d.Ask(t.Context(), "info@hosted.example"); got.Result != control.ResultOwn {
+			t.Errorf("%s: %s", got.Result, got.Words)
+		}
+	})
+}

@@ -1,0 +1,108 @@
+package diagnose
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+)
+
+// Site holds the domains, host names and addresses of this installation. All names are in lower case.
+type Us struct {
+	Domains []string     // domains for which this site accepts mail
+	Hosts   []string     // full or short names of this node and its peers
+	Addrs   []netip.Addr // addresses of this node, its peers and the MX hosts of Domains
+}
+
+func (u *Us) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(u.Addrs, a) }
+
+func (u *Us) hasDomain(name string) bool {
+	return slices.ContainsFunc(u.Domains, func(d string) bool { return Under(name, d) })
+}
+
+// hasName reports whether name is a host or domain of this site. It accepts short host names, which logs use.
+func (u *Us) hasName(name string) bool {
+	return name != "" && (u.hasDomain(name) || slices.ContainsFunc(u.Hosts, func(h string) bool {
+		short, _, _ := strings.Cut(h, ".")
+		return name == h || name == short
+	}))
+}
+
+// maxOwnLookups limits how many names are looked up per question to check whether they belong to this site.
+const maxOwnLookups = 12
+
+// isOwnHost reports whether h belongs to this site. With NAT, the address in the text may be unknown here, so it also
+// resolves the name.
+func (c *inquiry) isOwnHost(h Host) bool {
+	if c.Us.hasAddr(h.Addr) || c.Us.hasName(h.Name) {
+		return true
+	}
+	if !strings.Contains(h.Name, ".") {
+		return false
+	}
+	if c.ownLookups >= maxOwnLookups {
+		c.unresolved = append(c.unresolved, h.Name)
+		return false
+	}
+	c.ownLookups++
+	return slices.ContainsFunc(c.lookupAddrs(c.ownNamesCtx, h.Name), c.Us.hasAddr)
+}
+
+func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
+	return dnsallow.Addresses(ctx, c.Resolver, name, func(error) {
+		c.unresolved = append(c.unresolved, name)
+		c.addNote("The DNS did not tell in time: the addresses of " + name + ".")
+	})
+}
+
+// acceptsMailFor reports whether this site accepts mail for domain. The agent cannot get the domain list from every
+// MTA, so this also checks the MX records.
+func (c *inquiry) acceptsMailFor(domain string) bool {
+	if c.Us.hasDomain(domain) {
+		return true
+	}
+	if c.ownLookups >= maxOwnLookups {
+		c.unresolved = append(c.unresolved, domain)
+		return false
+	}
+	c.ownLookups++
+	hosts, _, err := LookupMX(c.ownNamesCtx, c.Resolver, domain)
+	if slices.ContainsFunc(hosts, func(h string) bool { return c.isOwnHost(Host{Name: h}) }) {
+		return true
+	}
+	if err != nil || slices.ContainsFunc(hosts, func(h string) bool { return slices.Contains(c.unresolved, h) }) {
+		c.unresolved = append(c.unresolved, domain)
+	}
+	return false
+}
+
+// ownershipCaveat explains why it is uncertain whether a host belongs to this site. It returns "" if the host is
+// certainly external.
+func (c *inquiry) ownershipCaveat(by Host, to []string) string {
+	names := []string{by.Name}
+	if !by.Known() {
+		names = nil
+		for _, m := range to {
+			if d, ok := DomainOf(m); ok {
+				names = append(names, d)
+			}
+		}
+	}
+	switch {
+	case slices.ContainsFunc(names, func(n string) bool { return slices.Contains(c.unresolved, n) }):
+		return "The DNS does not tell now whether that is one of your servers. Ask again in a minute."
+	case len(c.Us.Domains) == 0 && !slices.ContainsFunc(c.Us.Addrs, isPublicAddr):
+		return "Whether that is one of your servers is not known, because this host has no public address. Name your domains in the config: own_domains."
+	}
+	return ""
+}
+
+func isPublicAddr(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.IsPrivate() }
+
+// isOwnMailbox reports whether an email address is in a domain for which this site accepts mail.
+func (c *inquiry) isOwnMailbox(mailbox string) bool {
+	d, ok := DomainOf(mailbox)
+	return ok && c.acceptsMailFor(d)
+}

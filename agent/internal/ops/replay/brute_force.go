@@ -1,0 +1,33 @@
+package replay
+
+import (
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// checkDistributedBruteForce blocks the sources of a distributed brute-force attack on one account, as the live agent
+// does.
+func (r *replay) checkDistributedBruteForce(e *maillog.Event, at time.Time) {
+	if e.Login == nil {
+		return
+	}
+	if at.Sub(r.lastTick) >= time.Minute {
+		r.lastTick = at
+		r.accounts.Tick(at)
+	}
+	result := r.accounts.Note(e, at)
+	for _, a := range result.Stop {
+		p := block.SourceOf(a, r.cfg.Block.IPv6Prefix)
+		if p.Contains(e.Source) {
+			a = e.Source
+		}
+		if r.table.Blocks(p, block.AuthBrute.Scope(), at) {
+			continue
+		}
+		v := r.scorer.Guesser(p, a, result.From, at.Add(accounts.Pause), at)
+		r.applyVerdict(&v, a, at)
+	}
+}

@@ -1,0 +1,148 @@
+package replay
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file counts the accepted mail and the successful logins of each client, and what a block would have stopped.
+// These figures show which blocks may be false positives.
+
+// usage is the legitimate use that a client made of the server. The field names are those of the JSON output.
+type usage struct {
+	Accepted      int32 `json:"accepted"`      // accepted messages, including authenticated ones
+	Authenticated int32 `json:"authenticated"` // messages sent after a login or on a submission port
+	Logins        int32 `json:"logins"`
+}
+
+// usageOf returns the usage that an event adds. It is negative if the server discarded a message that it had accepted.
+func usageOf(e *maillog.Event) (u usage) {
+	switch {
+	case e.Kind == maillog.AuthSuccess:
+		if u.Logins = int32(e.Count); e.WithMessage {
+			u.Accepted, u.Authenticated = u.Logins, u.Logins
+		}
+		return u
+	case e.Kind == maillog.Delivered:
+		u.Accepted = int32(e.Count)
+	case e.Undone:
+		u.Accepted = -1
+	}
+	if e.Submission {
+		u.Authenticated = u.Accepted
+	}
+	return u
+}
+
+func (u *usage) add(x usage) {
+	u.Accepted, u.Authenticated = max(0, u.Accepted+x.Accepted), max(0, u.Authenticated+x.Authenticated)
+	u.Logins += x.Logins
+}
+
+// maxClients limits the number of clients whose usage is tracked. Further clients are tracked only from their first
+// block on, starting with the scorer's estimate.
+const maxClients = 1 << 16
+
+// countUsage adds an event to the usage of its client, and to the counters of the block that would have prevented it.
+func (r *replay) countUsage(e *maillog.Event, at time.Time) {
+	u := usageOf(e)
+	if u != (usage{}) {
+		r.totalUsage.add(u)
+		a := e.Source.As16()
+		if c, ok := r.clientUsage[a]; ok || len(r.clientUsage) < maxClients || r.narrowestBlock(e.Source) != nil {
+			c.add(u)
+			r.clientUsage[a] = c
+		}
+		if r.bans != nil && u.Accepted != 0 {
+			r.bans.countAccepted(e.Source, at, int(u.Accepted))
+		}
+	} else if r.weights[e.Kind] == 0 {
+		return
+	}
+	for _, b := range r.coveringBlocks(e.Source) {
+		if !at.Before(b.Until) || !r.blocksService(b.Scope, e.Service()) {
+			continue
+		}
+		b.AcceptedWhileBlocked, b.LoginsWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted)), b.LoginsWhileBlocked+int(u.Logins)
+		if r.weights[e.Kind] > 0 {
+			b.LaterOffences += e.Count
+		}
+		return
+	}
+}
+
+// blocksService reports whether a block of the given scope drops packets to a service. If the config lists the ports,
+// IMAP and POP3 are protected only if they are among them.
+func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
+	if s == maillog.ServiceMailbox && r.cfg.PortsNamed {
+		isMailbox := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
+		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.SubmissionPorts, isMailbox)
+	}
+	return s == maillog.ServiceMX || scope == block.ScopeAll
+}
+
+// estimateUsage takes the usage of a blocked client from the scorer's evidence if maxClients prevented tracking it.
+func (r *replay) estimateUsage(a netip.Addr, e *score.Evidence) {
+	if _, ok := r.clientUsage[a.As16()]; !ok && len(r.clientUsage) >= maxClients && e.Accepted+e.Logins > 0 {
+		r.clientUsage[a.As16()] = usage{Accepted: int32(e.Accepted), Logins: int32(e.Logins)}
+	}
+}
+
+// sumUsage adds to each block the total usage of the clients that it covers.
+func (r *replay) sumUsage() {
+	inside := map[netip.Prefix]map[netip.Prefix]usage{}
+	for a16, u := range r.clientUsage {
+		if u == (usage{}) {
+			continue
+		}
+		a := netip.AddrFrom16(a16).Unmap()
+		for _, b := range r.coveringBlocks(a) {
+			source := b.Prefix
+			if b.isNetwork {
+				source = r.sourcePrefix(a)
+			}
+			if inside[b.Prefix] == nil {
+				inside[b.Prefix] = map[netip.Prefix]usage{}
+			}
+			sum := inside[b.Prefix][source]
+			sum.add(u)
+			inside[b.Prefix][source] = sum
+		}
+	}
+	for _, b := range r.blocks {
+		b.usageBySource = inside[b.Prefix]
+		for _, u := range b.usageBySource {
+			b.add(u)
+		}
+	}
+	r.clientUsage = nil
+}
+
+// activeSource is a blocked source that has had mail accepted or has logged in.
+type activeSource struct {
+	Source netip.Prefix `json:"source"`
+	usage
+}
+
+// activeSources returns the blocked sources with accepted mail or logins, most active first.
+func (r *replay) activeSources() []activeSource {
+	all := map[netip.Prefix]usage{}
+	for _, b := range r.blocks {
+		maps.Copy(all, b.usageBySource)
+	}
+	var list []activeSource
+	for p, u := range all {
+		list = append(list, activeSource{p, u})
+	}
+	slices.SortFunc(list, func(a, b activeSource) int {
+		return cmp.Or(cmp.Compare(b.Accepted, a.Accepted), cmp.Compare(b.Logins, a.Logins), a.Source.Compare(b.Source))
+	})
+	return list
+}

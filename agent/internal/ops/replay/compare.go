@@ -1,0 +1,226 @@
+package replay
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file compares the sources that two configs block, or a config and fail2ban.
+
+// A blockSet is one side of a comparison: the sources blocked by a config or by fail2ban.
+type blockSet struct {
+	name          string
+	hosts         map[netip.Prefix]*blockedSource
+	exempt        map[netip.Prefix]*exemptSource
+	prefixLengths [129]bool // prefix lengths that occur in hosts
+}
+
+// blockedSource is a source or network in a blockSet.
+type blockedSource struct {
+	accepted             int // number of messages accepted from the source in the logs
+	acceptedWhileBlocked int // number of those messages that arrived during a block
+	reason               string
+	hasNarrowerBlock     bool // the other side blocks a narrower prefix, which is listed instead
+}
+
+func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
+	h := s.hosts[p]
+	if h == nil {
+		h = &blockedSource{}
+		s.hosts[p], s.prefixLengths[p.Bits()] = h, true
+	}
+	return h
+}
+
+func blockSetOfReplay(r *replay, name string) *blockSet {
+	s := &blockSet{name: name, hosts: map[netip.Prefix]*blockedSource{}, exempt: r.exempt}
+	for _, b := range r.blocks {
+		h := s.getOrAdd(b.Prefix) // a prefix may have been blocked several times
+		h.accepted = max(h.accepted, int(b.Accepted))
+		h.acceptedWhileBlocked += b.AcceptedWhileBlocked
+		h.reason = b.Cause.String() + ": " + b.Evidence + b.missingLookupsSuffix()
+	}
+	return s
+}
+
+// blockSetOfBans converts fail2ban's bans, which cover single addresses, to a blockSet. source maps an address to the
+// prefix that mxshield treats as one source.
+func blockSetOfBans(b *banIndex, source func(netip.Addr) netip.Prefix) *blockSet {
+	s := &blockSet{name: "fail2ban", hosts: map[netip.Prefix]*blockedSource{}}
+	for a, x := range b.hosts {
+		h := s.getOrAdd(source(a))
+		h.accepted += x.accepted
+		h.acceptedWhileBlocked += x.acceptedWhileBanned
+		h.reason = max(h.reason, x.describe())
+	}
+	return s
+}
+
+// findCovering returns the narrowest blocked prefix that covers p, and its entry.
+func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
+	for bits := p.Bits(); bits >= 0; bits-- {
+		if !s.prefixLengths[bits] {
+			continue
+		}
+		if w, err := p.Addr().Prefix(bits); err == nil && s.hosts[w] != nil {
+			return w, s.hosts[w]
+		}
+	}
+	return netip.Prefix{}, nil
+}
+
+// These values indicate in the JSON output which side of a comparison blocks a source.
+const (
+	blockedHere  = "here"  // blocked only by the current config
+	blockedThere = "there" // blocked only by the other config or by fail2ban
+	blockedBoth  = "both"
+)
+
+// comparisonRow is a source that at least one side blocks. It is written as one line of the JSON output.
+type comparisonRow struct {
+	Source                    netip.Prefix `json:"source"`
+	BlockedBy                 string       `json:"blocked"`
+	Accepted                  int          `json:"accepted"` // number of messages accepted from the source in the logs
+	AcceptedWhileBlockedHere  int          `json:"accepted_while_blocked_here"`
+	AcceptedWhileBlockedThere int          `json:"accepted_while_blocked_there"`
+	ReasonHere                string       `json:"here,omitempty"` // why the current config blocks or exempts the source
+	ReasonThere               string       `json:"there,omitempty"`
+}
+
+// compareBlockSets lists the sources that either side blocks, those with the most accepted mail first.
+func compareBlockSets(here, there *blockSet) (list []*comparisonRow) {
+	flagEnclosing := func(a, b *blockSet) {
+		for p := range a.hosts {
+			if w, h := b.findCovering(p); h != nil && w != p {
+				h.hasNarrowerBlock = true
+			}
+		}
+	}
+	flagEnclosing(here, there)
+	flagEnclosing(there, here)
+	for p, h := range here.hosts {
+		switch _, t := there.findCovering(p); {
+		case t != nil:
+			list = append(list, rowBlockedByBoth(p, h, t))
+		case !h.hasNarrowerBlock:
+			x := &comparisonRow{Source: p, BlockedBy: blockedHere, Accepted: h.accepted, AcceptedWhileBlockedHere: h.acceptedWhileBlocked, ReasonHere: h.reason}
+			x.ReasonThere = there.describeExemption(p)
+			list = append(list, x)
+		}
+	}
+	for p, t := range there.hosts {
+		switch w, h := here.findCovering(p); {
+		case w == p: // already listed by the first loop
+		case h != nil:
+			list = append(list, rowBlockedByBoth(p, h, t))
+		case !t.hasNarrowerBlock:
+			x := &comparisonRow{Source: p, BlockedBy: blockedThere, Accepted: t.accepted, AcceptedWhileBlockedThere: t.acceptedWhileBlocked, ReasonThere: t.reason}
+			x.ReasonHere = here.describeExemption(p)
+			list = append(list, x)
+		}
+	}
+	slices.SortFunc(list, func(a, b *comparisonRow) int {
+		return cmp.Or(cmp.Compare(b.Accepted, a.Accepted), -cmp.Compare(a.BlockedBy, b.BlockedBy), a.Source.Compare(b.Source))
+	})
+	return list
+}
+
+func rowBlockedByBoth(p netip.Prefix, here, there *blockedSource) *comparisonRow {
+	x := &comparisonRow{Source: p, BlockedBy: blockedBoth, Accepted: max(here.accepted, there.accepted), AcceptedWhileBlockedHere: here.acceptedWhileBlocked, AcceptedWhileBlockedThere: there.acceptedWhileBlocked, ReasonHere: here.reason, ReasonThere: there.reason}
+	if here.hasNarrowerBlock { // the counts are for the enclosing network, not for this source
+		x.Accepted, x.AcceptedWhileBlockedHere = there.accepted, min(here.acceptedWhileBlocked, there.accepted)
+	} else if there.hasNarrowerBlock {
+		x.Accepted, x.AcceptedWhileBlockedThere = here.accepted, min(there.acceptedWhileBlocked, here.accepted)
+	}
+	return x
+}
+
+func (s *blockSet) describeExemption(p netip.Prefix) string {
+	if x := s.exempt[p]; x != nil {
+		return "spared: " + x.Rule
+	}
+	return ""
+}
+
+// comparisonSummary holds the totals of a comparison.
+type comparisonSummary struct {
+	NameHere  string       `json:"here"`
+	NameThere string       `json:"there"`
+	OnlyHere  sourceCounts `json:"only_here"`
+	OnlyThere sourceCounts `json:"only_there"`
+	Both      sourceCounts `json:"both"`
+}
+
+type sourceCounts struct {
+	Sources  int `json:"sources"`
+	WithMail int `json:"with_accepted_mail"`
+}
+
+func (c *sourceCounts) add(x *comparisonRow) {
+	if c.Sources++; x.Accepted > 0 {
+		c.WithMail++
+	}
+}
+
+// printComparison prints the comparison as a table or as JSON.
+func (r *replay) printComparison(took time.Duration, here, there *blockSet) error {
+	list := compareBlockSets(here, there)
+	sum := &comparisonSummary{NameHere: here.name, NameThere: there.name}
+	for _, x := range list {
+		map[string]*sourceCounts{blockedHere: &sum.OnlyHere, blockedThere: &sum.OnlyThere, blockedBoth: &sum.Both}[x.BlockedBy].add(x)
+	}
+	if r.opts.json {
+		j := json.NewEncoder(r.stdout)
+		for _, x := range list {
+			_ = j.Encode(x) // Flush reports any write error
+		}
+		s := r.summarize(took)
+		s.Against = sum
+		_ = j.Encode(s)
+		return r.stdout.Flush()
+	}
+	r.printComparisonTable(list, sum)
+	fmt.Fprintf(r.stdout, "blocked only by %s: %s; only by %s: %s; by both: %s\n", sum.NameHere, &sum.OnlyHere, sum.NameThere, &sum.OnlyThere, &sum.Both)
+	if r.bans != nil {
+		r.printConclusion(here.name)
+	}
+	return r.stdout.Flush()
+}
+
+func (c *sourceCounts) String() string {
+	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithMail)
+}
+
+// printComparisonTable prints the sources on which the sides differ, and those that both block despite accepted mail.
+func (r *replay) printComparisonTable(list []*comparisonRow, sum *comparisonSummary) {
+	list = slices.DeleteFunc(slices.Clone(list), func(x *comparisonRow) bool { return x.BlockedBy == blockedBoth && x.Accepted == 0 })
+	if len(list) == 0 {
+		return
+	}
+	w := tabwriter.NewWriter(r.stdout, 0, 0, 2, ' ', 0)
+	defer w.Flush()
+	fmt.Fprintln(w, "SOURCE\tACCEPTED\tWHILE BLOCKED\tBLOCKED BY\tWHY")
+	for _, x := range list {
+		by, why := "both", x.ReasonHere
+		switch x.BlockedBy {
+		case blockedHere:
+			by = "only " + sum.NameHere
+			if x.ReasonThere != "" {
+				why += "; " + sum.NameThere + ": " + x.ReasonThere
+			}
+		case blockedThere:
+			by, why = "only "+sum.NameThere, x.ReasonThere
+			if x.ReasonHere != "" {
+				why += "; " + sum.NameHere + ": " + x.ReasonHere
+			}
+		}
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", control.ShortPrefix(x.Source), x.Accepted, max(x.AcceptedWhileBlockedHere, x.AcceptedWhileBlockedThere), by, why)
+	}
+}

@@ -1,0 +1,182 @@
+package replay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+)
+
+// This file implements replay --against. It compares the blocks that the current config produces from the mail logs
+// with those of another config, or with fail2ban's bans.
+
+// replayAgainst replays the logs and prints how the result differs from that of another config or of fail2ban.
+func replayAgainst(ctx context.Context, cfg *config.Config, name string, o options, files []string, in io.Reader, stdout, stderr io.Writer) error {
+	if o.printEvents {
+		return cmdline.UsageError{Err: errors.New("--events and --against do not go together")}
+	}
+	stopExit := exitOnCancel(ctx)
+	defer stopExit()
+	files, err := o.expandFail2banLogs(files, "/etc/fail2ban")
+	if err != nil {
+		return err
+	}
+	here, err := newReplay(cfg, o, in, stdout, stderr)
+	if err != nil {
+		return err
+	}
+	other, found, err := here.loadBaseline(files)
+	if err != nil {
+		return err
+	}
+	if other != nil {
+		return here.compareWithConfig(ctx, stopExit, name, other, files[0])
+	}
+	here.bans = found
+	took, err := here.processLogs()
+	if err != nil {
+		return err
+	}
+	stopExit()
+	applyDNSExemptions(ctx, o.resolver, here)
+	here.warnAboutBans(files)
+	found.trimToPeriod(here.firstEventAt, here.now)
+	return here.printComparison(took, blockSetOfReplay(here, "mxshield"), blockSetOfBans(found, here.sourcePrefix))
+}
+
+// compareWithConfig replays the logs with the current config and then with other. The replays run in sequence to limit
+// peak memory.
+func (r *replay) compareWithConfig(ctx context.Context, stopExit func() bool, name string, other *config.Config, file string) error {
+	if slices.Contains(r.opts.files, "-") {
+		return hint.New("write them to a file first", "replay --against a config reads the logs twice, which standard input does not allow")
+	}
+	r.opts.sizeLimits = map[string]int64{}
+	second, err := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
+	if err != nil {
+		return err
+	}
+	took, err := r.processLogs()
+	if err != nil {
+		return err
+	}
+	r.scorer, r.policy = nil, nil // allow most of the first replay's memory to be collected
+	again, err := second.processLogs()
+	if err != nil {
+		return err
+	}
+	stopExit()
+	applyDNSExemptions(ctx, r.opts.resolver, r, second)
+	if name == file {
+		name = "--config " + name
+	}
+	return r.printComparison(took+again, blockSetOfReplay(r, name), blockSetOfReplay(second, file))
+}
+
+// configKey matches a config line that begins with a top-level key.
+var configKey = regexp.MustCompile(`(?m)^[a-z_]+:(\s|$)`)
+
+// loadBaseline reads the files given to --against. It detects from the content whether they are a config or fail2ban
+// logs.
+func (r *replay) loadBaseline(files []string) (*config.Config, *banIndex, error) {
+	found := newBanIndex(r.opts.jails)
+	var logs []*logFile
+	defer func() {
+		for _, l := range logs {
+			l.close()
+		}
+	}()
+	for _, name := range files {
+		if name == "-" && slices.Contains(r.opts.files, "-") {
+			return nil, nil, cmdline.UsageError{Err: errors.New("standard input can be the mail log or what it is compared with, not both")}
+		}
+		l, err := r.openLog(name, &progressBar{})
+		if err != nil {
+			return nil, nil, fixHintForAgainst(err)
+		}
+		logs = append(logs, l)
+		head, _ := l.in.Peek(headSize) // the next read reports any error again
+		if !isFail2banLog(name, head) {
+			cfg, err := readBaselineConfig(name, l, head)
+			if err == nil && len(files) > 1 {
+				err = cmdline.UsageError{Err: fmt.Errorf("--against %s is a config: give one, and no log of fail2ban beside it", name)}
+			}
+			return cfg, nil, err
+		}
+		l.firstTime, _ = firstBanTime(head, r.parser, l.refTime)
+	}
+	slices.SortStableFunc(logs, func(a, b *logFile) int { return a.firstTime.Compare(b.firstTime) })
+	for _, l := range logs {
+		if err := found.readLog(l); err != nil {
+			return nil, nil, err
+		}
+	}
+	return nil, found, nil
+}
+
+// isFail2banLog reports whether a file is a fail2ban log, based on its first bytes or, if it is empty, on its name.
+func isFail2banLog(name string, head []byte) bool {
+	if len(head) == 0 {
+		return !slices.Contains([]string{".yaml", ".yml"}, filepath.Ext(name))
+	}
+	return fail2banLine.Match(head)
+}
+
+// readBaselineConfig reads and parses the config given to --against.
+func readBaselineConfig(name string, l *logFile, head []byte) (*config.Config, error) {
+	utf16Err := l.rejectUTF16()
+	src, err := io.ReadAll(io.LimitReader(l.in, maxConfigSize))
+	if err != nil {
+		return nil, l.wrapError(err)
+	}
+	var cfg *config.Config
+	if len(src) < maxConfigSize {
+		cfg, err = config.Parse(name, src)
+	}
+	if cfg != nil || err != nil && configKey.Match(head) {
+		return cfg, err
+	}
+	if utf16Err != nil {
+		return nil, fixHintForAgainst(utf16Err)
+	}
+	return nil, hint.Add(cmdline.UsageError{Err: fmt.Errorf("--against %s: it is neither a log of fail2ban nor a config", name)},
+		"for fail2ban's own log: mxshield-agent replay --against fail2ban FILE")
+}
+
+// maxConfigSize is the size limit in bytes for the config given to --against. The agent has the same limit.
+const maxConfigSize = 1 << 20
+
+// fixHintForAgainst rewrites the hint for a compressed file so that it pipes the file to --against, not to the mail log
+// input.
+func fixHintForAgainst(err error) error {
+	if decompress, _, piped := strings.Cut(hint.Of(err), " | "); piped {
+		return &hint.Error{Err: err, Hint: decompress + " | mxshield-agent replay --against - FILE..."}
+	}
+	return err
+}
+
+// warnAboutBans prints which bans were ignored and which period the fail2ban logs do not cover.
+func (r *replay) warnAboutBans(files []string) {
+	b, name := r.bans, strings.Join(files, " ")
+	if len(b.ignoredByJail) > 0 {
+		r.printNote(fmt.Sprintf("bans by jails that do not close the ports of a mail server are left out: %s; --jail NAME counts one", formatCounts(b.ignoredByJail)))
+	}
+	switch {
+	case len(b.bansByJail) == 0:
+		r.printNote(fmt.Sprintf("%s tells of no ban that counts here", name))
+	case b.startTime.IsZero() || r.firstEventAt.IsZero():
+	case b.endTime.Before(r.firstEventAt) || b.startTime.After(r.now):
+		r.printNote(fmt.Sprintf("%s is of %s to %s and the mail logs are of %s to %s: they have no time in common, so that the comparison says nothing",
+			name, formatLocalTime(b.startTime), formatLocalTime(b.endTime), formatLocalTime(r.firstEventAt), formatLocalTime(r.now)))
+	case b.startTime.Sub(r.firstEventAt) > time.Hour:
+		r.printNote(fmt.Sprintf("%s begins at %s and the mail logs begin at %s: whom fail2ban banned before is not known", name, formatLocalTime(b.startTime), formatLocalTime(r.firstEventAt)))
+	}
+}

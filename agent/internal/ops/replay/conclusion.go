@@ -1,0 +1,131 @@
+package replay
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file summarizes a replay in plain language, to help the operator decide whether to enable blocking. The
+// distribution package prints this summary after installation.
+
+// conclusion states how many sources would have been blocked, and lists those with accepted mail or logins. subject is
+// "It" or the name of this side of a comparison. The result is empty if the logs contain no event.
+func (r *replay) conclusion(subject string) string {
+	if r.eventCount == 0 {
+		return ""
+	}
+	seen, networks := map[netip.Prefix]bool{}, 0
+	for _, b := range r.blocks { // a source may be blocked several times
+		if !seen[b.Prefix] && b.isNetwork {
+			networks++
+		}
+		seen[b.Prefix] = true
+	}
+	all := len(seen)
+	var blocked []string
+	if n := all - networks; n > 0 {
+		blocked = append(blocked, pluralize(n, "address", "addresses"))
+	}
+	if networks > 0 {
+		blocked = append(blocked, pluralize(networks, "network", "networks"))
+	}
+	text := fmt.Sprintf("%s would have blocked %s in %s.", subject, cmp.Or(joinWithAnd(blocked), "nobody"), formatDuration(r.now.Sub(r.firstEventAt)))
+	if all > 0 {
+		text += " " + describeActiveSources(r.activeSources(), all == 1 && networks == 0)
+	}
+	return text + r.describeIfListed(all > 0)
+}
+
+// describeActiveSources lists the blocked sources with accepted mail or logins. single is true if only one address was
+// blocked.
+func describeActiveSources(users []activeSource, single bool) string {
+	var names []string
+	for _, u := range users {
+		var counts []string
+		if u.Accepted > 0 {
+			counts = append(counts, pluralize(int(u.Accepted), "message", "messages"))
+		}
+		if u.Logins > 0 {
+			counts = append(counts, pluralize(int(u.Logins), "login", "logins"))
+		}
+		names = append(names, control.ShortPrefix(u.Source)+" ("+strings.Join(counts, ", ")+")")
+	}
+	switch n := len(users); {
+	case n == 0 && single:
+		return "This one has had no mail accepted and no successful login in that time."
+	case n == 0:
+		return "None of them has had mail accepted or a successful login in that time."
+	case single:
+		return fmt.Sprintf("This one has had mail accepted or has logged in; check it: %s.", names[0])
+	case n == 1:
+		return fmt.Sprintf("1 of them has had mail accepted or has logged in; check it: %s.", names[0])
+	default:
+		return fmt.Sprintf("%d of them have had mail accepted or have logged in; check these: %s.", n, joinWithAnd(names))
+	}
+}
+
+// describeIfListed states how many more sources would be blocked if the DNSBLs that made the MTA reject them still
+// listed them.
+func (r *replay) describeIfListed(more bool) string {
+	sources, lists := map[netip.Addr]bool{}, []string{}
+	for _, list := range slices.Sorted(maps.Keys(r.ifListed)) {
+		named := len(sources)
+		for a := range r.ifListed[list] {
+			if r.narrowestBlock(a) == nil {
+				sources[a] = true
+			}
+		}
+		if len(sources) > named {
+			lists = append(lists, list)
+		}
+	}
+	if len(sources) == 0 {
+		return ""
+	}
+	one, many := "address", "addresses"
+	if more {
+		one, many = "more "+one, "more "+many
+	}
+	them, confirm := "them", "the list confirms it"
+	if len(sources) == 1 {
+		them = "it"
+	}
+	if len(lists) > 1 {
+		confirm = "the lists confirm it"
+	}
+	return fmt.Sprintf(" Your mail server refuses %s by %s: mxshield would block %s for some hours, if %s.", pluralize(len(sources), one, many), joinWithAnd(lists), them, confirm)
+}
+
+func pluralize(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, many)
+}
+
+// formatDuration formats a duration, rounded to days, hours or minutes.
+func formatDuration(d time.Duration) string {
+	switch {
+	case d >= 36*time.Hour:
+		return pluralize(int(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
+	case d >= 90*time.Minute:
+		return pluralize(int(d.Round(time.Hour)/time.Hour), "hour", "hours")
+	default:
+		return pluralize(max(1, int(d.Round(time.Minute)/time.Minute)), "minute", "minutes")
+	}
+}
+
+// joinWithAnd joins a list in the form "a, b and c".
+func joinWithAnd(list []string) string {
+	if n := len(list); n > 1 {
+		return strings.Join(list[:n-1], ", ") + " and " + list[n-1]
+	}
+	return strings.Join(list, "")
+}

@@ -1,0 +1,121 @@
+package replay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+)
+
+// This file discovers the logs to replay if the command line has no files.
+
+// discoveredLogs lists this host's logs, including rotated files. Rotated files and the journal are read as far back as
+// inputs.PastSpan.
+type discoveredLogs struct {
+	names        []string // file paths, newest first, and journal IDs
+	descriptions []string // descriptions of the logs for messages
+	denied       []string // logs that the user has no permission to read
+	readGroup    string   // group whose members can read those logs
+}
+
+// addInputLogs adds the files and journals that retain the lines of an input to f.
+func (o *options) addInputLogs(f *discoveredLogs, in tail.Input) {
+	files, journals := tail.Kept(in, o.startTime.Add(-inputs.PastSpan))
+	files = slices.DeleteFunc(files, func(name string) bool { return slices.Contains(f.names, name) || f.checkDenied(name, name) })
+	if n := len(files); n > 0 {
+		name := strings.TrimPrefix(in.ID(), "file:")
+		if n > 1 {
+			name += fmt.Sprintf(" (%d files)", n)
+		}
+		f.names, f.descriptions = append(f.names, files...), append(f.descriptions, name)
+	}
+	for _, j := range journals {
+		if closed := tail.ClosedJournal(tail.JournalFolders); closed != "" && f.checkDenied(closed, "the journal") {
+			continue
+		}
+		if o.journals == nil {
+			o.journals = map[string]*tail.Journal{}
+		}
+		o.journals[j.ID()] = j
+		f.names, f.descriptions = append(f.names, j.ID()), append(f.descriptions, fmt.Sprintf("the last %d days of the journal", int(inputs.PastSpan.Hours()/24)))
+	}
+}
+
+// checkDenied reports whether the user lacks permission to read path, and records the file if so.
+func (f *discoveredLogs) checkDenied(path, description string) bool {
+	file, err := os.Open(path)
+	if err == nil {
+		file.Close()
+	}
+	if !errors.Is(err, os.ErrPermission) {
+		return false
+	}
+	if !slices.Contains(f.denied, description) {
+		f.denied = append(f.denied, description)
+	}
+	if f.readGroup == "" {
+		f.readGroup = tail.GroupOf(path)
+	}
+	return true
+}
+
+// permissionError returns the error for the case that no log is readable. command is the command line to suggest in the
+// hint.
+func (f *discoveredLogs) permissionError(command string) error {
+	remedy := fmt.Sprintf("run `sudo %s`", command)
+	if f.readGroup != "" {
+		remedy += ", or become a member of the group " + f.readGroup
+	}
+	return hint.New(remedy+", or name a log that you may read: "+command+" FILE", "you may not read %s: %w", joinWithAnd(f.denied), os.ErrPermission)
+}
+
+// discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
+func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
+	var f discoveredLogs
+	for _, l := range append(inputs.FormatLogs(cfg), cfg.Logs...) {
+		o.addInputLogs(&f, inputs.OpenOne(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil))
+	}
+	if len(cfg.Logs) == 0 {
+		found, err := tail.Discover(ctx, inputs.Where(cfg))
+		if err != nil {
+			return err
+		}
+		for _, in := range found.Inputs {
+			if in.Units != nil && len(in.Wrote) == 0 && tail.ClosedJournal(tail.JournalFolders) == "" {
+				continue // no MTA has written to the journal
+			}
+			if len(in.Wrote) > 0 {
+				// Select only the units that have logged: journalctl takes three times as long to search all
+				// candidates.
+				in.Units = in.Wrote
+			}
+			o.addInputLogs(&f, in.Open(tail.FileOptions{}, tail.GlobOptions{}, tail.JournalOptions{}))
+		}
+		for _, l := range found.Left {
+			f.checkDenied(l.What, l.What)
+		}
+	}
+	switch {
+	case len(f.names) > 0:
+		fmt.Fprintf(stderr, "note: reading %s\n", joinWithAnd(f.descriptions))
+		if len(f.denied) > 0 {
+			fmt.Fprintf(stderr, "note: you may not read %s (sudo does)\n", joinWithAnd(f.denied))
+		}
+	case len(f.denied) > 0:
+		return f.permissionError("mxshield-agent replay")
+	default:
+		return hint.Add(cmdline.UsageError{Err: errors.New("replay needs a FILE: this host has no log of a mail server, neither a file nor in the journal")},
+			"name one: mxshield-agent replay FILE, or - for standard input")
+	}
+	o.files, o.discovered = f.names, true
+	return nil
+}

@@ -1,0 +1,66 @@
+package replay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+)
+
+// This file gathers the settings that a replay takes from the host on which it runs.
+
+// stringList is the value of a flag that can be repeated.
+type stringList []string
+
+func (l *stringList) Set(s string) error {
+	if s == "" {
+		return errors.New("it is empty")
+	}
+	*l = append(*l, s)
+	return nil
+}
+
+func (l *stringList) String() string { return strings.Join(*l, " ") }
+
+// prepareLookups reads Postfix's mynetworks and creates a DNS resolver. The returned function closes the resolver.
+func (o *options) prepareLookups(ctx context.Context, cfg *config.Config, noDNS bool, stderr io.Writer) (end func(), err error) {
+	if o.printEvents {
+		return func() {}, nil
+	}
+	var notes []string
+	if o.myNetworks, notes, err = mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{}); err != nil && !errors.Is(err, exec.ErrNotFound) {
+		notes = append(notes, fmt.Sprintf("Postfix does not tell its mynetworks, so that they count as strangers: %v", err))
+	}
+	for _, n := range notes {
+		fmt.Fprintf(stderr, "note: %s\n", n)
+	}
+	if noDNS {
+		return func() {}, nil
+	}
+	if o.resolver, err = resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers}); err != nil {
+		return nil, err
+	}
+	return o.resolver.Close, nil
+}
+
+// exitOnCancel exits the process when ctx ends, until stopExit is called. A replay changes nothing, so it can exit at
+// any point, even while it waits for standard input. After all lines are read, a signal only cancels the DNS lookups,
+// and the result is still printed.
+func exitOnCancel(ctx context.Context) (stopExit func() bool) {
+	return context.AfterFunc(ctx, func() { os.Exit(1) })
+}
+
+// configName returns the label of a config in the output of a comparison.
+func configName(path string) string {
+	if _, err := os.Stat(path); err != nil {
+		return "the defaults"
+	}
+	return path
+}

@@ -1,0 +1,130 @@
+package replay
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// This file sets up the exemption checks (policy gates) of a replay. Checks that need no DNS run on each verdict
+// immediately. The others run after the last line, in applyDNSExemptions, so a replay does not wait for the DNS at each
+// verdict and its result does not depend on DNS latency.
+
+// initPolicy collects the never-block rules that need no DNS lookup and creates the policy with its exemption checks.
+func (r *replay) initPolicy() error {
+	rules, notes := allowlist.RulesOf(r.cfg, r.cfg.Allow, r.opts.myNetworks)
+	for _, n := range notes {
+		r.printNote(n)
+	}
+	r.neverBlockRules = append(rules, allowlist.RulesOfPeers(r.cfg.Cluster)...)
+	r.allowedSenders = dnsallow.New(dnsallow.Options{Senders: r.cfg.Senders, Resolver: r.opts.resolver, Log: slog.New(slog.DiscardHandler)})
+	own := allowlist.OwnAmong(r.neverBlockRules)
+	r.policy = &policy.Policy{Table: r.table, Score: r.scorer, Gates: policy.Gates(
+		nil, // no DNS list check: lists reflect today's state, not that at the time of the log
+		policy.SpareNeighbours(func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Contains) }, r.sourcePrefix),
+		policy.SpareOthers(r.scorer),
+		nil, // no FCrDNS check: applyDNSExemptions looks up the names later
+		policy.SpareNames(r.allowedSenders.Covers),
+	)}
+	return r.setNeverBlock(nil)
+}
+
+// setNeverBlock installs the never-block rules in the table. They take effect in 1970, before any log line.
+func (r *replay) setNeverBlock(mxs []block.Never) error {
+	return r.table.SetNever(slices.Concat(r.neverBlockRules, mxs, allowlist.RulesOfSenders(r.allowedSenders)), time.Unix(0, 0))
+}
+
+func newExemptSource(o *policy.Outcome, p netip.Prefix, cause block.Cause, at time.Time, evidence string) *exemptSource {
+	s := &exemptSource{Source: p, Gate: o.Gate, Rule: o.Spared, Cause: cause, ExemptedAt: at.UTC(), Evidence: evidence}
+	if o.Err != nil {
+		s.Gate, s.Rule = "table", o.Err.Error()
+	}
+	return s
+}
+
+// These labels are attached to a block if the corresponding DNS lookup was skipped or failed.
+const (
+	missingPTRLookup = "reverse name"
+	missingSPFLookup = "networks of allowed senders"
+	missingMXLookup  = "MXs of our own domains"
+)
+
+// applyDNSExemptions looks up the sources that would be blocked, and removes the blocks that the live agent would not
+// have made given the results. Replays of the same files share the lookups. Without a resolver, it only records which
+// lookups were skipped.
+func applyDNSExemptions(ctx context.Context, dns *resolve.Resolver, all ...*replay) {
+	withBlocks := slices.DeleteFunc(slices.Clone(all), func(r *replay) bool { return len(r.blocks) == 0 })
+	if len(withBlocks) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
+	defer cancel()
+	for _, r := range withBlocks {
+		// If Postfix does not report its domains, only the configured ones are used.
+		r.ownDomains, _, _ = allowlist.Domains(ctx, r.cfg.OwnDomains)
+	}
+	a := lookupAll(ctx, dns, withBlocks)
+	for _, r := range withBlocks {
+		r.applyDNSResults(a)
+	}
+}
+
+// applyDNSResults checks the blocks again, using the exemptions that depend on DNS results.
+func (r *replay) applyDNSResults(a *dnsResults) {
+	rules, mxs := allowlist.RulesOfMXs(a.mxsOf(r.ownDomains))
+	if err := r.setNeverBlock(rules); err != nil {
+		r.printNote(err.Error())
+	}
+	// This scorer has only the site's own MX hosts. The first pass has already applied the evidence from the log.
+	scorer := score.New(score.Config{Sources: 64, IPv6Prefix: r.cfg.Block.IPv6Prefix})
+	scorer.SetOwnMX(mxs)
+	again := policy.Policy{Table: r.table, Score: scorer,
+		Gates: policy.Gates(nil, nil, policy.SpareOthers(scorer), nil, policy.SpareNames(r.allowedSenders.Covers))}
+	known, unknown := r.missingLookups(a)
+	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
+		v := score.Verdict{Prefix: b.Prefix, Source: b.Prefix, Cause: b.Cause, Scope: b.Scope, Since: b.BlockedAt, Until: b.Until}
+		c := policy.Case{Verdict: &v, Now: b.BlockedAt}
+		b.MissingLookups = known
+		// If a whole network is blocked, the name of one host in it does not exempt the network, because the next
+		// offending host there would trigger the block again.
+		if !b.isNetwork {
+			c.Source = b.source
+			if n, ok := a.names[b.source]; ok && n.State != resolve.StateTemporary {
+				r.allowedSenders.Learn(b.source, &n)
+			} else {
+				b.MissingLookups = unknown
+			}
+		}
+		o := again.Enter(&c)
+		if o.Gate == "" {
+			return false
+		}
+		if r.exempt[b.Prefix] == nil {
+			r.exempt[b.Prefix] = newExemptSource(&o, b.Prefix, b.Cause, b.BlockedAt, b.Evidence)
+		}
+		return true
+	})
+}
+
+// missingLookups returns the labels of the failed or skipped lookups, for sources with and without a resolved name.
+func (r *replay) missingLookups(a *dnsResults) (known, unknown []string) {
+	if slices.Contains(a.unresolved, r) {
+		known = append(known, missingSPFLookup)
+	}
+	if len(r.ownDomains) > 0 && !a.mxsComplete {
+		known = append(known, missingMXLookup)
+	}
+	if r.allowedSenders.ByName() {
+		return known, append([]string{missingPTRLookup}, known...)
+	}
+	return known, known
+}

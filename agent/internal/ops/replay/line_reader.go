@@ -1,0 +1,136 @@
+package replay
+
+import (
+	"bytes"
+	"io"
+)
+
+const (
+	// maxLineLength is the number of bytes used of each line. The rest is skipped, as in the live agent.
+	maxLineLength = 64 << 10
+	// chunkSize is the number of bytes read at a time, and numChunks is the number of buffers: one is filled while the
+	// lines of the other are parsed.
+	chunkSize = 8 * maxLineLength
+	numChunks = 2
+)
+
+// lineReader splits a stream into lines. A separate goroutine reads and decompresses the stream and finds the newlines,
+// because parsing alone keeps one core busy. A lineReader is not safe for concurrent use, and must be closed.
+type lineReader struct {
+	freeChunks, fullChunks chan *lineChunk
+	quit, done             chan struct{}
+	chunk                  *lineChunk // the chunk from which next returns lines
+	lineIndex              int        // index of the next line in the chunk
+	offset                 int        // offset of the next line in the chunk
+	err                    error      // io.EOF or the read error to return after the last line
+}
+
+// A lineChunk is a buffer of complete lines.
+type lineChunk struct {
+	buf         []byte
+	firstOffset int     // offset of the first line
+	lineEnds    []int32 // offsets of the line ends; the last line of a stream may lack a newline
+	err         error   // non-nil if this is the last chunk
+}
+
+// newLineReader starts reading r in the background. The caller must not read from r afterwards.
+func newLineReader(r io.Reader) *lineReader {
+	l := &lineReader{freeChunks: make(chan *lineChunk, numChunks), fullChunks: make(chan *lineChunk, numChunks), quit: make(chan struct{}), done: make(chan struct{})}
+	for range numChunks {
+		l.freeChunks <- &lineChunk{buf: make([]byte, chunkSize)}
+	}
+	go l.readLoop(r)
+	return l
+}
+
+// next returns the next line without its line terminator, truncated to maxLineLength bytes. The line is valid until the
+// next call. After the last line, next returns io.EOF or the error that ended the stream.
+func (l *lineReader) next() ([]byte, error) {
+	for l.chunk == nil || l.lineIndex == len(l.chunk.lineEnds) {
+		if l.err != nil {
+			return nil, l.err
+		}
+		if l.chunk != nil {
+			l.freeChunks <- l.chunk
+		}
+		l.chunk, l.lineIndex = <-l.fullChunks, 0
+		l.offset, l.err = l.chunk.firstOffset, l.chunk.err
+	}
+	end := int(l.chunk.lineEnds[l.lineIndex])
+	line := l.chunk.buf[l.offset:end]
+	l.offset = end + 1
+	l.lineIndex++
+	if n := len(line); n > 0 && line[n-1] == '\r' {
+		line = line[:n-1]
+	}
+	return line[:min(len(line), maxLineLength)], nil
+}
+
+// close stops the reader. A read in progress may continue; the done channel is closed when it has returned.
+func (l *lineReader) close() { close(l.quit) }
+
+func (l *lineReader) readLoop(r io.Reader) {
+	defer close(l.done)
+	var rest []byte // start of a line that continues in the next chunk
+	skip := false   // whether the remainder of an overlong line is being skipped
+	for {
+		var chunk *lineChunk
+		select {
+		case chunk = <-l.freeChunks:
+		case <-l.quit:
+			return
+		}
+		rest, skip = chunk.fill(r, rest, skip)
+		select {
+		case l.fullChunks <- chunk:
+		case <-l.quit:
+			return
+		}
+		if chunk.err != nil {
+			return
+		}
+	}
+}
+
+// fill reads until the chunk has at least one line or the stream ends.
+func (c *lineChunk) fill(r io.Reader, rest []byte, skip bool) ([]byte, bool) {
+	c.firstOffset, c.err = 0, nil
+	ends := c.lineEnds[:0] // p.ends is written only once, to avoid false sharing with the parser
+	filled := copy(c.buf, rest)
+	scanned := filled // bytes before this offset have been searched for newlines
+	for len(ends) == 0 && c.err == nil {
+		var n int
+		n, c.err = r.Read(c.buf[filled:])
+		for filled += n; ; {
+			i := bytes.IndexByte(c.buf[scanned:filled], '\n')
+			if i < 0 {
+				scanned = filled
+				break
+			}
+			if scanned += i + 1; skip {
+				skip, c.firstOffset = false, scanned
+			} else {
+				ends = append(ends, int32(scanned-1))
+			}
+		}
+		switch {
+		case skip:
+			filled, scanned = 0, 0
+		case len(ends) == 0 && c.firstOffset > 0: // make room for the line that follows the skipped one
+			filled = copy(c.buf, c.buf[c.firstOffset:filled])
+			c.firstOffset, scanned = 0, filled
+		case len(ends) == 0 && filled == len(c.buf): // the line fills the buffer: keep its start and skip the rest
+			c.lineEnds = append(ends, int32(filled))
+			return nil, true
+		}
+	}
+	rest = c.buf[c.firstOffset:filled]
+	if n := len(ends); n > 0 {
+		rest = c.buf[ends[n-1]+1 : filled]
+	}
+	if c.err != nil && len(rest) > 0 {
+		ends = append(ends, int32(filled))
+	}
+	c.lineEnds = ends
+	return rest, skip
+}

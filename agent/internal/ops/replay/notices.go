@@ -1,0 +1,75 @@
+package replay
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file generates the notices that explain why a replay blocks less than the operator might expect.
+
+// newInstallationNotice reports the blocks that were shortened or withheld because a replay starts as a new
+// installation.
+func (r *replay) newInstallationNotice() []score.Notice {
+	shortened, times := 0, slices.Collect(maps.Values(r.withheldBlocks))
+	for _, b := range r.blocks {
+		if b.shortened {
+			shortened++
+			times = append(times, b.BlockedAt)
+		}
+	}
+	var effects []string
+	if shortened > 0 {
+		effects = append(effects, "limited "+pluralize(shortened, "block", "blocks")+" to 3 hours")
+	}
+	if len(r.withheldBlocks) > 0 {
+		var names []string
+		for _, p := range slices.SortedFunc(maps.Keys(r.withheldBlocks), netip.Prefix.Compare) {
+			names = append(names, p.String())
+		}
+		effects = append(effects, "held back the block of "+joinWithAnd(names))
+	}
+	if len(effects) == 0 {
+		return nil
+	}
+	return []score.Notice{{Key: "new installation", Since: slices.MinFunc(times, time.Time.Compare).UTC(),
+		Text: "replay treats the first three days of the logs as a new installation, which " + joinWithAnd(effects)}}
+}
+
+// minProxyFailures is the number of failed logins from a private address that suggests that it is a proxy.
+const minProxyFailures = 50
+
+// proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
+func (r *replay) proxyNotices() (notes []score.Notice) {
+	for _, p := range slices.SortedFunc(maps.Keys(r.exempt), netip.Prefix.Compare) {
+		if x := r.exempt[p]; x.failedLogins >= minProxyFailures {
+			notes = append(notes, score.Notice{Key: "proxy " + p.String(), Since: x.ExemptedAt, Text: fmt.Sprintf(
+				"%s is a private address with %d failed logins. It is probably a proxy, NAT or webmail server that hides the clients' "+
+					"addresses, so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host",
+				control.ShortPrefix(p), x.failedLogins)})
+		}
+	}
+	return notes
+}
+
+// isInternal reports whether an address is private, loopback or link-local.
+func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
+
+// countProxyFailures counts the failed logins of an exempt internal address. v is the verdict that the event caused, or
+// nil.
+func (r *replay) countProxyFailures(a netip.Addr, n int, v *score.Verdict) {
+	switch x := r.exempt[r.sourcePrefix(a)]; {
+	case x == nil:
+	case x.failedLogins > 0:
+		x.failedLogins += n
+	case v != nil && v.Cause == block.AuthBrute:
+		x.failedLogins = max(n, int(v.Evidence.Counts[maillog.AuthFailure]))
+	}
+}

@@ -1,0 +1,209 @@
+package replay
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/policy"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file scores the events of a replay and indexes the resulting blocks by address.
+
+// Parsing takes about as long as scoring, so each has its own goroutine. Events are passed between them in order, in
+// batches.
+const (
+	batchSize  = 4096
+	numBatches = 3
+)
+
+// startScoring starts the goroutine that scores the events from emitEvent. The returned function stops it after all
+// events have been scored.
+func (r *replay) startScoring() (stop func()) {
+	if r.opts.printEvents {
+		return func() {}
+	}
+	full, done := make(chan []maillog.Event, numBatches), make(chan struct{})
+	r.fullBatches, r.freeBatches = full, make(chan []maillog.Event, numBatches)
+	for range numBatches {
+		r.freeBatches <- make([]maillog.Event, 0, batchSize)
+	}
+	r.batch = <-r.freeBatches
+	go func() {
+		defer close(done)
+		for b := range full {
+			for i := range b {
+				r.onEvent(&b[i])
+			}
+			r.freeBatches <- b[:0]
+		}
+	}()
+	return func() {
+		full <- r.batch
+		close(full)
+		<-done
+	}
+}
+
+// nextEvent returns the slot into which the next event is parsed. emitEvent submits it.
+func (r *replay) nextEvent() *maillog.Event {
+	if r.opts.printEvents {
+		return &r.singleEvent
+	}
+	n := len(r.batch)
+	return &r.batch[:n+1][n]
+}
+
+// emitEvent submits the event from nextEvent for scoring, unless it cannot affect the result. Connects and disconnects,
+// a third of a day's events, are skipped in this way.
+func (r *replay) emitEvent() {
+	if r.opts.printEvents {
+		r.printEvent(&r.singleEvent)
+		return
+	}
+	n := len(r.batch) + 1
+	if e := &r.batch[:n][n-1]; r.skipKinds[e.Kind] && !e.Undone {
+		return
+	}
+	if r.batch = r.batch[:n]; n == batchSize {
+		r.fullBatches <- r.batch
+		r.batch = <-r.freeBatches
+	}
+}
+
+// scoreEvent scores one event and applies the resulting verdict, if any.
+func (r *replay) scoreEvent(e *maillog.Event) {
+	at := e.Time
+	if at.IsZero() {
+		at = r.now
+	}
+	if r.firstEventAt.IsZero() {
+		r.firstEventAt = at
+		r.scorer.Installed(at)
+	}
+	if at.After(r.now) {
+		r.now = at
+	}
+	r.countUsage(e, at)
+	v := &r.verdict
+	ok := r.scorer.ObserveInto(e, at, v)
+	r.notices = append(r.notices, r.scorer.News()...)
+	if ok {
+		r.applyVerdict(v, e.Source, at)
+	} else {
+		v = nil
+	}
+	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
+		r.countProxyFailures(e.Source, e.Count, v)
+	}
+	r.checkDistributedBruteForce(e, at)
+	r.trackDNSBLRejects(e, at)
+}
+
+// trackDNSBLRejects records the clients that the MTA rejects in a second session because of a DNSBL. The ends of
+// sessions are unknown here, because emitEvent skips disconnects.
+func (r *replay) trackDNSBLRejects(e *maillog.Event, at time.Time) {
+	if r.dnsblRejects == nil {
+		return
+	}
+	r.dnsblRejects.Note(e, false, at, at)
+	for x, ok := r.dnsblRejects.Due(); ok; x, ok = r.dnsblRejects.Due() {
+		acc, _ := r.scorer.Lookup(x.Source, at)
+		if acc.Evidence.Accepted > 0 || acc.Evidence.Logins > 0 || r.table.Decide(r.sourcePrefix(x.Source), at).Never != nil {
+			continue
+		}
+		if r.ifListed[x.Words] == nil {
+			r.ifListed[x.Words] = map[netip.Addr]bool{}
+		}
+		r.ifListed[x.Words][x.Source] = true
+	}
+}
+
+// applyVerdict runs a verdict through the policy and records the resulting block or exemption.
+func (r *replay) applyVerdict(v *score.Verdict, source netip.Addr, at time.Time) {
+	o := r.policy.Enter(&policy.Case{Verdict: v, Source: source, Now: at})
+	if o.Gate != "" || o.Err != nil {
+		if r.exempt[v.Prefix] == nil {
+			r.exempt[v.Prefix] = newExemptSource(&o, v.Prefix, v.Cause, at, v.Evidence.Words())
+		}
+		return
+	}
+	b := &simulatedBlock{
+		Prefix: v.Prefix, Cause: v.Cause, Scope: v.Scope, BlockedAt: at.UTC(), FirstOffence: v.Evidence.First, Until: v.Until,
+		Evidence: v.Evidence.Words(), Rules: v.Evidence.Reason(), source: source, isNetwork: v.Prefix != v.Source, shortened: v.Shortened,
+	}
+	r.estimateUsage(source, &v.Evidence)
+	if b.FirstOffence.IsZero() { // with very many sources, the time of the first offence may have been evicted
+		b.FirstOffence = at.UTC()
+	}
+	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
+	r.blocks = append(r.blocks, b)
+	r.indexBlock(b)
+}
+
+// indexBlock adds a block to the index that coveringBlocks searches.
+func (r *replay) indexBlock(b *simulatedBlock) {
+	r.blockByPrefix[b.Prefix], r.hasNetworkBlock = b, r.hasNetworkBlock || b.isNetwork
+	r.lastLookup.addr, r.newestBlock = netip.Addr{}, b
+	a, hosts := b.Prefix.Addr(), 1
+	if a.Is4() {
+		hosts = 1 << (32 - b.Prefix.Bits()) // at most 256, for a /24
+	}
+	for range hosts {
+		x := filterHash(a)
+		r.blockFilter[x/64] |= 1 << (x % 64)
+		a = a.Next()
+	}
+}
+
+// narrowestBlock returns the narrowest block that covers an address, or nil.
+func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
+	if list := r.coveringBlocks(a); len(list) > 0 {
+		return list[0]
+	}
+	return nil
+}
+
+// coveringBlocks returns the latest block, expired or not, for the address, its source prefix and each enclosing
+// network, narrowest first. The slice is valid until the next call.
+func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
+	if x := filterHash(a); r.blockFilter[x/64]>>(x%64)&1 == 0 {
+		return nil
+	}
+	if a == r.lastLookup.addr {
+		return r.lastLookup.blocks
+	}
+	r.lastLookup.addr, r.lastLookup.blocks = a, r.lastLookup.blocks[:0]
+	widths := []int{128, 64, 56, 48}
+	if a.Is4() {
+		if widths = []int{32, 24}; !r.hasNetworkBlock {
+			widths = widths[:1]
+		}
+	}
+	for _, bits := range widths {
+		if p, _ := a.Prefix(bits); r.blockByPrefix[p] != nil {
+			r.lastLookup.blocks = append(r.lastLookup.blocks, r.blockByPrefix[p])
+		}
+	}
+	return r.lastLookup.blocks
+}
+
+// filterBits is the size of a bitmap that shows whether an IPv4 address or an IPv6 /48 may contain a block. It avoids
+// the map lookup for most sources.
+const filterBits = 1 << 18
+
+func filterHash(a netip.Addr) uint64 {
+	b := a.As16()
+	x := binary.BigEndian.Uint64(b[:]) >> 16
+	if a.Is4() {
+		x = uint64(binary.BigEndian.Uint32(b[12:]))
+	}
+	return x * 0x9e3779b97f4a7c15 >> (64 - 18)
+}
+
+func (r *replay) sourcePrefix(a netip.Addr) netip.Prefix {
+	return block.SourceOf(a, r.cfg.Block.IPv6Prefix)
+}

@@ -1,0 +1,118 @@
+package web
+
+import (
+	"crypto/subtle"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// The reverse proxy sets these headers after it has authenticated the user.
+const (
+	roleHeader = "Mxshield-Role" // "helpdesk" or "admin"
+	userHeader = "Mxshield-User" // user name for the audit log
+)
+
+// visitor is an authenticated user of the helpdesk UI.
+type visitor struct {
+	Role string // "helpdesk" or "admin"; empty before authentication
+	Name string // login name from the reverse proxy; empty on a loopback port
+}
+
+// IsAdmin reports whether the visitor's changes are sent to the agent's control socket.
+func (v visitor) IsAdmin() bool { return v.Role == "admin" }
+
+type peerCredKey struct{}
+
+// peerCred identifies the user at the other end of a Unix socket.
+type peerCred struct {
+	uid   uint32
+	known bool
+}
+
+// authenticate returns the user that sent a request.
+func (s *Server) authenticate(r *http.Request) (v visitor, err error) {
+	refuse := func(hint, format string, args ...any) (visitor, error) {
+		return v, &control.Error{Status: http.StatusForbidden, Text: fmt.Sprintf(format, args...), Hint: hint}
+	}
+	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
+	if !p.known { // the request arrived on a loopback port
+		// A request from a local browser is indistinguishable from one forwarded by an open reverse proxy, so the
+		// access key is required.
+		if !s.hasKey(r) {
+			return v, errNoKey
+		}
+		return visitor{Role: "helpdesk"}, nil
+	}
+	if !slices.Contains(s.Proxies, p.uid) {
+		return refuse("`mxshieldctl web --proxy-user` names the user of the web server", "%s may not say who you are", control.UserWords(p.uid))
+	}
+	const how = "`mxshieldctl manual web` shows how the web server says who you are"
+	roles := r.Header.Values(roleHeader)
+	switch {
+	case len(roles) != 1 || len(r.Header.Values(userHeader)) > 1:
+		return refuse(how, "the web server must send one header %s", roleHeader)
+	case roles[0] != "admin" && roles[0] != "helpdesk":
+		return refuse(how, "you are neither helpdesk nor admin, but %.40q", roles[0])
+	}
+	v = visitor{roles[0], sanitizeUserName(r.Header.Get(userHeader))}
+	if v.Name == "" { // $remote_user is empty if the reverse proxy does not require a login
+		return refuse("it must ask for a login, and send the name in the header "+userHeader+": `mxshieldctl manual web`", "the web server lets people in without a login")
+	}
+	return v, nil
+}
+
+// maxUserNameLength is the longest user name that the agent accepts, in bytes.
+const maxUserNameLength = 100
+
+func sanitizeUserName(header string) string {
+	name := control.Printable(strings.TrimSpace(header))
+	return strings.ToValidUTF8(name[:min(len(name), maxUserNameLength)], "")
+}
+
+// serveLogin moves the access key from the printed URL, where a colleague could read it, into a cookie.
+func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
+	if !s.isValidKey(r.PathValue("key")) {
+		s.renderError(w, pageData{}, errNoKey)
+		return
+	}
+	http.SetCookie(w, &http.Cookie{Name: keyCookieName(r), Value: s.accessKey, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("Location", "../")
+	w.WriteHeader(http.StatusSeeOther)
+}
+
+// hasKey reports whether the request has the cookie that serveLogin sets.
+func (s *Server) hasKey(r *http.Request) bool {
+	c, err := r.Cookie(keyCookieName(r))
+	return err == nil && s.isValidKey(c.Value)
+}
+
+func (s *Server) isValidKey(key string) bool {
+	return subtle.ConstantTimeCompare([]byte(key), []byte(s.accessKey)) == 1
+}
+
+// keyCookieName returns the name of the access key cookie, which includes the port. Browsers send a cookie to all ports
+// of a host (RFC 6265, section 8.5), and with ssh -L the pages of several hosts are ports of one host.
+func keyCookieName(r *http.Request) string {
+	_, port, _ := net.SplitHostPort(r.Host)
+	return "mxshield-" + port
+}
+
+var errNoKey = &control.Error{
+	Status: http.StatusForbidden, Text: "this address lacks the key that opens the page, or has an old one",
+	Hint: "Open the address that `mxshieldctl web` printed at its last start. If you have done that and came here by a link, go to the address line and press Enter. " +
+		"A web server in front must use the unix socket: `mxshieldctl manual web`",
+}
+
+// clientFor returns the agent client for the visitor's role. The agent enforces the permissions of each socket.
+func (s *Server) clientFor(v visitor) *control.Client {
+	if v.IsAdmin() {
+		return s.adminClient
+	}
+	return s.helpdeskClient
+}

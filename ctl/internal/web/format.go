@@ -1,0 +1,102 @@
+package web
+
+import (
+	"fmt"
+	"html/template"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// toSentence capitalizes a clause and appends a period.
+func toSentence(clause string) string {
+	if clause == "" {
+		return ""
+	}
+	return strings.ToUpper(clause[:1]) + clause[1:] + "."
+}
+
+// describeOffence returns a sentence that explains why a listed entry was blocked.
+func describeOffence(e *control.Listed) string { return toSentence(control.Offence(e.Cause, e.Reason)) }
+
+// backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.
+func backticksToHTML(s string) template.HTML {
+	parts := strings.Split(template.HTMLEscapeString(control.Printable(s)), "`")
+	var b strings.Builder
+	for i, p := range parts {
+		switch {
+		case i%2 == 0:
+			b.WriteString(p)
+		case i == len(parts)-1: // the last backtick is unmatched
+			b.WriteString("`" + p)
+		default:
+			b.WriteString("<code>" + p + "</code>")
+		}
+	}
+	return template.HTML(b.String())
+}
+
+// unblockAdvice holds, for each cause, what the helpdesk should do before unblocking. The entry for block.NoCause is
+// the default.
+var unblockAdvice = map[block.Cause]string{
+	block.NoCause:   "If you know this sender, let it in.",
+	block.DNSBL:     "If you know this sender, let it in. It should also ask these lists to remove it, because others refuse its mail too.",
+	block.AuthBrute: "Mostly this is a phone or a computer with an old password. Have the password changed there first, then let it in.",
+	block.Feed:      "Many attacks come from there. Let it in only if you know this sender well.",
+	block.Trap:      "Do not tell the sender more than this. If you know it well, let it in.",
+	block.Manual:    "Ask the colleague who blocked it before you let it in. The history below has the name.",
+}
+
+// formatTime formats a time for display in the host's time zone.
+func formatTime(t time.Time) string {
+	if t.IsZero() {
+		return "no end"
+	}
+	t = t.Local()
+	if t.Year() != time.Now().Year() {
+		return t.Format("2 January 2006, 15:04")
+	}
+	return t.Format("Mon 2 January, 15:04")
+}
+
+// formatDate formats a date for display in the host's time zone.
+func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") }
+
+// formatTimeSpan formats the approximate duration between two times.
+func formatTimeSpan(from, to time.Time) string {
+	plural := func(n int, unit string) string {
+		if n == 1 {
+			return "1 " + unit
+		}
+		return fmt.Sprintf("%d %ss", n, unit)
+	}
+	switch d := to.Sub(from); {
+	case d < 2*time.Minute:
+		return "a minute"
+	case d < 2*time.Hour:
+		return plural(int(d.Minutes()), "minute")
+	case d < 48*time.Hour:
+		return plural(int(d.Hours()+0.5), "hour")
+	default:
+		return plural(int(d.Hours()/24+0.5), "day")
+	}
+}
+
+// formatCount formats a number with commas as thousands separators.
+func formatCount(n any) string {
+	s := fmt.Sprint(n)
+	if _, err := strconv.ParseUint(s, 10, 64); err != nil {
+		return s
+	}
+	var b strings.Builder
+	for i, c := range s {
+		if i > 0 && (len(s)-i)%3 == 0 {
+			b.WriteByte(',')
+		}
+		b.WriteRune(c)
+	}
+	return b.String()
+}

@@ -1,0 +1,93 @@
+package web
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+// TestHelpdeskLooksUpAndUnblocksSender looks up a domain in a browser, reads why it is blocked, and unblocks it with a
+// ticket number.
+func TestHelpdeskLooksUpAndUnblocksSender(t *testing.T) {
+	b := openBrowser(t)
+	a := newFakeAgent(t)
+	socket, stop := runAgent(t, a)
+	at := freePort(t)
+	b.open(startServer(t, Options{Listen: at, Socket: socket}))
+	b.wantText("Whose mail does not arrive?", "The shield is on", "off.example.net", "mx2", "<script>")
+	b.screenshot("home")
+
+	b.fill("#text", "partner.example")
+	b.pressEnter()
+	b.wantText("Yes, we block this sender", "198.18.0.1", "It wrote to addresses that do not exist.", "https://mx.example.org/blocked/xhIAAWsv9tBBK9iFyOXPQHVl", "192.0.2.25", "<script>")
+	b.eval("document.querySelectorAll('details').forEach(d => d.open = true)")
+	b.wantText("NOQUEUE: reject", "<img src=x", "A known sender: one connection each 15 minutes may prove </code><script>")
+	b.screenshot("blocked")
+
+	b.fill("[name=ticket]", "4711")
+	b.fill("[name=person]", "alice")
+	b.pressEnter()
+	b.wantText("This sender is let in", "It was let in", "mostly within an hour")
+	b.screenshot("let-in")
+	if len(a.history) != 2 || !strings.HasSuffix(a.history[0].Who, `for "alice"`) || a.history[0].Detail != "ticket 4711" {
+		t.Errorf("unexpected audit history: %+v", a.history)
+	}
+
+	b.fill("#text", "2001:db8:1:2::77")
+	b.pressEnter()
+	b.wantText("Yes, we block this sender", "old password", "Let 2001:db8:1:2::/64 in")
+	b.screenshot("phone-password")
+
+	stop()
+	b.fill("#text", "198.18.0.1")
+	b.pressEnter()
+	b.wantText("The agent does not answer", "stays blocked")
+	b.screenshot("away")
+}
+
+// TestUnblockWorksWithoutJavaScript unblocks a sender using only the keyboard.
+func TestUnblockWorksWithoutJavaScript(t *testing.T) {
+	b := openBrowser(t)
+	a := newFakeAgent(t)
+	socket, _ := runAgent(t, a)
+	at := freePort(t)
+	address := startServer(t, Options{Listen: at, Socket: socket})
+	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
+	b.open(address)
+	b.waitForFocus("#text")
+	b.typeText("198.18.0.1")
+	b.pressTab()
+	b.pressEnter()
+	for !strings.Contains(fmt.Sprint(b.eval("document.activeElement.name")), "ticket") {
+		b.pressTab()
+	}
+	b.typeText("4711")
+	b.pressTab()
+	b.typeText("alice")
+	b.pressEnter()
+	if text := b.text(); !strings.Contains(text, "It was let in") {
+		t.Errorf("the sender was not unblocked:\n%s", text)
+	}
+}
+
+// TestBrowserCrossSiteFormIsRejected opens an attacker's page that submits a form to the helpdesk UI.
+func TestBrowserCrossSiteFormIsRejected(t *testing.T) {
+	b := openBrowser(t)
+	a := newFakeAgent(t)
+	socket, _ := runAgent(t, a)
+	at := freePort(t)
+	b.open(startServer(t, Options{Listen: at, Socket: socket})) // the browser now has the access key cookie
+	evil := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/html")
+		fmt.Fprintf(w, `<form method=post action="http://%s/let-in"><input name=prefix value=198.18.0.1><input name=ticket value=1><input name=for value=30d><button autofocus>You have won</button></form>`, at)
+	}))
+	defer evil.Close()
+	b.open(evil.URL)
+	b.waitForFocus("button")
+	b.pressEnter()
+	if text := b.text(); !strings.Contains(text, "another web site has sent this request") || len(a.history) > 0 {
+		t.Errorf("changed %+v:\n%s", a.history, text)
+	}
+}

@@ -1,0 +1,393 @@
+package web
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"text/tabwriter"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file serves the public landing page for senders whose mail was rejected. A visitor pastes a bounce and learns
+// which server rejected the mail and what to do. The page also describes the blocking policy of the running config.
+// Clients such as curl get a plain-text report on their own IP address.
+
+// landingPage is the template data for landing.html.
+type landingPage struct {
+	Lang           string
+	Title          string
+	Texts          *landingTexts
+	Banner         *landingBanner // result for the visitor's address or for the pasted bounce
+	IsBounceResult bool           // the banner is about a pasted bounce, and the rest of the page is hidden
+	ContactText    string
+	CurlCommand    string
+	VisitorStatus  string
+	Policy         *control.Policy
+	DurationText   string
+	AbuseText      string
+}
+
+// landingBanner is the prominent result box at the top of the landing page.
+type landingBanner struct {
+	CSSClass, Icon, Headline, Text string
+	Code                           string // text for the visitor to copy
+	NextStep                       string
+	Link                           string // token of the details page, used as a relative URL
+}
+
+// policyTTL is how long the agent's policy is cached. If the agent is unreachable, the cached policy remains in use.
+const policyTTL = time.Minute
+
+// policyCache caches the blocking policy that the agent reported.
+type policyCache struct {
+	mu        sync.Mutex
+	fetchedAt time.Time
+	policy    *control.Policy // nil if no policy has been received
+}
+
+// policy returns the blocking policy. It returns nil if the agent has never reported one or the landing page is
+// disabled.
+func (s *SenderServer) policy(ctx context.Context) *control.Policy {
+	s.policyCache.mu.Lock()
+	defer s.policyCache.mu.Unlock()
+	if time.Since(s.policyCache.fetchedAt) < policyTTL {
+		return s.policyCache.policy
+	}
+	var p control.Policy
+	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
+	defer cancel()
+	if err := s.agent.Get(ctx, "/v1/policy", nil, &p); err == nil {
+		s.policyCache.policy = &p
+	} else if isNotFound(err) {
+		s.policyCache.policy = nil // the agent does not offer a landing page
+	}
+	s.policyCache.fetchedAt = time.Now()
+	return s.policyCache.policy
+}
+
+// isLandingPath reports whether name, the last path segment, selects the landing page. A reverse proxy may mount the
+// page under any path, and may or may not strip that path.
+func isLandingPath(name string, p *control.Policy) bool {
+	if p == nil {
+		return false
+	}
+	whole := strings.TrimSuffix(p.Page, "/")
+	return name == "" || name == whole[strings.LastIndexByte(whole, '/')+1:]
+}
+
+const (
+	maxViewsPerVisitor    = 30 // limits are per minute
+	maxMessagesPerVisitor = 5
+	maxPastedSize         = 16 << 10 // size limit of a pasted bounce, in bytes
+)
+
+// serveLanding handles GET and POST requests for the landing page.
+func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, p *control.Policy) {
+	t, from := negotiateLanguage(r), forwardedFor(r)
+	keyPrefix, limit := "front ", uint8(maxViewsPerVisitor)
+	if r.Method == http.MethodPost {
+		keyPrefix, limit = "message ", maxMessagesPerVisitor
+	}
+	// Without X-Forwarded-For, visitors cannot be told apart and are not rate limited.
+	if addr := from.String(); from.IsValid() && !s.limiter.allow(keyPrefix+addr, limit, time.Now()) {
+		w.Header().Set("Retry-After", "60")
+		s.renderPage(w, http.StatusTooManyRequests, t.noticePage(noticeRateLimited))
+		return
+	}
+	w.Header().Del("X-Robots-Tag") // search engines may index the landing page
+	if r.Method == http.MethodPost {
+		s.servePastedBounce(w, r, t, p)
+		return
+	}
+	page := t.newLandingPage(p)
+	var own control.VisitorAnswer
+	if s.isTrustedProxy(r) && from.IsValid() {
+		ctx, cancel := context.WithTimeout(r.Context(), senderAgentTimeout)
+		defer cancel()
+		if err := s.agent.Post(ctx, "/v1/policy/visitor", control.Visitor{Address: from}, &own); err == nil {
+			t.addVisitorStatus(&page, &own)
+		}
+	}
+	if !strings.Contains(r.Header.Get("Accept"), "text/html") {
+		s.servePlainText(w, r, t, p, &page, &own)
+		return
+	}
+	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
+}
+
+// isTrustedProxy reports whether the request came from the reverse proxy, so that its X-Forwarded-For header can be
+// trusted. Any local user can connect to the socket.
+func (s *SenderServer) isTrustedProxy(r *http.Request) bool {
+	p, _ := r.Context().Value(peerCredKey{}).(peerCred)
+	return p.known && slices.Contains(s.Proxies, p.uid)
+}
+
+// servePastedBounce responds to an error message that the visitor pasted.
+func (s *SenderServer) servePastedBounce(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
+	text := r.PostFormValue("message")
+	var m control.MessageAnswer
+	ctx, cancel := context.WithTimeout(r.Context(), senderAgentTimeout)
+	defer cancel()
+	if err := s.agent.Post(ctx, "/v1/policy/message", control.Message{Text: strings.ToValidUTF8(text[:min(len(text), maxPastedSize)], "?")}, &m); err != nil {
+		s.renderAgentError(w, t, err)
+		return
+	}
+	if m.Verdict == control.VerdictLink {
+		to := "./" + m.Link
+		if m.Domain != "" {
+			to += "?" + url.Values{"from": {m.Domain}}.Encode()
+		}
+		w.Header().Set("Location", to)
+		w.WriteHeader(http.StatusSeeOther)
+		return
+	}
+	page := t.newLandingPage(p)
+	page.Banner, page.IsBounceResult = t.bounceBanner(&m, p), true
+	page.Title = page.Banner.Headline
+	s.renderTemplate(w, http.StatusOK, "landing.html", t.code, page)
+}
+
+func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, lang string, data any) {
+	var b bytes.Buffer
+	if err := templates.ExecuteTemplate(&b, name, data); err != nil {
+		s.Log.Error("make the page", "error", err)
+		http.Error(w, "error", http.StatusInternalServerError)
+		return
+	}
+	s.writeResponse(w, status, "text/html; charset=utf-8", lang, b.Bytes())
+}
+
+// servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server.
+func (s *SenderServer) servePlainText(w http.ResponseWriter, r *http.Request, t *language, p *control.Policy, page *landingPage, own *control.VisitorAnswer) {
+	var b bytes.Buffer
+	f := t.landing
+	switch box := page.Banner; {
+	case box != nil:
+		fmt.Fprintf(&b, "%s\n%s\n%s\n", box.Headline, box.Text, box.NextStep)
+		if own.Link != "" {
+			var c control.SenderCheck
+			if s.checkSender(r.Context(), own.Link, "", &c) == nil {
+				fmt.Fprintln(&b)
+				rows := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
+				for _, row := range t.checkRows(&c) {
+					fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
+				}
+				rows.Flush()
+				if c.Ended {
+					fmt.Fprintf(&b, "\n%s\n", fmt.Sprintf(f.blockEnded, control.ShortPrefix(own.Source)))
+				}
+			}
+			fmt.Fprintf(&b, "\n%s:\n%s%s\n", f.DetailsLink, p.Page, own.Link)
+		}
+	case page.VisitorStatus != "":
+		fmt.Fprintln(&b, page.VisitorStatus)
+	default:
+		fmt.Fprintf(&b, "%s\n%s\n", f.Title, p.Page)
+	}
+	fmt.Fprintf(&b, "\n%s\n", f.curlTip)
+	s.writeResponse(w, http.StatusOK, "text/plain; charset=utf-8", t.code, b.Bytes())
+}
+
+// checkSender requests the DNSBL, PTR, HELO and SPF status of a blocked server from the agent.
+func (s *SenderServer) checkSender(ctx context.Context, token, domain string, c *control.SenderCheck) error {
+	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
+	defer cancel()
+	return s.agent.Post(ctx, "/v1/own-block/check", control.CheckRequest{Token: token, Domain: domain}, c)
+}
+
+// newLandingPage returns the landing page without a result banner.
+func (t *language) newLandingPage(p *control.Policy) landingPage {
+	f := t.landing
+	page := landingPage{Lang: t.code, Title: f.Title, Texts: f, Policy: p, CurlCommand: "curl " + p.Page, ContactText: f.noContactHint}
+	if p.Contact != "" {
+		page.ContactText = fmt.Sprintf(f.contactHint, p.Contact)
+	}
+	if spam := cmp.Or(p.Spam, p.Contact); spam != "" {
+		page.AbuseText = fmt.Sprintf(f.abuseHint, spam)
+	}
+	page.DurationText = fmt.Sprintf(f.blockDurations, t.formatBlockDuration(p.First), t.formatBlockDuration(p.Longest)) + " "
+	if p.Longer {
+		page.DurationText += f.longerIfManualOrListed
+	} else {
+		page.DurationText += f.longerIfManual
+	}
+	return page
+}
+
+// formatBlockDuration formats a number of hours, in days if it is a multiple of 24.
+func (t *language) formatBlockDuration(hours int) string {
+	unit, n := 0, max(1, hours)
+	if n%24 == 0 {
+		unit, n = 1, n/24
+	}
+	if n == 1 {
+		return t.landing.durationUnits[unit][0]
+	}
+	return fmt.Sprintf(t.landing.durationUnits[unit][1], n)
+}
+
+// addVisitorStatus adds to page whether the visitor's own address is blocked.
+func (t *language) addVisitorStatus(page *landingPage, v *control.VisitorAnswer) {
+	if !v.Blocked || v.Passes {
+		page.VisitorStatus = fmt.Sprintf(t.landing.visitorNotBlocked, control.ShortPrefix(v.Source))
+		return
+	}
+	p := t.blockPage(&v.OwnBlock)
+	page.Banner = &landingBanner{CSSClass: p.CSSClass, Icon: p.Icon, Headline: p.Headline, Text: t.landing.visitorBlocked + " " + p.Text, NextStep: p.ExpiryText, Link: v.Link}
+	page.Title = p.Headline
+}
+
+// bounceBanner returns the banner that explains which server rejected a message.
+func (t *language) bounceBanner(m *control.MessageAnswer, p *control.Policy) *landingBanner {
+	f := t.landing
+	v, known := f.bounceTexts[m.Verdict]
+	if !known {
+		v = f.bounceTexts[control.VerdictUnclear]
+	}
+	box := &landingBanner{CSSClass: "warn", Icon: "!", Headline: v.headline, Text: v.text, NextStep: v.nextStep}
+	switch m.Verdict {
+	case control.VerdictSilent:
+		host := p.Page
+		if u, err := url.Parse(p.Page); err == nil {
+			host = u.Hostname()
+		}
+		box.Code = fmt.Sprintf(f.noteForAdmin, host, p.Page)
+		if p.Contact != "" {
+			box.NextStep = fmt.Sprintf(f.urgentContact, p.Contact)
+		}
+	case control.VerdictElsewhere:
+		box.CSSClass, box.Icon, box.Text = "info", "→", fmt.Sprintf(v.text, m.By)
+	case control.VerdictReply:
+		box.Code = m.Reply
+		if p.Contact != "" {
+			box.NextStep = fmt.Sprintf(f.urgentContact, p.Contact)
+		}
+	}
+	return box
+}
+
+// checkRow is one row in the table of a mail server's public reputation and DNS setup.
+type checkRow struct {
+	Name, Text string
+	Lists      []control.PublicList
+}
+
+func (r *checkRow) plainText() string {
+	text := r.Text
+	for i, l := range r.Lists {
+		if i > 0 {
+			text += ", "
+		}
+		text += l.Name + " (" + l.URL + ")"
+	}
+	return control.Printable(text) // DNS names are untrusted, and the output goes to a terminal
+}
+
+// checkRows converts the check results for a mail server to table rows.
+func (t *language) checkRows(c *control.SenderCheck) (rows []checkRow) {
+	f := t.landing
+	add := func(name, text string, lists ...control.PublicList) { rows = append(rows, checkRow{name, text, lists}) }
+	if len(c.Lists) > 0 {
+		add(f.dnsblLabel, "", c.Lists...)
+	} else if c.Asked {
+		add(f.dnsblLabel, f.notListed)
+	}
+	switch c.RDNS {
+	case "verified":
+		add(f.ptrLabel, c.Name)
+	case "none":
+		add(f.ptrLabel, f.ptrMissing)
+	case "mismatch":
+		add(f.ptrLabel, fmt.Sprintf(f.ptrMismatch, c.Name))
+	}
+	if c.Helo != "" && c.RDNS == "verified" && !strings.EqualFold(c.Helo, c.Name) {
+		add(f.heloLabel, fmt.Sprintf(f.heloMismatch, c.Helo, c.Name))
+	} else if c.Helo != "" {
+		add(f.heloLabel, c.Helo)
+	}
+	switch c.SPF {
+	case "pass":
+		add(f.spfLabel, fmt.Sprintf(f.spfPass, c.Domain))
+	case "fail", "softfail":
+		add(f.spfLabel, fmt.Sprintf(f.spfFail, c.Domain))
+	}
+	if c.Tries {
+		add(f.retryLabel, f.retriesDelivery)
+	}
+	return rows
+}
+
+// delistingRequest returns an email that a blocked sender can send from another host. It contains everything that the
+// helpdesk needs.
+func (t *language) delistingRequest(o *control.OwnBlock, link, why string) (subject, text string) {
+	f, source := t.landing, control.ShortPrefix(o.Source)
+	var b strings.Builder
+	fmt.Fprintln(&b, fmt.Sprintf(f.requestServer, source))
+	if !o.Since.IsZero() {
+		fmt.Fprintln(&b, fmt.Sprintf(f.requestSince, o.Since.UTC().Format(t.dateLayout)))
+	}
+	fmt.Fprintf(&b, "\"%s\"\n%s\n\n%s\n", why, link, f.requestQuestion)
+	return fmt.Sprintf(f.requestSubject, source), strings.ReplaceAll(b.String(), "\u00a0", " ")
+}
+
+// blockDetailsPage is the template data for sender.html. For a blocked server, it adds the check results and a
+// delisting request to the block status.
+type blockDetailsPage struct {
+	senderPage
+	ChecksTitle  string
+	Checks       []checkRow
+	RequestIntro string
+	Subject      string
+	MailTo       string // mailto URL of the request; empty if the contact is not an email address
+	RequestBody  string
+}
+
+// blockDetails builds the page that explains a block to the affected sender.
+func (s *SenderServer) blockDetails(r *http.Request, t *language, token string, o *control.OwnBlock) blockDetailsPage {
+	page := blockDetailsPage{senderPage: t.blockPage(o)}
+	p := s.policy(r.Context())
+	if p == nil || !o.Blocked || o.Passes {
+		return page
+	}
+	var c control.SenderCheck
+	if s.checkSender(r.Context(), token, r.URL.Query().Get("from"), &c) == nil {
+		if c.Ended {
+			o.Blocked = false
+			page.senderPage = t.blockPage(o)
+			page.Text = fmt.Sprintf(t.landing.blockEnded, control.ShortPrefix(o.Source)) + " " + page.Text
+			return page
+		}
+		page.ChecksTitle, page.Checks = t.landing.checksTitle, t.checkRows(&c)
+	}
+	if page.Contact == "" {
+		return page
+	}
+	page.RequestIntro = t.landing.requestIntro
+	page.Subject, page.RequestBody = t.delistingRequest(o, p.Page+token, page.Text+" "+page.ExpiryText)
+	if local, domain, ok := strings.Cut(o.Contact, "@"); ok && local != "" && strings.Contains(domain, ".") && !strings.ContainsAny(o.Contact, " /<>?&") {
+		page.MailTo = "mailto:" + o.Contact + "?subject=" + url.PathEscape(page.Subject) + "&body=" + url.PathEscape(strings.ReplaceAll(page.RequestBody, "\n", "\r\n"))
+	}
+	return page
+}
+
+// forwardedFor returns the client address from X-Forwarded-For. It uses the last entry, which the reverse proxy itself
+// added.
+func forwardedFor(r *http.Request) netip.Addr {
+	list := r.Header.Values("X-Forwarded-For")
+	if len(list) == 0 {
+		return netip.Addr{}
+	}
+	last := list[len(list)-1]
+	a, _ := netip.ParseAddr(strings.TrimSpace(last[strings.LastIndexByte(last, ',')+1:]))
+	return a.Unmap().WithZone("")
+}

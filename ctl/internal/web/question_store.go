@@ -1,0 +1,43 @@
+package web
+
+import (
+	"crypto/rand"
+	"net/http"
+	"sync"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// questionStore keeps recent questions under unguessable IDs. A page URL carries the ID instead of the email address or
+// message, which must not appear in web server logs. The browser can therefore reload the page and navigate back to it.
+type questionStore struct {
+	mu    sync.Mutex
+	texts map[string]string
+	ids   [maxQuestions]string // ring buffer of IDs in insertion order
+	next  int
+}
+
+const maxQuestions = 200 // each question has at most maxTextSize bytes
+
+func (q *questionStore) add(text string) (id string) {
+	id = rand.Text()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.texts == nil {
+		q.texts = map[string]string{}
+	}
+	delete(q.texts, q.ids[q.next])
+	q.texts[id], q.ids[q.next] = text, id
+	q.next = (q.next + 1) % maxQuestions
+	return id
+}
+
+func (q *questionStore) get(id string) (string, error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	text, ok := q.texts[id]
+	if !ok {
+		return "", &control.Error{Status: http.StatusGone, Text: "this question was asked too long ago", Hint: "please ask it again"}
+	}
+	return text, nil
+}

@@ -1,0 +1,271 @@
+package web
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// senderAgent is a fake agent that interprets each token as the name of a test case.
+type senderAgent struct {
+	*fakeAgent
+	cases map[string]control.OwnBlock
+}
+
+func newSenderAgent() *senderAgent {
+	now := time.Now()
+	blocked := control.OwnBlock{Source: netip.MustParsePrefix("198.51.100.7/32"), Now: now, Blocked: true, Cause: block.Dictionary, Until: now.Add(71 * time.Hour)}
+	of := func(cause block.Cause, stays control.Stays) control.OwnBlock {
+		o := blocked
+		o.Cause, o.Stays = cause, stays
+		return o
+	}
+	manual := of(block.Manual, control.StaysByHand)
+	manual.Until = time.Time{}
+	six := of(block.DNSBL, control.StaysMonth)
+	six.Source = netip.MustParsePrefix("2001:db8:1234:5678::/64")
+	network, dry := of(block.Dictionary, control.StaysUnknown), blocked
+	network.Network, dry.Passes = netip.MustParsePrefix("198.51.100.0/24"), true
+	return &senderAgent{cases: map[string]control.OwnBlock{
+		"known": blocked, "stranger": of(block.Trap, control.StaysUnknown), "hand": manual, "month": six, "today": of(block.Flood, control.StaysToday),
+		"later": of(block.NoCause, "moon"), "network": network, "dry": dry,
+	}}
+}
+
+func (a *senderAgent) OwnBlock(token string) (control.OwnBlock, error) {
+	o, ok := a.cases[token]
+	if !ok {
+		return o, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old"}
+	}
+	return o, nil
+}
+
+func (a *senderAgent) EndOwnBlock(token string) (control.OwnBlock, error) {
+	o, err := a.OwnBlock(token)
+	if err == nil && o.Stays == "" {
+		o = control.OwnBlock{Source: o.Source, Now: o.Now}
+		a.cases[token] = o
+	}
+	return o, err
+}
+
+// serveSender starts the page for blocked senders. It returns the page's address and a function that stops the agent.
+func serveSender(t *testing.T, a control.Agent) (at string, stop func()) {
+	socket, stop := runAgent(t, a)
+	at = freePort(t)
+	runUntilCleanup(t, at, NewSender(Options{Listen: at, Socket: socket, Log: slog.New(slog.DiscardHandler)}).Run)
+	return at, stop
+}
+
+// TestSelfServiceDelistingInBrowser opens the link of a blocked server, reads the reason and lifts the block, by
+// keyboard and without JavaScript.
+func TestSelfServiceDelistingInBrowser(t *testing.T) {
+	b := openBrowser(t)
+	at, stop := serveSender(t, newSenderAgent())
+	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
+	setLanguage := func(languages string) {
+		b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": languages}}, nil)
+	}
+	wantText := func(words ...string) {
+		t.Helper()
+		text := b.text()
+		for _, w := range words {
+			if !strings.Contains(text, w) {
+				t.Errorf("the page does not contain %q:\n%s", w, text)
+			}
+		}
+		if strings.Contains(text, "mxshield") {
+			t.Errorf("the page mentions mxshield:\n%s", text)
+		}
+	}
+	b.call("Network.enable", nil, nil)
+	setLanguage("en")
+	for token, words := range map[string][]string{
+		"stranger": {"We refuse mail from 198.51.100.7", "(in 3 days)", "people here do not want", "What you can do", "by phone"},
+		"hand":     {"by hand", "has no end", "Only we can end this block"},
+		"month":    {"We refuse mail from 2001:db8:1234:5678::/64", "less than a month ago"},
+		"today":    {"Try again tomorrow"},
+		"later":    {"as servers of spammers do", "by phone"},
+		"unknown":  {"This link does not work"},
+	} {
+		b.open("http://" + at + "/blocked/" + token)
+		wantText(words...)
+		if b.eval("document.querySelector('button')") != nil {
+			t.Errorf("%s: unexpected delisting button", token)
+		}
+		b.screenshot("sender-" + token)
+	}
+	setLanguage("de-CH,de;q=0.9,en;q=0.8")
+	b.open("http://" + at + "/blocked/known.")
+	wantText("Wir nehmen keine Mail von 198.51.100.7 an", "(in 3 Tagen)")
+	b.screenshot("sender-german")
+	setLanguage("nl, fr;q=0.5, en;q=0.3")
+	b.open("http://" + at + "/blocked/known")
+	wantText("Nous refusons le courrier de 198.51.100.7", "(dans 3 jours)")
+	b.screenshot("sender-french")
+	setLanguage("en")
+	b.open("http://" + at + "/blocked/known")
+	b.screenshot("sender-known")
+	b.pressTab()
+	b.waitForFocus("button")
+	b.pressEnter()
+	wantText("We do not block 198.51.100.7", "Send your mail again")
+	b.screenshot("sender-let-in")
+	stop()
+	b.open("http://" + at + "/blocked/known")
+	wantText("We cannot look it up now")
+}
+
+// TestSenderPageUnblocksOnlyOnSameOriginPost also checks that the helpdesk routes are not served on the public
+// listener.
+func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
+	a := newSenderAgent()
+	at, _ := serveSender(t, a)
+	page := &testClient{t, at, http.Header{}}
+	for _, path := range []string{"/", "/?q=198.18.0.1", "/let-in", "/block", "/enter.js", "/blocked/"} {
+		page.wantResponse(http.StatusNotFound, "This link does not work", path, nil)
+	}
+	page.wantResponse(http.StatusNotFound, "This link does not work", "/let-in", url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}})
+	for range 3 {
+		page.wantResponse(http.StatusOK, "Let 198.51.100.7 in now", "/blocked/known?button=1", nil)
+	}
+	evil := &testClient{t, at, http.Header{"Sec-Fetch-Site": {"cross-site"}, "Accept-Language": {"fr"}}}
+	evil.wantResponse(http.StatusForbidden, "Rien n’a été changé", "/blocked/known", url.Values{})
+	if !a.cases["known"].Blocked {
+		t.Error("the block was lifted by a GET or cross-site request")
+	}
+	page.wantResponse(http.StatusSeeOther, "", "/blocked/known", url.Values{})
+	if a.cases["known"].Blocked {
+		t.Error("the block was not lifted by a same-origin POST")
+	}
+}
+
+// TestSenderPageDescribesDryRunAndNetworkBlock checks that the page claims no block during a dry run, and attributes a
+// network block to the network.
+func TestSenderPageDescribesDryRunAndNetworkBlock(t *testing.T) {
+	a := newSenderAgent()
+	for _, l := range languages {
+		dry, network := a.cases["dry"], a.cases["network"]
+		if p := l.blockPage(&dry); p.Headline != fmt.Sprintf(l.notBlocked.headline, "198.51.100.7") || p.DelistButton != "" {
+			t.Errorf("%s, in a dry run: %+v", l.code, p)
+		}
+		if p := l.blockPage(&network); !strings.Contains(p.Text, "198.51.100.0/24") {
+			t.Errorf("%s, for a network block: %+v", l.code, p)
+		}
+	}
+}
+
+// TestSenderPageHidesSpamtrap checks that a spamtrap block looks like a complaint block, and that the page shows the
+// contact details.
+func TestSenderPageHidesSpamtrap(t *testing.T) {
+	for _, l := range languages {
+		o := control.OwnBlock{Source: attackerPrefix, Blocked: true, Cause: block.Trap, Stays: control.StaysUnknown, Contact: "+41 1 234 56 78"}
+		trap := l.blockPage(&o)
+		o.Cause = block.Complaint
+		if complaint := l.blockPage(&o); trap != complaint || !strings.HasSuffix(trap.Contact, ": "+o.Contact) {
+			t.Errorf("%+v\n%+v", trap, complaint)
+		}
+	}
+}
+
+// TestInvalidTokensDoNotLockOutValidOnes checks that a valid token works even from the network of a client that guesses
+// tokens.
+func TestInvalidTokensDoNotLockOutValidOnes(t *testing.T) {
+	socket, _ := runAgent(t, newSenderAgent())
+	s := NewSender(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
+	want := func(status int, link, from string) {
+		t.Helper()
+		r, w := httptest.NewRequest(http.MethodGet, "/blocked/"+link, nil), httptest.NewRecorder()
+		r.Header.Set("X-Forwarded-For", from)
+		if s.Handler().ServeHTTP(w, r); w.Code != status {
+			t.Errorf("%s gets status %d for %s, want %d", from, w.Code, link, status)
+		}
+	}
+	for i := range 2 * maxInvalidTotal {
+		want(http.StatusNotFound, fmt.Sprint("wrong", i), fmt.Sprintf("192.0.2.1, 198.51.100.%d", i%256))
+	}
+	want(http.StatusOK, "known", "198.51.100.1, 192.0.2.1")
+	want(http.StatusOK, "known", "198.51.100.1")
+}
+
+// TestTokenGuessingNetworkIsSerialized checks that a network with many invalid tokens gets one request at a time, while
+// other networks are unaffected.
+func TestTokenGuessingNetworkIsSerialized(t *testing.T) {
+	s, now := NewSender(Options{}), time.Unix(60, 0)
+	for range maxInvalidPerNetwork {
+		s.limiter.allowToken("wrong", "guesser", now) // starts the rate limit window
+		s.limiter.recordInvalid("guesser")
+	}
+	release, first := s.admit("one", "guesser", now)
+	_, second := s.admit("two", "guesser", now)
+	_, other := s.admit("two", "honest", now)
+	if !first || second || !other {
+		t.Errorf("admitted: first guessing request %v, second %v, other network %v; want true, false, true", first, second, other)
+	}
+	release()
+	if _, ok := s.admit("two", "guesser", now); !ok {
+		t.Error("the guessing network is still rejected after its request finished")
+	}
+	for i := range maxInvalidTotal {
+		s.limiter.recordInvalid(fmt.Sprint("crowd ", i))
+	}
+	if _, isGuessing := s.limiter.allowToken("three", "crowd 7", now); !isGuessing {
+		t.Error("many networks with one invalid token each are not throttled")
+	}
+	opened := 0
+	for range 2 * maxRequestsPerToken {
+		if ok, _ := s.limiter.allowToken("four", "honest", now); ok {
+			opened++
+		}
+	}
+	if opened != maxRequestsPerToken {
+		t.Errorf("one token was served %d times, want maxRequestsPerToken", opened)
+	}
+	if ok, isGuessing := s.limiter.allowToken("four", "guesser", now.Add(time.Minute)); !ok || isGuessing {
+		t.Error("the counters were not reset after a minute")
+	}
+}
+
+// TestSenderTranslationsAreComplete checks that each language has all texts with valid format verbs, and checks
+// language negotiation.
+func TestSenderTranslationsAreComplete(t *testing.T) {
+	for _, l := range languages {
+		for cause := block.NoCause + 1; cause <= block.Manual; cause++ {
+			if r := l.reasons[cause]; cause != block.Trap && (r.explanation == "" || r.advice == "") {
+				t.Errorf("%s has no text for %s", l.code, cause)
+			}
+		}
+		for _, s := range []control.Stays{control.StaysByHand, control.StaysLogins, control.StaysUnknown, control.StaysMonth, control.StaysToday} {
+			if l.delistDenied[s] == "" {
+				t.Errorf("%s has no text for %s", l.code, s)
+			}
+		}
+		if slices.Contains(l.notices[:], notice{}) {
+			t.Errorf("%s has no text for a notice", l.code)
+		}
+		for _, d := range []time.Duration{0, time.Minute, 50 * time.Minute, 3 * time.Hour, 60 * time.Hour} {
+			o := newSenderAgent().cases["known"]
+			o.Until = o.Now.Add(d)
+			if p := l.blockPage(&o); strings.Contains(fmt.Sprint(p, l.noticePage(noticeInvalidLink)), "%!") {
+				t.Errorf("%+v", p)
+			}
+		}
+	}
+	for accept, want := range map[string]string{"": "en", "*": "en", "de": "de", "FR-ca, en;q=0.1": "fr", "es, de;q=x, fr;q=0.2": "fr", "en;q=0, de;q=0.1": "de", strings.Repeat(",;q=", 4000): "en"} {
+		r := httptest.NewRequest(http.MethodGet, "/", nil)
+		r.Header.Set("Accept-Language", accept)
+		if got := negotiateLanguage(r).code; got != want {
+			t.Errorf("%.40q gets %s, want %s", accept, got, want)
+		}
+	}
+}
