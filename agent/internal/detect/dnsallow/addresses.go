@@ -9,9 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-const maxAddresses = 16 // of a host, in each family
+const maxAddresses = 16 // per host and address family
 
-// Addresses returns the addresses of a host, at most 16 of each family. failed is called if the DNS does not tell them.
+// LookupAddresses returns the addresses of a host, at most 16 of each family. It calls failed for each lookup that
+// fails.
 func Addresses(ctx context.Context, r Resolver, name string, failed func(error)) (list []netip.Addr) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)

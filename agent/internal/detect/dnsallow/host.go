@@ -14,32 +14,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// host:NAME stands for the addresses that NAME has now, for hosts whose address changes. It is asked for again when the
-// TTL is over. Whoever controls the name decides whom it allows, so it allows few: maxHost addresses of each family.
+// A host:NAME rule allows the current addresses of NAME, for hosts with a dynamic address. The name is resolved again
+// when its TTL expires. The owner of the name controls which addresses are allowed, so a rule is limited to
+// maxHostAddrs addresses of each family.
 //
-// What was known stays while the DNS fails. A name that is gone is another thing: its old address may be somebody
-// else's by now. That is believed after an hour, if the DNS has said so at least three times in a row.
+// The last known addresses are kept while lookups fail. If the name no longer exists, its old address may have been
+// reassigned. The addresses are then dropped after an hour, provided that at least three consecutive lookups found
+// none.
 
-// Bounds of a host: rule.
+// Limits for host: rules.
 const (
-	maxHost   = 16          // addresses of a family
-	hostLeast = time.Minute // between two questions, however short the TTL
-	hostMost  = time.Hour
-	hostGone  = time.Hour // since the last good answer
+	maxHostAddrs           = 16          // per address family
+	minHostInterval        = time.Minute // minimum time between lookups, however short the TTL
+	maxHostInterval        = time.Hour
+	deletedHostGracePeriod = time.Hour // time from the last successful lookup until a deleted name loses its addresses
 )
 
 var errNoAddress = errors.New("it has no address")
 
-// lookHost asks for the addresses of a host. It is content with those of one family if the other cannot be asked for.
-func lookHost(ctx context.Context, r Resolver, name string) (got Expansion, err error) {
+// expandHost resolves the addresses of a host. If the lookup for one address family fails, it returns the addresses of
+// the other.
+func expandHost(ctx context.Context, r Resolver, name string) (got Expansion, err error) {
 	var b netipx.IPSetBuilder
 	var failed error
-	got.ttl = hostMost
+	got.ttl = maxHostInterval
 	for i, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		ans, err := r.Lookup(ctx, dns.Fqdn(name), qtype)
 		got.Lookups++
 		if err != nil {
-			failed, got.unknown[i] = err, true
+			failed, got.lookupFailed[i] = err, true
 			continue
 		}
 		got.ttl = min(got.ttl, ans.TTL)
@@ -49,17 +52,17 @@ func lookHost(ctx context.Context, r Resolver, name string) (got Expansion, err 
 			if !ok || a.Is4() != (qtype == dns.TypeA) || !a.IsGlobalUnicast() {
 				continue
 			}
-			if n++; n > maxHost {
-				return got, fmt.Errorf("it has more than %d addresses, which no host has", maxHost)
+			if n++; n > maxHostAddrs {
+				return got, fmt.Errorf("it has more than %d addresses, which no host has", maxHostAddrs)
 			}
-			b.AddPrefix(network(a))
+			b.AddPrefix(sourcePrefix(a))
 		}
 	}
 	set, err := b.IPSet()
 	if err != nil {
 		return got, err
 	}
-	got.ttl = max(got.ttl, hostLeast)
+	got.ttl = max(got.ttl, minHostInterval)
 	if got.Ranges = set.Prefixes(); len(got.Ranges) > 0 {
 		return got, nil
 	}
@@ -69,34 +72,34 @@ func lookHost(ctx context.Context, r Resolver, name string) (got Expansion, err 
 	return got, errNoAddress
 }
 
-// takeHostLocked is take for a host: rule.
-func (s *Set) takeHostLocked(e *expanded, got Expansion, err error) (changed bool) {
-	now := s.o.Now()
+// applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed.
+func (s *Set) applyHostLocked(e *rangeRule, got Expansion, err error) (changed bool) {
+	now := s.opts.Now()
 	if errors.Is(err, errNoAddress) {
-		if e.fewer++; e.fewer >= believeAfter && now.Sub(e.at) >= hostGone {
+		if e.shrinkCount++; e.shrinkCount >= shrinkConfirmations && now.Sub(e.refreshedAt) >= deletedHostGracePeriod {
 			changed = len(e.ranges) > 0
 			e.ranges, s.dirty = nil, true
 		}
 	}
 	if err != nil {
-		e.wait = min(max(2*e.wait, hostLeast), hostMost)
-		e.next = now.Add(e.wait)
-		s.failLocked(e, err)
+		e.retryDelay = min(max(2*e.retryDelay, minHostInterval), maxHostInterval)
+		e.nextRefresh = now.Add(e.retryDelay)
+		s.recordFailureLocked(e, err)
 		return changed
 	}
 	for _, p := range e.ranges {
-		if got.unknown[family(p)] {
+		if got.lookupFailed[familyIndex(p)] {
 			got.Ranges = append(got.Ranges, p)
 		}
 	}
 	slices.SortFunc(got.Ranges, netip.Prefix.Compare)
-	e.err, e.fewer, e.wait, e.at, e.next, s.dirty = "", 0, 0, now, now.Add(got.ttl), true
+	e.lastError, e.shrinkCount, e.retryDelay, e.refreshedAt, e.nextRefresh, s.dirty = "", 0, 0, now, now.Add(got.ttl), true
 	changed = !slices.Equal(e.ranges, got.Ranges)
 	e.ranges = got.Ranges
 	return changed
 }
 
-func family(p netip.Prefix) int {
+func familyIndex(p netip.Prefix) int {
 	if p.Addr().Is4() {
 		return 0
 	}

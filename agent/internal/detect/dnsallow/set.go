@@ -1,10 +1,14 @@
-// Package dnsallow knows the large senders that must never be blocked automatically, by name. spf:google.com stands for the
-// networks in an SPF record (RFC 7208), and domain:yahoo.com for every address with a forward-confirmed reverse name under
-// yahoo.com (RFC 8601 section 2.7.3), and host:home.example.net for the addresses of that host (host.go).
+// Package dnsallow maintains the DNS-based allowlist: senders, identified by name, that must never be blocked
+// automatically. There are three kinds of rules:
 //
-// SPF records are read once a day. If that fails, or a record has lost more than half of its addresses, the known networks stay;
-// after three such days the smaller record is believed. An address stays proved to be in a domain for a day. An IPv6 address
-// stands for its /64. All this is kept over restarts.
+//   - spf:google.com allows the networks in an SPF record (RFC 7208).
+//   - domain:yahoo.com allows every address with forward-confirmed reverse DNS (FCrDNS) under yahoo.com (RFC 8601
+//     section 2.7.3).
+//   - host:home.example.net allows the addresses of that host (host.go).
+//
+// SPF records are refreshed once a day. If a refresh fails, or a record has lost more than half of its addresses, the
+// previous networks are kept. A smaller record is accepted on the third consecutive day. An FCrDNS match is valid for a
+// day. An IPv6 address stands for its /64. All of this state is persisted across restarts.
 package dnsallow
 
 import (
@@ -29,30 +33,30 @@ import (
 )
 
 const (
-	refreshEvery = 24 * time.Hour  // give or take a tenth
-	retryFirst   = 5 * time.Minute // after a failure, doubling up to retryMost
-	retryMost    = 6 * time.Hour
-	believeAfter = 3           // so many refreshes in a row must have less than half
-	onePatience  = time.Minute // for one SPF record
+	refreshInterval     = 24 * time.Hour  // with 10% jitter
+	minRetryDelay       = 5 * time.Minute // delay after a failure; doubles up to maxRetryDelay
+	maxRetryDelay       = 6 * time.Hour
+	shrinkConfirmations = 3           // consecutive refreshes needed to accept a loss of more than half of the addresses
+	expandTimeout       = time.Minute // for expanding one SPF record
 
-	provedFor = 24 * time.Hour
-	maxProved = 10_000           // addresses that were proved to be in a domain
-	saveEvery = 10 * time.Second // if only such addresses are new
+	verifiedTTL  = 24 * time.Hour
+	maxVerified  = 10_000           // addresses with an FCrDNS match for a domain: rule
+	saveInterval = 10 * time.Second // applies if the only changes are new FCrDNS matches
 )
 
-// Sender is an SPF record, a domain or a host.
+// Sender is an allowlist rule that identifies a sender by SPF record, domain or host name.
 type Sender struct {
-	Rule   string // as written: spf:google.com, domain:yahoo.com, host:home.example.net
-	Preset bool   // from the shipped list
+	Rule   string // for example spf:google.com, domain:yahoo.com or host:home.example.net
+	Preset bool   // whether the rule is built in
 }
 
-// Named says whether s is meant as an allow by name, be it right or wrong.
+// HasRulePrefix reports whether s starts with spf:, domain: or host:. It does not validate the rest.
 func Named(s string) bool {
 	kind, _, ok := strings.Cut(s, ":")
 	return ok && (kind == "spf" || kind == "domain" || kind == "host")
 }
 
-// Parse reads "spf:NAME", "domain:NAME" or "host:NAME".
+// Parse parses "spf:NAME", "domain:NAME" or "host:NAME".
 func Parse(s string) (Sender, error) {
 	if !Named(s) {
 		return Sender{}, fmt.Errorf("%.80q is neither spf:NAME, domain:NAME nor host:NAME", s)
@@ -70,11 +74,11 @@ func Parse(s string) (Sender, error) {
 	return Sender{Rule: kind + ":" + name}, nil
 }
 
-func (s Sender) spf() (string, bool)    { return strings.CutPrefix(s.Rule, "spf:") }
-func (s Sender) host() (string, bool)   { return strings.CutPrefix(s.Rule, "host:") }
-func (s Sender) domain() (string, bool) { return strings.CutPrefix(s.Rule, "domain:") }
+func (s Sender) spfName() (string, bool)    { return strings.CutPrefix(s.Rule, "spf:") }
+func (s Sender) hostName() (string, bool)   { return strings.CutPrefix(s.Rule, "host:") }
+func (s Sender) domainName() (string, bool) { return strings.CutPrefix(s.Rule, "domain:") }
 
-// Range is a prefix that must not be blocked automatically, and the rule that says so.
+// Range is a prefix that must not be blocked automatically, with the rule that allows it.
 type Range struct {
 	Prefix netip.Prefix
 	Rule   string
@@ -84,100 +88,100 @@ type Range struct {
 type Options struct {
 	Senders  []Sender
 	Resolver Resolver
-	Saved    []byte // what Save returned before the restart
-	// Changed is called when the result of Ranges has changed.
+	Saved    []byte // result of Save before the restart
+	// OnChange is called when the result of Ranges has changed.
 	Changed func()
 	Now     func() time.Time
 	Log     *slog.Logger
 }
 
-// Set has the senders and their networks. Its methods may be called at the same time.
+// Set holds the allowlist rules and the networks that they resolve to. It is safe for concurrent use.
 type Set struct {
-	o    Options
-	wake chan struct{} // Run has other rules to look after
+	opts Options
+	wake chan struct{} // wakes Run when the rules change
 
-	mu      sync.Mutex // guards what follows
-	list    []Sender
-	domains []string // domain: rules, without the prefix
-	asked   []*expanded
-	proved  map[netip.Addr]proof
-	dirty   bool
-	newly   bool      // an address was proved since the last Save
-	failed  []failure // since the last logFailures
-	saved   time.Time
+	mu            sync.Mutex // guards the fields below
+	senders       []Sender
+	domains       []string // domain: rules, without the prefix
+	rangeRules    []*rangeRule
+	verified      map[netip.Addr]domainMatch
+	dirty         bool
+	verifiedDirty bool             // whether an address was verified since the last Save
+	failures      []refreshFailure // refresh failures since the last call of logFailures
+	savedAt       time.Time
 }
 
-// expanded is an spf: or host: rule, with the ranges that the DNS named last.
-type expanded struct {
+// rangeRule is an spf: or host: rule with the ranges that it last resolved to.
+type rangeRule struct {
 	Sender
-	name   string
-	ranges []netip.Prefix
-	at     time.Time // of the last good expansion
-	next   time.Time
-	wait   time.Duration // after a failure
-	fewer  int           // refreshes in a row with less than half of the addresses
-	err    string
-	notes  []string
+	name        string
+	ranges      []netip.Prefix
+	refreshedAt time.Time // time of the last successful expansion
+	nextRefresh time.Time
+	retryDelay  time.Duration // current retry delay after a failure
+	shrinkCount int           // consecutive refreshes that returned less than half of the addresses
+	lastError   string
+	warnings    []string
 }
 
-type proof struct {
-	rule  string
-	until time.Time
+type domainMatch struct {
+	rule      string
+	expiresAt time.Time
 }
 
-// network is what an address is remembered as.
-func network(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
+// sourcePrefix returns the prefix under which a is stored: a /32 for IPv4 or a /64 for IPv6.
+func sourcePrefix(a netip.Addr) netip.Prefix { return block.SourceOf(a, block.SourceBits6) }
 
-// New returns a Set. Run refreshes it.
+// New returns a Set. Call Run to keep it up to date.
 func New(o Options) *Set {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	s := &Set{o: o, wake: make(chan struct{}, 1), proved: map[netip.Addr]proof{}}
-	var saved file
+	s := &Set{opts: o, wake: make(chan struct{}, 1), verified: map[netip.Addr]domainMatch{}}
+	var saved savedState
 	if err := json.Unmarshal(o.Saved, &saved); len(o.Saved) > 0 && (err != nil || saved.Version != fileVersion) {
 		o.Log.Warn("the ranges of allowed senders in the state file cannot be read; they are asked for anew", "error", err)
-		saved = file{}
+		saved = savedState{}
 	}
-	s.useLocked(o.Senders, saved.Senders)
-	for a, was := range saved.Proved {
-		left := was.Until.Sub(o.Now())
+	s.setRulesLocked(o.Senders, saved.Senders)
+	for a, was := range saved.Verified {
+		left := was.ExpiresAt.Sub(o.Now())
 		d, ok := strings.CutPrefix(was.Rule, "domain:")
-		if ok && slices.Contains(s.domains, d) && left > 0 && left <= provedFor && a == network(a).Addr() && !a.Is4In6() && len(s.proved) < maxProved {
-			s.proved[a] = proof{was.Rule, was.Until}
+		if ok && slices.Contains(s.domains, d) && left > 0 && left <= verifiedTTL && a == sourcePrefix(a).Addr() && !a.Is4In6() && len(s.verified) < maxVerified {
+			s.verified[a] = domainMatch{was.Rule, was.ExpiresAt}
 		}
 	}
 	return s
 }
 
-// Ranges returns all known ranges, and behind them the addresses that were proved to be in a domain.
+// Ranges returns the ranges of all spf: and host: rules, followed by the addresses verified for domain: rules.
 func (s *Set) Ranges() []Range {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var list []Range
-	for _, e := range s.asked {
+	for _, e := range s.rangeRules {
 		for _, p := range e.ranges {
 			list = append(list, Range{p, e.Rule})
 		}
 	}
-	n, now := len(list), s.o.Now()
-	for a, p := range s.proved {
-		if now.Before(p.until) {
-			list = append(list, Range{network(a), p.rule})
+	n, now := len(list), s.opts.Now()
+	for a, p := range s.verified {
+		if now.Before(p.expiresAt) {
+			list = append(list, Range{sourcePrefix(a), p.rule})
 		}
 	}
 	slices.SortFunc(list[n:], func(a, b Range) int { return a.Prefix.Compare(b.Prefix) })
 	return list
 }
 
-// Covers returns the rule for an address, if one is known.
+// Covers returns the rule that allows a, if there is one. It makes no DNS query.
 func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p, ok := s.proved[network(a).Addr()]; ok && s.o.Now().Before(p.until) {
+	if p, ok := s.verified[sourcePrefix(a).Addr()]; ok && s.opts.Now().Before(p.expiresAt) {
 		return p.rule, true
 	}
-	for _, e := range s.asked {
+	for _, e := range s.rangeRules {
 		i, found := slices.BinarySearchFunc(e.ranges, a, func(p netip.Prefix, a netip.Addr) int { return p.Addr().Compare(a) })
 		if found || i > 0 && e.ranges[i-1].Contains(a) {
 			return e.Rule, true
@@ -186,37 +190,38 @@ func (s *Set) Covers(a netip.Addr) (rule string, ok bool) {
 	return "", false
 }
 
-// ByName says whether there are domain: rules, which need reverse names.
+// NeedsReverseDNS reports whether there are domain: rules, which need reverse DNS lookups.
 func (s *Set) ByName() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.domains) > 0
 }
 
-// ByNetwork says whether there are spf: or host: rules.
+// HasRangeRules reports whether there are spf: or host: rules.
 func (s *Set) ByNetwork() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.asked) > 0
+	return len(s.rangeRules) > 0
 }
 
-// Learn takes in the reverse names of a source. It returns the rule that holds for them, and whether that is new.
-func (s *Set) Learn(a netip.Addr, n *resolve.Names) (rule string, news bool) {
+// ObserveNames matches the reverse DNS names of a source against the domain: rules. It returns the matching rule and
+// reports whether the match is new.
+func (s *Set) Learn(a netip.Addr, n *resolve.Names) (rule string, isNew bool) {
 	a = a.Unmap()
 	if n.State != resolve.StateVerified {
-		return "", false // an earlier proof stays valid until it ends, because the DNS may fail
+		return "", false // an earlier match stays valid until it expires, because DNS may fail temporarily
 	}
-	if rule, news = s.prove(network(a).Addr(), n.Verified); news && s.o.Changed != nil {
-		s.o.Changed()
+	if rule, isNew = s.recordDomainMatch(sourcePrefix(a).Addr(), n.Verified); isNew && s.opts.Changed != nil {
+		s.opts.Changed()
 	}
-	return rule, news
+	return rule, isNew
 }
 
-func (s *Set) prove(a netip.Addr, names []string) (rule string, news bool) {
+func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.domains {
-		if slices.ContainsFunc(names, func(name string) bool { return under(name, d) }) {
+		if slices.ContainsFunc(names, func(name string) bool { return inDomain(name, d) }) {
 			rule = "domain:" + d
 			break
 		}
@@ -224,45 +229,45 @@ func (s *Set) prove(a netip.Addr, names []string) (rule string, news bool) {
 	if rule == "" {
 		return "", false
 	}
-	now := s.o.Now()
-	was, known := s.proved[a]
-	if !known && len(s.proved) >= maxProved {
-		s.forgetLocked(now)
+	now := s.opts.Now()
+	was, known := s.verified[a]
+	if !known && len(s.verified) >= maxVerified {
+		s.evictVerifiedLocked(now)
 	}
-	s.proved[a], s.newly = proof{rule, now.Add(provedFor)}, true
-	return rule, !known || was.rule != rule || !now.Before(was.until)
+	s.verified[a], s.verifiedDirty = domainMatch{rule, now.Add(verifiedTTL)}, true
+	return rule, !known || was.rule != rule || !now.Before(was.expiresAt)
 }
 
-// forgetLocked makes room. It drops the proofs that have ended, or at least the hundredth of all that ends first.
-func (s *Set) forgetLocked(now time.Time) {
+// evictVerifiedLocked removes all expired FCrDNS matches, and at least the 1% of entries that expire first.
+func (s *Set) evictVerifiedLocked(now time.Time) {
 	type aged struct {
 		a     netip.Addr
 		until time.Time
 	}
-	all := make([]aged, 0, len(s.proved))
-	for a, p := range s.proved {
-		all = append(all, aged{a, p.until})
+	all := make([]aged, 0, len(s.verified))
+	for a, p := range s.verified {
+		all = append(all, aged{a, p.expiresAt})
 	}
 	slices.SortFunc(all, func(x, y aged) int { return cmp.Or(x.until.Compare(y.until), x.a.Compare(y.a)) })
 	for i, x := range all {
-		if i >= maxProved/100 && x.until.After(now) {
+		if i >= maxVerified/100 && x.until.After(now) {
 			break
 		}
-		delete(s.proved, x.a)
+		delete(s.verified, x.a)
 	}
 }
 
-// under says whether a name is a domain or a name under it.
-func under(name, domain string) bool {
+// inDomain reports whether name is domain or one of its subdomains.
+func inDomain(name, domain string) bool {
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	front, ok := strings.CutSuffix(name, domain)
 	return ok && (front == "" || front[len(front)-1] == '.')
 }
 
-// Run refreshes what is due until ctx ends.
+// Run refreshes each rule when it is due, until ctx is done.
 func (s *Set) Run(ctx context.Context) {
 	for {
-		e, at := s.due()
+		e, at := s.nextDue()
 		if e == nil {
 			select {
 			case <-ctx.Done():
@@ -271,9 +276,9 @@ func (s *Set) Run(ctx context.Context) {
 			}
 			continue
 		}
-		if wait := at.Sub(s.o.Now()); wait > 0 {
+		if wait := at.Sub(s.opts.Now()); wait > 0 {
 			s.logFailures()
-			t := time.NewTimer(min(wait, time.Hour)) // the clock may be set meanwhile
+			t := time.NewTimer(min(wait, time.Hour)) // wake hourly in case the system clock is changed
 			select {
 			case <-ctx.Done():
 				t.Stop()
@@ -291,105 +296,107 @@ func (s *Set) Run(ctx context.Context) {
 	}
 }
 
-// due returns the rule to refresh next, and when.
-func (s *Set) due() (*expanded, time.Time) {
+// nextDue returns the rule to refresh next and the time at which it is due.
+func (s *Set) nextDue() (*rangeRule, time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var next *expanded
-	for _, e := range s.asked {
-		if next == nil || e.next.Before(next.next) {
+	var next *rangeRule
+	for _, e := range s.rangeRules {
+		if next == nil || e.nextRefresh.Before(next.nextRefresh) {
 			next = e
 		}
 	}
 	if next == nil {
 		return nil, time.Time{}
 	}
-	return next, next.next
+	return next, next.nextRefresh
 }
 
-func (s *Set) refresh(ctx context.Context, e *expanded) {
-	one, cancel := context.WithTimeout(ctx, onePatience)
-	got, err := Look(one, s.o.Resolver, e.Sender)
+func (s *Set) refresh(ctx context.Context, e *rangeRule) {
+	one, cancel := context.WithTimeout(ctx, expandTimeout)
+	got, err := Look(one, s.opts.Resolver, e.Sender)
 	cancel()
 	if ctx.Err() != nil {
 		return
 	}
-	if s.take(e, got, err) && s.o.Changed != nil {
-		s.o.Changed()
+	if s.applyExpansion(e, got, err) && s.opts.Changed != nil {
+		s.opts.Changed()
 	}
 }
 
-// take decides whether to believe the result of Expand. It says whether the ranges have changed.
-func (s *Set) take(e *expanded, got Expansion, err error) (changed bool) {
+// applyExpansion stores the result of a refresh if it is plausible, and reports whether the ranges changed.
+func (s *Set) applyExpansion(e *rangeRule, got Expansion, err error) (changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := s.o.Now()
-	e.notes = got.Notes
-	if _, host := e.host(); host {
-		return s.takeHostLocked(e, got, err)
+	now := s.opts.Now()
+	e.warnings = got.Notes
+	if _, host := e.hostName(); host {
+		return s.applyHostLocked(e, got, err)
 	}
-	// A domain that allows nobody any more has told so. The shipped ranges stay, because the answer may be a wrong resolver's.
-	none := errors.Is(err, errNobody) && !e.at.IsZero() && len(e.ranges) > 0
+	// A record that no longer authorizes any address is a valid result. It does not replace the built-in ranges,
+	// because the answer may come from a faulty resolver.
+	none := errors.Is(err, errEmptyRecord) && !e.refreshedAt.IsZero() && len(e.ranges) > 0
 	if err != nil && !none {
-		e.wait = min(max(2*e.wait, retryFirst), retryMost)
-		e.next = now.Add(jitter(e.wait))
-		s.failLocked(e, err)
+		e.retryDelay = min(max(2*e.retryDelay, minRetryDelay), maxRetryDelay)
+		e.nextRefresh = now.Add(jitter(e.retryDelay))
+		s.recordFailureLocked(e, err)
 		return false
 	}
-	e.wait, e.next = 0, now.Add(jitter(refreshEvery))
-	if !e.at.IsZero() && half(e.ranges, got.Ranges) { // the shipped ranges may be old, and do not count here
-		if e.fewer++; e.fewer < believeAfter {
-			e.err = fmt.Sprintf("the last answer names less than half of what was known (%d ranges, now %d): believed if it stays so for %d days", len(e.ranges), len(got.Ranges), believeAfter)
-			s.o.Log.Warn(e.err, "rule", e.Rule)
+	e.retryDelay, e.nextRefresh = 0, now.Add(jitter(refreshInterval))
+	if !e.refreshedAt.IsZero() && lostOverHalf(e.ranges, got.Ranges) { // built-in ranges may be outdated and are not compared
+		if e.shrinkCount++; e.shrinkCount < shrinkConfirmations {
+			e.lastError = fmt.Sprintf("the last answer names less than half of what was known (%d ranges, now %d): believed if it stays so for %d days", len(e.ranges), len(got.Ranges), shrinkConfirmations)
+			s.opts.Log.Warn(e.lastError, "rule", e.Rule)
 			s.dirty = true
 			return false
 		}
 	}
-	e.err, e.fewer, e.at, s.dirty = "", 0, now, true
+	e.lastError, e.shrinkCount, e.refreshedAt, s.dirty = "", 0, now, true
 	if none {
-		e.err = err.Error()
+		e.lastError = err.Error()
 	}
 	changed = !slices.Equal(e.ranges, got.Ranges)
 	e.ranges = got.Ranges
 	return changed
 }
 
-func (s *Set) failLocked(e *expanded, err error) {
-	if text := err.Error(); e.err != text {
-		e.err = text
-		s.failed = append(s.failed, failure{e.Rule, text})
+func (s *Set) recordFailureLocked(e *rangeRule, err error) {
+	if text := err.Error(); e.lastError != text {
+		e.lastError = text
+		s.failures = append(s.failures, refreshFailure{e.Rule, text})
 	}
 }
 
-// failure is a rule that could not be refreshed, and why.
-type failure struct{ rule, why string }
+// refreshFailure records a rule that could not be refreshed and the reason.
+type refreshFailure struct{ rule, reason string }
 
-// logFailures logs the rules that could not be refreshed, in one line, because without the DNS it is all of them.
+// logFailures logs the rules that could not be refreshed. It writes a single line, because all rules fail when DNS is
+// down.
 func (s *Set) logFailures() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.failed) == 0 {
+	if len(s.failures) == 0 {
 		return
 	}
-	first := s.failed[0]
-	s.o.Log.Info("allowed senders whose ranges could not be refreshed; what was known of them stays",
-		"rules", len(s.failed), "of", len(s.asked), "first", first.rule, "error", first.why, "hint", "mxshieldctl allow list shows all")
-	s.failed = nil
+	first := s.failures[0]
+	s.opts.Log.Info("allowed senders whose ranges could not be refreshed; what was known of them stays",
+		"rules", len(s.failures), "of", len(s.rangeRules), "first", first.rule, "error", first.reason, "hint", "mxshieldctl allow list shows all")
+	s.failures = nil
 }
 
 func jitter(d time.Duration) time.Duration {
 	return d - d/10 + time.Duration(rand.Int64N(int64(d/5)+1))
 }
 
-// half says whether now has less than half of the addresses of old, in either address family.
-func half(old, now []netip.Prefix) bool {
-	a4, a6 := size(old)
-	b4, b6 := size(now)
+// lostOverHalf reports whether now has less than half of the addresses of old in either address family.
+func lostOverHalf(old, now []netip.Prefix) bool {
+	a4, a6 := countAddresses(old)
+	b4, b6 := countAddresses(now)
 	return b4 < a4/2 || b6 < a6/2
 }
 
-// size counts IPv4 addresses and IPv6 /64s.
-func size(list []netip.Prefix) (v4, v6 float64) {
+// countAddresses counts the IPv4 addresses and IPv6 /64s in list.
+func countAddresses(list []netip.Prefix) (v4, v6 float64) {
 	for _, p := range list {
 		if p.Addr().Is4() {
 			v4 += math.Exp2(float64(32 - p.Bits()))
@@ -404,30 +411,30 @@ func size(list []netip.Prefix) (v4, v6 float64) {
 type Status struct {
 	Rule      string
 	Preset    bool
-	Ranges    int // for a domain: the addresses that were proved to be in it
+	Ranges    int // for a domain: rule, the number of verified addresses
 	Refreshed time.Time
 	Next      time.Time
 	Error     string
-	Notes     []string // parts of an SPF record that are ignored, and why
+	Notes     []string // ignored terms of the SPF record, with the reasons
 }
 
-// Status returns the rules in their order in Options, spf: rules first.
+// Status returns the status of each rule in configured order, with domain: rules last.
 func (s *Set) Status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var list []Status
-	for _, e := range s.asked {
-		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.at, Next: e.next, Error: e.err, Notes: e.notes})
+	for _, e := range s.rangeRules {
+		list = append(list, Status{Rule: e.Rule, Preset: e.Preset, Ranges: len(e.ranges), Refreshed: e.refreshedAt, Next: e.nextRefresh, Error: e.lastError, Notes: e.warnings})
 	}
-	n, now := map[string]int{}, s.o.Now()
-	for _, p := range s.proved {
-		if now.Before(p.until) {
+	n, now := map[string]int{}, s.opts.Now()
+	for _, p := range s.verified {
+		if now.Before(p.expiresAt) {
 			n[p.rule]++
 		}
 	}
-	for _, snd := range s.list {
-		if _, ok := snd.domain(); ok {
-			list = append(list, Status{Rule: snd.Rule, Preset: snd.Preset, Ranges: n[snd.Rule]})
+	for _, sender := range s.senders {
+		if _, ok := sender.domainName(); ok {
+			list = append(list, Status{Rule: sender.Rule, Preset: sender.Preset, Ranges: n[sender.Rule]})
 		}
 	}
 	return list

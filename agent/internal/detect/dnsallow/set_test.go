@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-func list(t testing.TB, rules ...string) (out []Sender) {
+func parseRules(t testing.TB, rules ...string) (out []Sender) {
 	t.Helper()
 	for _, r := range rules {
 		s, err := Parse(r)
@@ -28,7 +28,7 @@ func list(t testing.TB, rules ...string) (out []Sender) {
 	return out
 }
 
-func prefixes(s *Set) string {
+func formatRanges(s *Set) string {
 	var l []string
 	for _, r := range s.Ranges() {
 		l = append(l, r.Prefix.String()+"="+r.Rule)
@@ -36,7 +36,7 @@ func prefixes(s *Set) string {
 	return strings.Join(l, " ")
 }
 
-func TestParse(t *testing.T) {
+func TestParseValidatesAndNormalizesRules(t *testing.T) {
 	for in, want := range map[string]string{
 		"spf:google.com": "spf:google.com", "spf:_SPF.Google.com.": "spf:_spf.google.com", "domain:Yahoo.com": "domain:yahoo.com",
 		"spf:com": "", "domain:": "", "spf:": "", "helo:x.test": "", "domain:*.x.test": "", "domain:x test": "", "domain:bücher.test": "", "spf:x.test..": "", "domain:x.test..": "",
@@ -54,22 +54,23 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestRefresh follows one rule over days: a failure, a shrunk answer, one that stays small.
-func TestRefresh(t *testing.T) {
+// TestRefreshKeepsRangesUntilShrinkIsConfirmed follows one rule over several days: the record disappears, shrinks
+// briefly, and then shrinks permanently.
+func TestRefreshKeepsRangesUntilShrinkIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		answers := zone{}
+		answers := fakeZone{}
 		now := func(ip4 ...string) {
 			clear(answers)
 			maps.Copy(answers, newZone(t, `a.test. 300 TXT "v=spf1 ip4:`+strings.Join(ip4, " ip4:")+` -all"`))
 		}
 		now("192.0.2.0/24", "198.51.100.0/24")
 		changes := 0
-		o := Options{Senders: list(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"), Resolver: answers, Changed: func() { changes++ }, Log: slog.New(slog.DiscardHandler)}
+		o := Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test", "domain:b.test"), Resolver: answers, Changed: func() { changes++ }, Log: slog.New(slog.DiscardHandler)}
 		s := New(o)
 		day := func(n int) {
 			for range n {
 				time.Sleep(24 * time.Hour)
-				for _, e := range s.asked {
+				for _, e := range s.rangeRules {
 					s.refresh(t.Context(), e)
 				}
 			}
@@ -77,7 +78,7 @@ func TestRefresh(t *testing.T) {
 		day(1)
 		check := func(what, want string, n int) {
 			t.Helper()
-			if got := prefixes(s); got != want || changes != n {
+			if got := formatRanges(s); got != want || changes != n {
 				t.Errorf("%s: %s after %d changes, want %s after %d", what, got, changes, want, n)
 			}
 		}
@@ -87,9 +88,9 @@ func TestRefresh(t *testing.T) {
 		if st[0].Error != "" || st[0].Ranges != 2 || st[1].Error == "" || len(st) != 3 {
 			t.Errorf("status %+v", st)
 		}
-		kept, ok := s.Save()
+		saved, ok := s.Save()
 		if _, again := s.Save(); !ok || again {
-			t.Error("Save must give the state once per change")
+			t.Error("Save must return the state once per change")
 		}
 		clear(answers) // NXDOMAIN
 		day(2)
@@ -98,7 +99,7 @@ func TestRefresh(t *testing.T) {
 		day(1)
 		check("a quarter of it", all, 1)
 		if e := s.Status()[0].Error; !strings.Contains(e, "less than half") {
-			t.Errorf("status says %q", e)
+			t.Errorf("unexpected status error %q", e)
 		}
 		now("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24")
 		day(1)
@@ -116,88 +117,86 @@ func TestRefresh(t *testing.T) {
 		day(1)
 		check("nobody for three days", "", 4)
 		if e := s.Status()[0].Error; !strings.Contains(e, "names no address") {
-			t.Errorf("status says %q", e)
+			t.Errorf("unexpected status error %q", e)
 		}
 
-		// What was saved on the first day holds at once in the next life, before anything is asked.
-		o.Saved = kept
-		if got := prefixes(New(o)); got != all {
+		// The state saved on the first day applies immediately after a restart, before any lookup.
+		o.Saved = saved
+		if got := formatRanges(New(o)); got != all {
 			t.Errorf("after a restart: %s", got)
 		}
 		o.Saved = []byte(`{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["0.0.0.0/0","192.0.2.9/24","192.0.2.0/25"]}}}`)
-		if got := prefixes(New(o)); got != "192.0.2.0/25=spf:a.test" {
-			t.Errorf("of an edited state: %s", got)
+		if got := formatRanges(New(o)); got != "192.0.2.0/25=spf:a.test" {
+			t.Errorf("ranges from an edited state file: %s", got)
 		}
 		for _, bad := range []string{"{", `{"version":9}`, `{"version":1,"senders":{"spf:a.test":{"at":"2000-01-01T00:00:00Z","ranges":["x"]}}}`, "null"} {
 			o.Saved = []byte(bad)
-			if got := prefixes(New(o)); got != "" {
+			if got := formatRanges(New(o)); got != "" {
 				t.Errorf("%s: %s", bad, got)
 			}
 		}
 	})
 }
 
-// TestStopSaves: what was proved a moment before the end is known at the next start.
-func TestStopSaves(t *testing.T) {
+func TestForceSavePersistsRecentMatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := Options{Senders: list(t, "domain:yahoo.test"), Resolver: newZone(t, ""), Log: slog.New(slog.DiscardHandler)}
+		o := Options{Senders: parseRules(t, "domain:yahoo.test"), Resolver: newZone(t, ""), Log: slog.New(slog.DiscardHandler)}
 		a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 		s := New(o)
 		s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m1.yahoo.test"}})
 		if _, ok := s.Save(); !ok {
-			t.Fatal("the first is not saved")
+			t.Fatal("the first address was not saved")
 		}
 		s.Learn(b, &resolve.Names{State: resolve.StateVerified, Verified: []string{"m2.yahoo.test"}})
 		if _, ok := s.Save(); ok {
-			t.Fatal("the second is saved at once: the test shows nothing")
+			t.Fatal("test precondition failed: the second address was saved immediately")
 		}
 		s.Stop()
 		o.Saved, _ = s.Save()
 		for _, a := range []netip.Addr{a, b} {
 			if _, ok := New(o).Covers(a); !ok {
-				t.Errorf("%s is not known after a restart", a)
+				t.Errorf("%s is not covered after a restart", a)
 			}
 		}
 	})
 }
 
-// TestRhythm counts what Run asks: each record once a day, a failing one again after minutes.
-func TestRhythm(t *testing.T) {
+// TestRunRefreshSchedule checks that Run queries each record once a day and retries a failing one after minutes.
+func TestRunRefreshSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		z := &counting{zone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`), asked: map[string]int{}}
-		s := New(Options{Senders: list(t, "spf:a.test", "spf:x.broken.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
+		z := &countingResolver{fakeZone: newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/24 -all"`), queries: map[string]int{}}
+		s := New(Options{Senders: parseRules(t, "spf:a.test", "spf:x.broken.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { s.Run(ctx); close(done) }()
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if z.n("a.test.") != 1 || z.n("x.broken.test.") != 1 {
-			t.Errorf("at the start: %v", z.asked)
+		if z.queryCount("a.test.") != 1 || z.queryCount("x.broken.test.") != 1 {
+			t.Errorf("queries at startup: %v", z.queries)
 		}
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if n := z.n("x.broken.test."); n < 3 || n > 6 { // after 5, 10, 20, 40 minutes, each give or take a tenth
-			t.Errorf("a failing record was asked %d times in an hour", n)
+		if n := z.queryCount("x.broken.test."); n < 3 || n > 6 { // retries after 5, 10, 20 and 40 minutes, with 10% jitter
+			t.Errorf("a failing record was queried %d times in an hour", n)
 		}
 		time.Sleep(10 * 24 * time.Hour)
 		synctest.Wait()
-		if n := z.n("a.test."); n < 10 || n > 13 {
-			t.Errorf("asked %d times in ten days", n)
+		if n := z.queryCount("a.test."); n < 10 || n > 13 {
+			t.Errorf("the record was queried %d times in ten days", n)
 		}
 		stop()
 		<-done
 	})
 }
 
-// TestOneLine: where the DNS is down, no rule can be refreshed, and the log says so once.
-func TestOneLine(t *testing.T) {
+func TestRefreshFailuresAreLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var rules []string
 		for i := range 13 {
 			rules = append(rules, fmt.Sprintf("spf:x%d.broken.test", i))
 		}
 		var log strings.Builder
-		s := New(Options{Senders: list(t, rules...), Resolver: newZone(t, ""), Log: slog.New(slog.NewTextHandler(&log, nil))})
+		s := New(Options{Senders: parseRules(t, rules...), Resolver: newZone(t, ""), Log: slog.New(slog.NewTextHandler(&log, nil))})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { s.Run(ctx); close(done) }()
@@ -211,29 +210,29 @@ func TestOneLine(t *testing.T) {
 	})
 }
 
-type counting struct {
-	zone
-	mu    sync.Mutex
-	asked map[string]int
+type countingResolver struct {
+	fakeZone
+	mu      sync.Mutex
+	queries map[string]int
 }
 
-func (c *counting) n(name string) int {
+func (c *countingResolver) queryCount(name string) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.asked[name]
+	return c.queries[name]
 }
 
-func (c *counting) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+func (c *countingResolver) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	c.mu.Lock()
-	c.asked[name]++
+	c.queries[name]++
 	c.mu.Unlock()
-	return c.zone.Lookup(ctx, name, qtype)
+	return c.fakeZone.Lookup(ctx, name, qtype)
 }
 
-func TestCovers(t *testing.T) {
+func TestCoversMatchesRangeBoundaries(t *testing.T) {
 	z := newZone(t, `a.test. 300 TXT "v=spf1 ip4:192.0.2.0/25 ip4:198.51.100.7 ip6:2001:db8:1::/48 -all"`)
-	s := New(Options{Senders: list(t, "spf:a.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
-	s.refresh(t.Context(), s.asked[0])
+	s := New(Options{Senders: parseRules(t, "spf:a.test"), Resolver: z, Log: slog.New(slog.DiscardHandler)})
+	s.refresh(t.Context(), s.rangeRules[0])
 	for a, want := range map[string]bool{
 		"192.0.2.0": true, "192.0.2.127": true, "192.0.2.128": false, "192.0.1.255": false, "198.51.100.7": true, "198.51.100.8": false,
 		"2001:db8:1::": true, "2001:db8:1:ffff::1": true, "2001:db8:2::": false, "::ffff:192.0.2.1": false, "255.255.255.255": false, "0.0.0.0": false,
@@ -245,11 +244,11 @@ func TestCovers(t *testing.T) {
 	}
 }
 
-func TestDomains(t *testing.T) {
+func TestDomainRuleRequiresFCrDNS(t *testing.T) {
 	now := time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
-	s := New(Options{Senders: list(t, "domain:yahoo.test", "domain:mx.example.test"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
+	s := New(Options{Senders: parseRules(t, "domain:yahoo.test", "domain:mx.example.test"), Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)})
 	if !s.ByName() {
-		t.Error("names matter here")
+		t.Error("domain: rules must require reverse DNS")
 	}
 	a := netip.MustParseAddr("198.18.0.7")
 	for _, c := range []struct {
@@ -266,74 +265,74 @@ func TestDomains(t *testing.T) {
 		{resolve.StateMismatch, nil, ""},
 		{resolve.StateTemporary, nil, ""},
 	} {
-		clear(s.proved)
-		rule, news := s.Learn(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
-		if rule != c.want || news != (c.want != "") {
-			t.Errorf("%v %v: %q %v", c.state, c.names, rule, news)
+		clear(s.verified)
+		rule, isNew := s.Learn(a, &resolve.Names{State: c.state, Verified: c.names, Claimed: []string{"mail.yahoo.test"}})
+		if rule != c.want || isNew != (c.want != "") {
+			t.Errorf("%v %v: %q %v", c.state, c.names, rule, isNew)
 		}
 		if got, ok := s.Covers(a); ok != (c.want != "") || got != c.want {
 			t.Errorf("%v: covered by %q", c.names, got)
 		}
 	}
 	s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
-	if _, news := s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); news {
-		t.Error("the same is no news")
+	if _, isNew := s.Learn(a, &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); isNew {
+		t.Error("a repeated match was reported as new")
 	}
 	s.Learn(a, &resolve.Names{State: resolve.StateTemporary})
 	if _, ok := s.Covers(a); !ok {
-		t.Error("a DNS failure took a proof away")
+		t.Error("a DNS failure removed a verified address")
 	}
-	// An IPv6 address stands for its /64. Both outlive a restart, as long as the rule stands in the config.
-	if rule, news := s.Learn(netip.MustParseAddr("2001:db8::7"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); rule == "" || !news {
-		t.Error("IPv6 is not learnt")
+	// An IPv6 address stands for its /64. Both entries survive a restart as long as the rule is configured.
+	if rule, isNew := s.Learn(netip.MustParseAddr("2001:db8::7"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}}); rule == "" || !isNew {
+		t.Error("the IPv6 address was not recorded")
 	}
 	const both = "198.18.0.7/32=domain:yahoo.test 2001:db8::/64=domain:yahoo.test"
-	if _, ok := s.Covers(netip.MustParseAddr("2001:db8::8")); !ok || prefixes(s) != both {
-		t.Errorf("%s", prefixes(s))
+	if _, ok := s.Covers(netip.MustParseAddr("2001:db8::8")); !ok || formatRanges(s) != both {
+		t.Errorf("%s", formatRanges(s))
 	}
-	kept, ok := s.Save()
+	saved, ok := s.Save()
 	if _, again := s.Save(); !ok || again {
-		t.Error("Save must give the state once per change")
+		t.Error("Save must return the state once per change")
 	}
 	s.Learn(netip.MustParseAddr("198.18.0.8"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.yahoo.test"}})
 	if _, ok := s.Save(); ok {
-		t.Error("each proof is written at once")
+		t.Error("a newly verified address was saved before the save interval elapsed")
 	}
-	delete(s.proved, netip.MustParseAddr("198.18.0.8"))
-	next := Options{Senders: s.o.Senders, Now: s.o.Now, Log: s.o.Log, Saved: kept}
-	if got := prefixes(New(next)); got != both {
+	delete(s.verified, netip.MustParseAddr("198.18.0.8"))
+	next := Options{Senders: s.opts.Senders, Now: s.opts.Now, Log: s.opts.Log, Saved: saved}
+	if got := formatRanges(New(next)); got != both {
 		t.Errorf("after a restart: %s", got)
 	}
-	next.Senders = list(t, "domain:other.test")
-	if got := prefixes(New(next)); got != "" {
-		t.Errorf("of another config: %s", got)
+	next.Senders = parseRules(t, "domain:other.test")
+	if got := formatRanges(New(next)); got != "" {
+		t.Errorf("ranges after the rule was removed: %s", got)
 	}
-	next.Senders = s.o.Senders
+	next.Senders = s.opts.Senders
 	next.Saved = []byte(`{"version":1,"proved":{"192.0.2.1":{"rule":"domain:yahoo.test","until":"2099-01-01T00:00:00Z"},"2001:db8::1":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"},"192.0.2.2":{"rule":"domain:yahoo.test","until":"2026-11-23T13:00:00Z"}}}`)
-	if got := prefixes(New(next)); got != "192.0.2.2/32=domain:yahoo.test" {
-		t.Errorf("of an edited state: %s", got)
+	if got := formatRanges(New(next)); got != "192.0.2.2/32=domain:yahoo.test" {
+		t.Errorf("ranges from an edited state file: %s", got)
 	}
-	now = now.Add(provedFor)
-	if _, ok := s.Covers(a); ok || prefixes(s) != "" {
-		t.Error("a proof has no end")
+	now = now.Add(verifiedTTL)
+	if _, ok := s.Covers(a); ok || formatRanges(s) != "" {
+		t.Error("a verified address did not expire")
 	}
-	for i := range 3 * maxProved {
+	for i := range 3 * maxVerified {
 		now = now.Add(time.Millisecond)
 		s.Learn(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}), &resolve.Names{State: resolve.StateVerified, Verified: []string{fmt.Sprintf("m%d.yahoo.test", i)}})
 	}
-	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxProved-1)>>16), byte((3*maxProved - 1) >> 8 & 255), byte((3*maxProved - 1) & 255)})
-	if n := len(s.Ranges()); n > maxProved || n < maxProved*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
-		t.Errorf("%d addresses are remembered", n)
+	last := netip.AddrFrom4([4]byte{198, 18 + byte((3*maxVerified-1)>>16), byte((3*maxVerified - 1) >> 8 & 255), byte((3*maxVerified - 1) & 255)})
+	if n := len(s.Ranges()); n > maxVerified || n < maxVerified*9/10 || !slices.ContainsFunc(s.Ranges(), func(r Range) bool { return r.Prefix.Addr() == last }) {
+		t.Errorf("%d addresses are stored", n)
 	}
 }
 
-// FuzzSaved: whatever stands in the state file, no more is allowed than an SPF record could, nobody by a rule that is not in the
-// config, and it can be saved again.
+// FuzzSaved checks that no state file can allow more addresses than an SPF record could, or use a rule that is not
+// configured, and that the state can be saved again.
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	o := Options{Senders: []Sender{{Rule: "spf:a.test"}, {Rule: "domain:b.test"}}, Now: func() time.Time { return now }, Log: slog.New(slog.DiscardHandler)}
 	s := New(o)
-	s.take(s.asked[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}}, nil)
+	s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/48")}}, nil)
 	s.Learn(netip.MustParseAddr("198.51.100.9"), &resolve.Names{State: resolve.StateVerified, Verified: []string{"x.b.test"}})
 	b, ok := s.Save()
 	if !ok {
@@ -359,19 +358,19 @@ func FuzzSaved(f *testing.F) {
 				t.Fatalf("%+v", r)
 			case r.Rule == "spf:a.test":
 				spf = append(spf, p)
-			case r.Rule != "domain:b.test" || p != network(p.Addr()):
+			case r.Rule != "domain:b.test" || p != sourcePrefix(p.Addr()):
 				t.Fatalf("%+v", r)
 			}
 			if rule, ok := s.Covers(p.Addr()); !ok || rule != r.Rule && rule != "domain:b.test" {
 				t.Fatalf("%s is in %s, and covered by %q", p, r.Rule, rule)
 			}
 		}
-		if v4, v6 := size(spf); v4 > most4 || v6 > most6 || len(spf) > maxRanges {
+		if v4, v6 := countAddresses(spf); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 || len(spf) > maxRanges {
 			t.Fatalf("%v", spf)
 		}
-		s.take(s.asked[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}, nil)
+		s.applyExpansion(s.rangeRules[0], Expansion{Ranges: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}, nil)
 		if _, ok := s.Save(); !ok {
-			t.Fatal("it cannot be saved")
+			t.Fatal("the state cannot be saved")
 		}
 	})
 }

@@ -16,136 +16,138 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// Resolver asks the DNS. *resolve.Resolver is one.
+// Resolver performs DNS lookups. *resolve.Resolver implements it.
 type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 }
 
-// Bounds of one expansion. The ten questions of RFC 7208 section 4.6.4 are for judging a message, and large senders exceed them
-// now and then.
+// Limits for one expansion. The limit of ten lookups in RFC 7208 section 4.6.4 is meant for evaluating a message, and
+// large senders sometimes exceed it.
 const (
-	maxDepth   = 10      // levels of includes
-	maxLookups = 200     // DNS questions
-	maxRecord  = 8 << 10 // bytes of one SPF record
-	maxTerms   = 500     // of one record
-	maxMX      = 10      // names of one mx term (RFC 7208 section 4.6.4)
-	maxRanges  = 5000    // of the result
-	maxNotes   = 20
+	maxDepth      = 10      // nesting depth of includes
+	maxLookups    = 200     // DNS queries per expansion
+	maxRecordSize = 8 << 10 // size of one SPF record in bytes
+	maxTerms      = 500     // terms per record
+	maxMX         = 10      // hosts per mx term (RFC 7208 section 4.6.4)
+	maxRanges     = 5000    // ranges in the result
+	maxWarnings   = 20
 )
 
-// What is not believed, whoever publishes it: a single range that is too wide, or too many addresses in all. The largest real
-// senders have about a tenth of a /8.
+// A range that is too wide, or a record with too many addresses in total, is rejected regardless of the publisher. The
+// largest real senders have about a tenth of a /8.
 const (
-	widest4 = 12 // bits
-	widest6 = 29
-	most4   = 1 << 24 // addresses: a /8
-	most6   = 1 << 40 // /64s: a /24
+	minPrefixLen4 = 12 // prefix length in bits
+	minPrefixLen6 = 29
+	maxTotalIPv4  = 1 << 24 // as many addresses as a /8
+	maxTotalIPv6  = 1 << 40 // as many /64s as a /24
 )
 
-// Expansion is what an SPF record authorises, as ranges.
+// Expansion is the set of address ranges that an SPF record authorizes.
 type Expansion struct {
 	Ranges  []netip.Prefix // sorted, without overlaps; at most 5,000
-	Notes   []string       // terms that were ignored, and why; at most 20
-	Lookups int            // DNS questions asked
-	Missing []string       // of ExpandKnown: parts that the DNS did not tell, and why
-	Hidden  bool           // the record may authorise others than Ranges, such as by macros
+	Notes   []string       // ignored terms with the reasons; at most 20
+	Lookups int            // number of DNS queries made
+	Missing []string       // terms that ExpandPartial could not resolve, with the reasons
+	Hidden  bool           // the record may authorize addresses outside Ranges, for example through macros
 
-	ttl     time.Duration // of a host: rule: when to ask again
-	unknown [2]bool       // of a host: rule: IPv4, IPv6 could not be asked for
+	ttl          time.Duration // for a host: rule, the time until the next lookup
+	lookupFailed [2]bool       // for a host: rule, whether the IPv4 and the IPv6 lookup failed
 }
 
-// ErrNoSPF says that a domain has no SPF record, or more than one.
+// ErrNoSPF indicates that a domain has no SPF record, or more than one.
 var ErrNoSPF = errors.New("no SPF record")
 
-// Expand returns the addresses that may send for a domain by its SPF record (RFC 7208). It follows ip4, ip6, a, mx, include and
-// redirect. exists, ptr and macros other than %{d} stand for no list of addresses, and are noted. As for a message, the first
-// term that matches an address decides.
+// Expand returns the addresses that a domain's SPF record (RFC 7208) authorizes. It follows ip4, ip6, a, mx, include
+// and redirect. The exists and ptr mechanisms and macros other than %{d} cannot be enumerated and produce a warning. As
+// in normal SPF evaluation, the first term that matches an address determines the result.
 //
-// It fails if the domain has no record, or if a temporary error hides a part of it. Mistakes in the record are noted, and only that term is
-// ignored.
+// Expand fails if the domain has no record or if any lookup fails temporarily. An invalid term is ignored with a
+// warning.
 func Expand(ctx context.Context, r Resolver, domain string) (Expansion, error) {
-	return expand(&expander{ctx: ctx, r: r, known: map[string]*netipx.IPSet{}}, domain)
+	return expand(&expander{ctx: ctx, resolver: r, cache: map[string]*netipx.IPSet{}}, domain)
 }
 
-// ExpandKnown is Expand for people who wait for an answer: what the DNS does not tell before ctx ends is left out, and named in Missing.
+// ExpandPartial is like Expand, but for interactive use. Terms that cannot be resolved before ctx is done are omitted
+// and listed in Missing.
 func ExpandKnown(ctx context.Context, r Resolver, domain string) (Expansion, error) {
-	return expand(&expander{ctx: ctx, r: r, known: map[string]*netipx.IPSet{}, partly: true}, domain)
+	return expand(&expander{ctx: ctx, resolver: r, cache: map[string]*netipx.IPSet{}, allowPartial: true}, domain)
 }
 
 func expand(e *expander, domain string) (Expansion, error) {
-	set, err := e.domain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
-	out := Expansion{Notes: e.notes, Lookups: e.lookups, Missing: e.missing, Hidden: e.hidden}
+	set, err := e.expandDomain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
+	out := Expansion{Notes: e.warnings, Lookups: e.lookups, Missing: e.missing, Hidden: e.incomplete}
 	if err != nil {
 		return out, err
 	}
 	if out.Ranges = set.Prefixes(); len(out.Ranges) > maxRanges {
 		return out, fmt.Errorf("SPF of %q: %d ranges are too many (at most %d)", domain, len(out.Ranges), maxRanges)
 	}
-	if v4, v6 := size(out.Ranges); v4 > most4 || v6 > most6 {
+	if v4, v6 := countAddresses(out.Ranges); v4 > maxTotalIPv4 || v6 > maxTotalIPv6 {
 		return out, fmt.Errorf("SPF of %q covers %.0f IPv4 addresses and %.0f IPv6 /64s, which is not believed", domain, v4, v6)
 	}
 	return out, nil
 }
 
 type expander struct {
-	ctx     context.Context
-	r       Resolver
-	lookups int
-	known   map[string]*netipx.IPSet // by domain: a record included twice is read once
-	notes   []string
-	hidden  bool // a term was ignored that may authorise somebody
-	partly  bool // go on without what cannot be asked for
-	missing []string
+	ctx          context.Context
+	resolver     Resolver
+	lookups      int
+	cache        map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+	warnings     []string
+	incomplete   bool // an ignored term may authorize more addresses
+	allowPartial bool // skip terms that cannot be resolved
+	missing      []string
 }
 
-// leaveOut says whether to go on without a part of the record.
-func (e *expander) leaveOut(part string, err error) bool {
-	if e.partly && len(e.missing) < maxNotes {
+// skipUnresolved records that a term could not be resolved and reports whether the expansion continues without it.
+func (e *expander) skipUnresolved(part string, err error) bool {
+	if e.allowPartial && len(e.missing) < maxWarnings {
 		e.missing = append(e.missing, fmt.Sprintf("%.120s: %v", part, err))
 	}
-	return e.partly
+	return e.allowPartial
 }
 
-// ignore notes that a term is ignored, and why.
-func (e *expander) ignore(format string, args ...any) {
-	e.hidden = true
-	e.note(format, args...)
+// ignoreTerm marks the expansion as incomplete and adds a warning with the reason.
+func (e *expander) ignoreTerm(format string, args ...any) {
+	e.incomplete = true
+	e.warnf(format, args...)
 }
 
-func (e *expander) note(format string, args ...any) {
-	if n := fmt.Sprintf(format, args...); len(e.notes) < maxNotes && !slices.Contains(e.notes, n) {
-		e.notes = append(e.notes, n)
+func (e *expander) warnf(format string, args ...any) {
+	if n := fmt.Sprintf(format, args...); len(e.warnings) < maxWarnings && !slices.Contains(e.warnings, n) {
+		e.warnings = append(e.warnings, n)
 	}
 }
 
-// errBound ends the whole expansion, because an incomplete one must not count as complete.
-var errBound = errors.New("bound reached")
+// errLimitExceeded aborts the whole expansion, so that a truncated result is not mistaken for a complete one.
+var errLimitExceeded = errors.New("bound reached")
 
 func (e *expander) lookup(name string, qtype uint16) (resolve.Answer, error) {
 	if e.lookups++; e.lookups > maxLookups {
-		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS questions", errBound, maxLookups)
+		return resolve.Answer{}, fmt.Errorf("%w: more than %d DNS questions", errLimitExceeded, maxLookups)
 	}
-	return e.r.Lookup(e.ctx, dns.Fqdn(name), qtype)
+	return e.resolver.Lookup(e.ctx, dns.Fqdn(name), qtype)
 }
 
-// domain returns the addresses that pass the record of a domain. path has the domains that include it.
-func (e *expander) domain(name string, path []string) (*netipx.IPSet, error) {
-	if set, ok := e.known[name]; ok {
+// expandDomain returns the addresses that pass the SPF record of a domain. path is the chain of domains that include
+// it.
+func (e *expander) expandDomain(name string, path []string) (*netipx.IPSet, error) {
+	if set, ok := e.cache[name]; ok {
 		return set, nil
 	}
 	if len(path) > maxDepth {
-		return nil, fmt.Errorf("%w: SPF of %q includes more than %d levels", errBound, path[0], maxDepth)
+		return nil, fmt.Errorf("%w: SPF of %q includes more than %d levels", errLimitExceeded, path[0], maxDepth)
 	}
-	record, err := e.record(name)
+	record, err := e.lookupRecord(name)
 	if err != nil {
 		return nil, err
 	}
-	var pass, settled netipx.IPSetBuilder
+	var pass, matched netipx.IPSetBuilder
 	path = append(slices.Clone(path), name)
 	redirect := ""
 	terms := strings.Fields(record)[1:]
 	if len(terms) > maxTerms {
-		return nil, fmt.Errorf("%w: SPF of %q has %d terms", errBound, name, len(terms))
+		return nil, fmt.Errorf("%w: SPF of %q has %d terms", errLimitExceeded, name, len(terms))
 	}
 	all := false
 	for _, term := range terms {
@@ -154,44 +156,44 @@ func (e *expander) domain(name string, path []string) (*netipx.IPSet, error) {
 			continue
 		}
 		if i := strings.IndexAny(term, ":/="); i > 0 && term[i] == '=' {
-			continue // exp= and modifiers to come (RFC 7208 section 6)
+			continue // exp= and unknown modifiers (RFC 7208 section 6)
 		}
-		good := true
+		isPass := true
 		switch term[0] {
 		case '-', '~', '?':
-			good = false
+			isPass = false
 			fallthrough
 		case '+':
 			term = term[1:]
 		}
 		if strings.EqualFold(term, "all") {
-			if good {
-				e.ignore("%q authorises everybody (+all): this is not believed", name)
+			if isPass {
+				e.ignoreTerm("%q authorises everybody (+all): this is not believed", name)
 			}
 			all = true
-			break // what stands behind it is never reached
+			break // terms after "all" are never evaluated
 		}
-		set, err := e.term(name, term, good, path)
+		set, err := e.expandTerm(name, term, isPass, path)
 		if err != nil {
 			return nil, err
 		}
 		if set == nil {
 			continue
 		}
-		if good {
-			if err := addUnsettled(&pass, set, &settled); err != nil {
+		if isPass {
+			if err := addUnmatched(&pass, set, &matched); err != nil {
 				return nil, err
 			}
 		}
-		settled.AddSet(set)
+		matched.AddSet(set)
 	}
 	if redirect != "" && !all {
-		set, err := e.nested(name, redirect, "redirect", path)
+		set, err := e.expandNested(name, redirect, "redirect", path)
 		if err != nil {
 			return nil, err
 		}
 		if set != nil {
-			if err := addUnsettled(&pass, set, &settled); err != nil {
+			if err := addUnmatched(&pass, set, &matched); err != nil {
 				return nil, err
 			}
 		}
@@ -200,13 +202,13 @@ func (e *expander) domain(name string, path []string) (*netipx.IPSet, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.known[name] = set
+	e.cache[name] = set
 	return set, nil
 }
 
-// addUnsettled adds to pass what set has and settled has not: an earlier term has decided about the rest.
-func addUnsettled(pass *netipx.IPSetBuilder, set *netipx.IPSet, settled *netipx.IPSetBuilder) error {
-	done, err := settled.IPSet()
+// addUnmatched adds to pass the addresses of set that no earlier term has matched.
+func addUnmatched(pass *netipx.IPSetBuilder, set *netipx.IPSet, matched *netipx.IPSetBuilder) error {
+	done, err := matched.IPSet()
 	if err != nil {
 		return err
 	}
@@ -221,8 +223,8 @@ func addUnsettled(pass *netipx.IPSetBuilder, set *netipx.IPSet, settled *netipx.
 	return nil
 }
 
-// record returns the one SPF record of a name.
-func (e *expander) record(name string) (string, error) {
+// lookupRecord returns the single SPF record of name.
+func (e *expander) lookupRecord(name string) (string, error) {
 	ans, err := e.lookup(name, dns.TypeTXT)
 	if err != nil {
 		return "", err
@@ -237,8 +239,8 @@ func (e *expander) record(name string) (string, error) {
 		if v, ok := cutPrefixFold(s, "v=spf1"); !ok || v != "" && v[0] != ' ' {
 			continue
 		}
-		if len(s) > maxRecord {
-			return "", fmt.Errorf("%w: the SPF record of %q has %d bytes", errBound, name, len(s))
+		if len(s) > maxRecordSize {
+			return "", fmt.Errorf("%w: the SPF record of %q has %d bytes", errLimitExceeded, name, len(s))
 		}
 		found = append(found, s)
 	}
@@ -251,30 +253,31 @@ func (e *expander) record(name string) (string, error) {
 	return "", fmt.Errorf("%w: %q has %d of them, which counts as none (RFC 7208 section 4.5)", ErrNoSPF, name, len(found))
 }
 
-// nested expands an include or redirect. If its target has no record, only this term is ignored.
-func (e *expander) nested(name, spec, what string, path []string) (*netipx.IPSet, error) {
-	to, ok := target(spec, name)
+// expandNested expands an include or redirect. If the target has no record, only this term is ignored.
+func (e *expander) expandNested(name, spec, what string, path []string) (*netipx.IPSet, error) {
+	to, ok := expandDomainSpec(spec, name)
 	if !ok {
-		e.ignore("%s: %s:%.80q has a macro and cannot be listed", name, what, spec)
+		e.ignoreTerm("%s: %s:%.80q has a macro and cannot be listed", name, what, spec)
 		return nil, nil
 	}
 	if slices.Contains(path, to) {
-		e.note("%s: %s:%s goes in a circle", name, what, to)
+		e.warnf("%s: %s:%s goes in a circle", name, what, to)
 		return nil, nil
 	}
-	set, err := e.domain(to, path)
-	if errors.Is(err, ErrNoSPF) || err != nil && !resolve.Temporary(err) && !errors.Is(err, errBound) && e.ctx.Err() == nil {
-		e.ignore("%s: %s:%.80s: %v", name, what, to, err)
+	set, err := e.expandDomain(to, path)
+	if errors.Is(err, ErrNoSPF) || err != nil && !resolve.Temporary(err) && !errors.Is(err, errLimitExceeded) && e.ctx.Err() == nil {
+		e.ignoreTerm("%s: %s:%.80s: %v", name, what, to, err)
 		return nil, nil
 	}
-	if err != nil && e.leaveOut(what+":"+to, err) {
+	if err != nil && e.skipUnresolved(what+":"+to, err) {
 		return nil, nil
 	}
 	return set, err
 }
 
-// term returns the addresses that a mechanism matches, nil if they are not known. good says that these addresses pass.
-func (e *expander) term(name, term string, good bool, path []string) (*netipx.IPSet, error) {
+// expandTerm returns the addresses that a mechanism matches, or nil if they cannot be determined. isPass is true if the
+// mechanism's qualifier is "+".
+func (e *expander) expandTerm(name, term string, isPass bool, path []string) (*netipx.IPSet, error) {
 	word, arg := term, ""
 	if i := strings.IndexAny(term, ":/"); i >= 0 {
 		word, arg = term[:i], term[i:]
@@ -282,52 +285,53 @@ func (e *expander) term(name, term string, good bool, path []string) (*netipx.IP
 	spec, isSpec := strings.CutPrefix(arg, ":")
 	switch strings.ToLower(word) {
 	case "ip4", "ip6":
-		p, err := ipTerm(spec, strings.EqualFold(word, "ip4"))
+		p, err := parseIPTerm(spec, strings.EqualFold(word, "ip4"))
 		if err != nil {
-			e.ignore("%s: %.80q: %v", name, term, err)
+			e.ignoreTerm("%s: %.80q: %v", name, term, err)
 			return nil, nil
 		}
-		if good && tooWide(p) {
-			e.ignore("%s: %s is wider than /%d and is not believed", name, term, widest(p))
+		if isPass && tooWide(p) {
+			e.ignoreTerm("%s: %s is wider than /%d and is not believed", name, term, minPrefixLen(p))
 			return nil, nil
 		}
-		return setOf(p)
+		return prefixSet(p)
 	case "a", "mx":
-		spec, bits4, bits6, err := dualCIDR(arg)
+		spec, bits4, bits6, err := parseDualCIDR(arg)
 		if err != nil {
-			e.ignore("%s: %.80q: %v", name, term, err)
+			e.ignoreTerm("%s: %.80q: %v", name, term, err)
 			return nil, nil
 		}
 		host := name
 		if spec != "" {
 			var ok bool
-			if host, ok = target(spec, name); !ok {
-				e.ignore("%s: %.80q has a macro and cannot be listed", name, term)
+			if host, ok = expandDomainSpec(spec, name); !ok {
+				e.ignoreTerm("%s: %.80q has a macro and cannot be listed", name, term)
 				return nil, nil
 			}
 		}
-		return e.hosts(name, term, host, strings.EqualFold(word, "mx"), bits4, bits6, good)
+		return e.expandHosts(name, term, host, strings.EqualFold(word, "mx"), bits4, bits6, isPass)
 	case "include":
 		if !isSpec || spec == "" {
-			e.ignore("%s: %.80q names no domain", name, term)
+			e.ignoreTerm("%s: %.80q names no domain", name, term)
 			return nil, nil
 		}
-		return e.nested(name, spec, "include", path)
+		return e.expandNested(name, spec, "include", path)
 	case "exists", "ptr":
-		e.ignore("%s: %.80q cannot be listed", name, term)
+		e.ignoreTerm("%s: %.80q cannot be listed", name, term)
 		return nil, nil
 	}
-	e.ignore("%s: %.80q is no SPF term", name, term)
+	e.ignoreTerm("%s: %.80q is no SPF term", name, term)
 	return nil, nil
 }
 
-// hosts returns the networks around the addresses of a host, or of the mail exchangers of a domain.
-func (e *expander) hosts(name, term, host string, mx bool, bits4, bits6 int, good bool) (*netipx.IPSet, error) {
+// expandHosts expands an a or mx mechanism to the networks that contain the addresses of the host or of the domain's
+// mail exchangers.
+func (e *expander) expandHosts(name, term, host string, mx bool, bits4, bits6 int, isPass bool) (*netipx.IPSet, error) {
 	hosts := []string{host}
 	if mx {
 		ans, err := e.lookup(host, dns.TypeMX)
 		if err != nil {
-			return nil, e.fatal(err, name, term)
+			return nil, e.handleLookupError(err, name, term)
 		}
 		hosts = nil
 		for _, rr := range ans.Records {
@@ -336,7 +340,7 @@ func (e *expander) hosts(name, term, host string, mx bool, bits4, bits6 int, goo
 			}
 		}
 		if len(hosts) > maxMX {
-			e.ignore("%s: %.80q has %d mail exchangers, more than %d", name, term, len(hosts), maxMX)
+			e.ignoreTerm("%s: %.80q has %d mail exchangers, more than %d", name, term, len(hosts), maxMX)
 			return nil, nil
 		}
 	}
@@ -345,7 +349,7 @@ func (e *expander) hosts(name, term, host string, mx bool, bits4, bits6 int, goo
 		for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 			ans, err := e.lookup(h, qtype)
 			if err != nil {
-				if err := e.fatal(err, name, term); err != nil {
+				if err := e.handleLookupError(err, name, term); err != nil {
 					return nil, err
 				}
 				continue
@@ -363,8 +367,8 @@ func (e *expander) hosts(name, term, host string, mx bool, bits4, bits6 int, goo
 				if err != nil {
 					continue
 				}
-				if good && tooWide(p) {
-					e.ignore("%s: %.80q is wider than /%d and is not believed", name, term, widest(p))
+				if isPass && tooWide(p) {
+					e.ignoreTerm("%s: %.80q is wider than /%d and is not believed", name, term, minPrefixLen(p))
 					continue
 				}
 				b.AddPrefix(p)
@@ -374,35 +378,37 @@ func (e *expander) hosts(name, term, host string, mx bool, bits4, bits6 int, goo
 	return b.IPSet()
 }
 
-// fatal returns an error that ends the expansion. Any other error is noted, and only its term is ignored.
-func (e *expander) fatal(err error, name, term string) error {
-	if resolve.Temporary(err) || errors.Is(err, errBound) || e.ctx.Err() != nil {
-		if e.leaveOut(term+" of "+name, err) {
+// handleLookupError returns err if it must abort the expansion. Any other error becomes a warning, and only its term is
+// ignored.
+func (e *expander) handleLookupError(err error, name, term string) error {
+	if resolve.Temporary(err) || errors.Is(err, errLimitExceeded) || e.ctx.Err() != nil {
+		if e.skipUnresolved(term+" of "+name, err) {
 			return nil
 		}
 		return err
 	}
-	e.ignore("%s: %.80q: %v", name, term, err)
+	e.ignoreTerm("%s: %.80q: %v", name, term, err)
 	return nil
 }
 
-func setOf(p netip.Prefix) (*netipx.IPSet, error) {
+func prefixSet(p netip.Prefix) (*netipx.IPSet, error) {
 	var b netipx.IPSetBuilder
 	b.AddPrefix(p)
 	return b.IPSet()
 }
 
-func widest(p netip.Prefix) int {
+func minPrefixLen(p netip.Prefix) int {
 	if p.Addr().Is4() {
-		return widest4
+		return minPrefixLen4
 	}
-	return widest6
+	return minPrefixLen6
 }
 
-func tooWide(p netip.Prefix) bool { return p.Bits() < widest(p) }
+func tooWide(p netip.Prefix) bool { return p.Bits() < minPrefixLen(p) }
 
-// ipTerm reads what follows ip4: or ip6:. Large senders publish prefixes with host bits, so they are masked.
-func ipTerm(s string, v4 bool) (netip.Prefix, error) {
+// parseIPTerm parses the argument of ip4: or ip6:. It masks host bits, because large senders publish prefixes that have
+// them set.
+func parseIPTerm(s string, v4 bool) (netip.Prefix, error) {
 	var p netip.Prefix
 	if strings.Contains(s, "/") {
 		var err error
@@ -422,8 +428,8 @@ func ipTerm(s string, v4 bool) (netip.Prefix, error) {
 	return p.Masked(), nil
 }
 
-// dualCIDR splits ":host/24//64" into the host and the prefix lengths for IPv4 and IPv6 (RFC 7208 section 5.6).
-func dualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
+// parseDualCIDR splits ":host/24//64" into the host and the prefix lengths for IPv4 and IPv6 (RFC 7208 section 5.6).
+func parseDualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
 	spec, bits4, bits6 = arg, 32, 128
 	length := func(s string, max int) (int, error) {
 		n, err := strconv.Atoi(s)
@@ -450,8 +456,8 @@ func dualCIDR(arg string) (spec string, bits4, bits6 int, err error) {
 	return strings.TrimPrefix(spec, ":"), bits4, bits6, nil
 }
 
-// target expands a domain-spec. Without a message only %{d} is known, the domain of the record.
-func target(spec, domain string) (string, bool) {
+// expandDomainSpec expands a domain-spec. Without a message, the only known macro is %{d}, the domain of the record.
+func expandDomainSpec(spec, domain string) (string, bool) {
 	spec = strings.ReplaceAll(strings.ReplaceAll(spec, "%{d}", domain), "%{D}", domain)
 	spec = strings.ToLower(strings.TrimSuffix(spec, "."))
 	if strings.Contains(spec, "%") || spec == "" || len(spec) > 253 {

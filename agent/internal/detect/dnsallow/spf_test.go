@@ -17,12 +17,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// zone is a DNS of the tests: lines of a zone file, by name. A name under .broken.test fails for the moment.
-type zone map[string][]dns.RR
+// fakeZone is a resolver that serves zone file records by name. Names under .broken.test return SERVFAIL.
+type fakeZone map[string][]dns.RR
 
-func newZone(t testing.TB, text string) zone {
+func newZone(t testing.TB, text string) fakeZone {
 	t.Helper()
-	z := zone{}
+	z := fakeZone{}
 	p := dns.NewZoneParser(strings.NewReader(text), "", "")
 	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
 		name := strings.ToLower(rr.Header().Name)
@@ -34,7 +34,7 @@ func newZone(t testing.TB, text string) zone {
 	return z
 }
 
-func (z zone) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
+func (z fakeZone) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	name = strings.ToLower(dns.Fqdn(name))
 	if strings.HasSuffix(name, ".broken.test.") {
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.ServFail, Name: name, Type: qtype}
@@ -50,7 +50,7 @@ func (z zone) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answ
 	return a, nil
 }
 
-const world = `
+const spfTestZone = `
 $TTL 300
 plain.test.      TXT "v=spf1 ip4:192.0.2.0/24 ip4:198.51.100.77/25 ip6:2001:db8:1::/48 -all"
 split.test.      TXT "v=spf1 ip4:192.0" ".2.0/24 -all"
@@ -92,13 +92,12 @@ badmx.test.      TXT "v=spf1 ip4:192.0.2.1 mx:x.broken.test -all"
 manymx.test.     TXT "v=spf1 mx ip4:192.0.2.8 -all"
 `
 
-func TestExpand(t *testing.T) {
-	text := world
+func TestExpandSPFRecords(t *testing.T) {
+	text := spfTestZone
 	for i := range 11 {
 		text += fmt.Sprintf("manymx.test. 300 MX %d mx.other.test.%d.test.\n", i, i)
 	}
-	// Twelve includes in a row are more than an evaluation may ask for, and no reason to give up; twelve inside
-	// each other are.
+	// Twelve sequential includes exceed the RFC's lookup limit but are expanded. Twelve nested includes are an error.
 	text += "twelve.test. 300 TXT \"v=spf1"
 	for i := range 12 {
 		text += fmt.Sprintf(" include:t%d.test", i)
@@ -117,7 +116,7 @@ func TestExpand(t *testing.T) {
 		domain string
 		want   []string
 		notes  int
-		err    error // errors.Is; errAny: any
+		err    error // compared with errors.Is; errAny matches any error
 	}{
 		{"plain.test", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil}, // host bits masked
 		{"PLAIN.test.", []string{"192.0.2.0/24", "198.51.100.0/25", "2001:db8:1::/48"}, 0, nil},
@@ -147,7 +146,7 @@ func TestExpand(t *testing.T) {
 		{"badmx.test", nil, 0, errAny},
 		{"manymx.test", []string{"192.0.2.8/32"}, 1, nil},
 		{"twelve.test", twelve, 0, nil},
-		{"deep0.test", nil, 0, errBound},
+		{"deep0.test", nil, 0, errLimitExceeded},
 	} {
 		got, err := Expand(context.Background(), z, c.domain)
 		switch {
@@ -165,17 +164,17 @@ func TestExpand(t *testing.T) {
 			t.Errorf("%s:\n got %v\nwant %v", c.domain, ranges, c.want)
 		}
 		if len(got.Notes) != c.notes {
-			t.Errorf("%s: %d notes, want %d: %q", c.domain, len(got.Notes), c.notes, got.Notes)
+			t.Errorf("%s: %d warnings, want %d: %q", c.domain, len(got.Notes), c.notes, got.Notes)
 		}
 	}
 }
 
 var errAny = errors.New("any error")
 
-// TestBounds lets a hostile owner try to keep the expander busy.
-func TestBounds(t *testing.T) {
+// TestExpandEnforcesLimits uses records that are designed to make the expansion expensive or too large.
+func TestExpandEnforcesLimits(t *testing.T) {
 	var b strings.Builder
-	// A tree in which every node includes 20 others.
+	// The records form a tree in which every node includes 12 others.
 	for i := range 400 {
 		fmt.Fprintf(&b, "n%d.test. 300 TXT \"v=spf1", i)
 		for j := range 12 {
@@ -198,36 +197,36 @@ func TestBounds(t *testing.T) {
 	b.WriteString("\n")
 	z := newZone(t, b.String())
 	if _, err := Expand(context.Background(), z, "pieces.test"); err == nil {
-		t.Error("more than a /8 was taken, in pieces of /12")
+		t.Error("more than a /8, split into /12s, was accepted")
 	}
 	if got, err := Expand(context.Background(), z, "n0.test"); err == nil || got.Lookups > maxLookups+1 {
-		t.Errorf("a tree of 400 records: %d questions, error %v", got.Lookups, err)
+		t.Errorf("a tree of 400 records: %d queries, error %v", got.Lookups, err)
 	}
 	if _, err := Expand(context.Background(), z, "ranges.test"); err == nil {
-		t.Error("5,850 ranges were taken")
+		t.Error("5,850 ranges were accepted")
 	}
 }
 
-// oracle asks the same zone for a library that judges messages.
-type oracle struct{ z zone }
+// oracleResolver serves the test zone to the reference SPF library.
+type oracleResolver struct{ z fakeZone }
 
-func (o oracle) LookupTXT(ctx context.Context, name string) (list []string, err error) {
+func (o oracleResolver) LookupTXT(ctx context.Context, name string) (list []string, err error) {
 	a, _ := o.z.Lookup(ctx, name, dns.TypeTXT)
 	for _, rr := range a.Records {
 		list = append(list, strings.Join(rr.(*dns.TXT).Txt, ""))
 	}
-	return list, missing(name, list)
+	return list, notFoundIfEmpty(name, list)
 }
 
-func (o oracle) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
+func (o oracleResolver) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
 	a, _ := o.z.Lookup(ctx, name, dns.TypeMX)
 	for _, rr := range a.Records {
 		list = append(list, &net.MX{Host: rr.(*dns.MX).Mx, Pref: rr.(*dns.MX).Preference})
 	}
-	return list, missing(name, list)
+	return list, notFoundIfEmpty(name, list)
 }
 
-func (o oracle) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
+func (o oracleResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		a, _ := o.z.Lookup(ctx, name, qtype)
 		for _, rr := range a.Records {
@@ -235,20 +234,21 @@ func (o oracle) LookupIPAddr(ctx context.Context, name string) (list []net.IPAdd
 			list = append(list, net.IPAddr{IP: ip.AsSlice()})
 		}
 	}
-	return list, missing(name, list)
+	return list, notFoundIfEmpty(name, list)
 }
 
-func (o oracle) LookupAddr(context.Context, string) ([]string, error) { return nil, nil }
+func (o oracleResolver) LookupAddr(context.Context, string) ([]string, error) { return nil, nil }
 
-func missing[T any](name string, list []T) error {
+func notFoundIfEmpty[T any](name string, list []T) error {
 	if len(list) == 0 {
 		return &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 	}
 	return nil
 }
 
-// TestOracle compares with an evaluator over random addresses in and around the ranges, and over random records.
-func TestOracle(t *testing.T) {
+// TestExpandMatchesReferenceOnRandomRecords compares Expand with an SPF evaluator, using random addresses in and near
+// the ranges.
+func TestExpandMatchesReferenceOnRandomRecords(t *testing.T) {
 	seed := rand.Uint64()
 	r := rand.New(rand.NewPCG(seed, 1))
 	t.Logf("seed %d", seed)
@@ -259,9 +259,9 @@ func TestOracle(t *testing.T) {
 		case 0, 1:
 			return fmt.Sprintf("%sip4:198.18.%d.%d/%d", q, r.IntN(2), r.IntN(256), 22+r.IntN(11))
 		case 2:
-			return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", q, r.IntN(2), r.IntN(4), pick6(r))
+			return fmt.Sprintf("%sip6:2001:db8:%x::%x/%d", q, r.IntN(2), r.IntN(4), randomPrefixLen6(r))
 		case 3:
-			return fmt.Sprintf("%sa:h%d.test/%d//%d", q, r.IntN(3), 24+r.IntN(9), pick6(r))
+			return fmt.Sprintf("%sa:h%d.test/%d//%d", q, r.IntN(3), 24+r.IntN(9), randomPrefixLen6(r))
 		case 4:
 			return fmt.Sprintf("%smx:m.test/%d", q, 24+r.IntN(9))
 		}
@@ -285,7 +285,8 @@ func TestOracle(t *testing.T) {
 				text += fmt.Sprintf("s%d-%d.test. 300 TXT \"v=spf1 %s %s\"\n", depth, i, strings.Join(terms, " "), pick("-all", "~all", "?all", "", "redirect=s0-0.test"))
 			}
 		}
-		text = strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ") // ends redirects
+		// Starting s0-0.test with -all prevents redirect loops.
+		text = strings.ReplaceAll(text, "s0-0.test. 300 TXT \"v=spf1 ", "s0-0.test. 300 TXT \"v=spf1 -all ")
 		z := newZone(t, text)
 		got, err := Expand(context.Background(), z, "s3-0.test")
 		if err != nil || len(got.Notes) > 0 {
@@ -297,13 +298,13 @@ func TestOracle(t *testing.T) {
 				a = netip.MustParseAddr(fmt.Sprintf("2001:db8:%x::%x", r.IntN(3), r.IntN(6)))
 			}
 			addrs++
-			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@s3-0.test", spf.WithResolver(oracle{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
+			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@s3-0.test", spf.WithResolver(oracleResolver{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
 			if res == spf.PermError || res == spf.TempError {
-				t.Fatalf("the oracle: %v %v\n%s", res, err, text)
+				t.Fatalf("reference evaluator: %v %v\n%s", res, err, text)
 			}
 			mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) })
 			if mine != (res == spf.Pass) {
-				t.Fatalf("round %d: %s listed %v, the oracle says %s\n%s", round, a, mine, res, text)
+				t.Fatalf("round %d: %s listed %v, but the reference evaluator returns %s\n%s", round, a, mine, res, text)
 			}
 		}
 	}
@@ -312,10 +313,11 @@ func TestOracle(t *testing.T) {
 	}
 }
 
-// TestOracleShapes compares on a thousand addresses at the edges of each well-formed record of the world above. What an evaluator
-// takes and we do not believe (+all, what is too wide) or cannot list (macros), is not among them.
-func TestOracleShapes(t *testing.T) {
-	text := world + "dmacro.test. TXT \"v=spf1 a:%{d} mx:%{D} -all\"\ndmacro.test. A 203.0.113.77\ndmacro.test. MX 10 mx2.other.test.\n"
+// TestExpandMatchesReferenceAtRangeEdges compares Expand with an SPF evaluator on 1,000 addresses for each well-formed
+// record of spfTestZone. It omits the records that Expand deliberately rejects (+all, overly wide ranges) or cannot
+// enumerate (macros).
+func TestExpandMatchesReferenceAtRangeEdges(t *testing.T) {
+	text := spfTestZone + "dmacro.test. TXT \"v=spf1 a:%{d} mx:%{D} -all\"\ndmacro.test. A 203.0.113.77\ndmacro.test. MX 10 mx2.other.test.\n"
 	text += "twelve.test. TXT \"v=spf1"
 	for i := range 12 {
 		text += fmt.Sprintf(" include:t%d.test", i)
@@ -337,7 +339,7 @@ func TestOracleShapes(t *testing.T) {
 		}
 		pass := 0
 		for range 1000 {
-			// Near the first or the last address of a range, or inside it.
+			// Pick an address inside a range or near its first or last address.
 			p := got.Ranges[r.IntN(len(got.Ranges))]
 			b := p.Addr().AsSlice()
 			for i := p.Bits(); i < 8*len(b); i++ {
@@ -351,26 +353,26 @@ func TestOracleShapes(t *testing.T) {
 					a = p.Addr().Prev()
 				}
 			}
-			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@"+domain, spf.WithResolver(oracle{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
+			res, err := spf.CheckHostWithSender(a.AsSlice(), "x.test", "u@"+domain, spf.WithResolver(oracleResolver{z}), spf.OverrideLookupLimit(1000), spf.OverrideVoidLookupLimit(1000))
 			if res == spf.PermError || res == spf.TempError {
-				t.Fatalf("%s, the oracle: %v %v", domain, res, err)
+				t.Fatalf("%s: reference evaluator: %v %v", domain, res, err)
 			}
 			if mine := slices.ContainsFunc(got.Ranges, func(p netip.Prefix) bool { return p.Contains(a) }); mine != (res == spf.Pass) {
-				t.Fatalf("%s, seed %d: %s listed %v, the oracle says %s (%v)", domain, seed, a, mine, res, got.Ranges)
+				t.Fatalf("%s, seed %d: %s listed %v, but the reference evaluator returns %s (%v)", domain, seed, a, mine, res, got.Ranges)
 			}
 			if res == spf.Pass {
 				pass++
 			}
 		}
 		if pass < 100 || pass > 990 {
-			t.Errorf("%s: %d of 1000 pass: the test shows little", domain, pass)
+			t.Errorf("%s: %d of 1000 addresses pass, so the sample is too one-sided", domain, pass)
 		}
 	}
 }
 
-func pick6(r *rand.Rand) int { return []int{48, 64, 126, 127, 128}[r.IntN(5)] }
+func randomPrefixLen6(r *rand.Rand) int { return []int{48, 64, 126, 127, 128}[r.IntN(5)] }
 
-// FuzzRecord gives the expander any record: it must end within its bounds and list nothing that is too wide.
+// FuzzRecord checks that the expansion of any record stays within its limits and returns no overly wide range.
 func FuzzRecord(f *testing.F) {
 	for _, s := range []string{
 		"v=spf1 ip4:192.0.2.0/24 a mx include:a.test -all", "v=spf1 +all", "v=spf1 redirect=%{d}", "v=spf1 a:%{d}/0//0",
@@ -379,15 +381,15 @@ func FuzzRecord(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, record string) {
-		z := zone{
+		z := fakeZone{
 			"a.test.": {&dns.TXT{Hdr: dns.RR_Header{Name: "a.test.", Rrtype: dns.TypeTXT}, Txt: []string{record}}, &dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: net.IPv4(192, 0, 2, 9)}},
 		}
 		got, err := Expand(context.Background(), z, "a.test")
-		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Notes) > maxNotes {
+		if err != nil && len(got.Ranges) > maxRanges || got.Lookups > maxLookups+1 || len(got.Notes) > maxWarnings {
 			t.Fatalf("%v %+v", err, got)
 		}
 		for _, p := range got.Ranges {
-			if p != p.Masked() || p.Bits() < widest(p)-5 || p.Addr().Is4In6() {
+			if p != p.Masked() || p.Bits() < minPrefixLen(p)-5 || p.Addr().Is4In6() {
 				t.Fatalf("%q lists %s", record, p)
 			}
 		}

@@ -5,60 +5,60 @@ import (
 	"time"
 )
 
-// The breaker suspends a list that speaks against nearly all sources while no other list agrees, or for nearly all, or against
-// half of those from which mail was accepted.
+// The circuit breaker suspends a list that lists nearly all sources while no other list agrees, allowlists nearly all
+// sources, or lists more than half of the known senders.
 const (
-	breakerOut  = 30 * time.Minute
-	window      = 128  // the answers that count
-	windowLeast = 64   // with fewer answers "nearly all" means nothing
-	mostListed  = 0.95 // nearly all
-	knownListed = 5    // with fewer such sources "half of those" means nothing
-	knownShare  = 0.5
-	otherAgrees = 0.5 // the part of the listed sources about which other lists must agree
+	breakerSuspension  = 30 * time.Minute
+	breakerWindow      = 128  // number of recent answers that the breaker evaluates
+	breakerMinSamples  = 64   // answers needed before breakerListedRatio applies
+	breakerListedRatio = 0.95 // fraction of sources that counts as nearly all
+	breakerMinKnown    = 5    // listed known senders needed before breakerKnownRatio applies
+	breakerKnownRatio  = 0.5
+	breakerAgreeRatio  = 0.5 // fraction of the listed sources that another list must list too
 )
 
-// mark is what the breaker remembers of the answer about one source.
-type mark struct {
-	yes     bool // the list speaks against it
-	welcome bool // the list speaks for it
-	known   bool // mail of the source was accepted before
-	agreed  bool // another list speaks against it too
+// breakerSample is the circuit breaker's record of one answer about a source.
+type breakerSample struct {
+	listed        bool // the list penalizes the source
+	allowlisted   bool // the list gives the source a credit
+	knownSender   bool // mail from the source was accepted before
+	listedByOther bool // another list penalizes the source too
 }
 
-// tally counts an answer. It returns why the list is to be suspended, if it is.
-func (z *zone) tally(m mark) (reason, hint string) {
+// recordSample adds an answer to the breaker's window. It returns a reason and a hint if the list must be suspended.
+func (z *zone) recordSample(m breakerSample) (reason, hint string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	z.asked++
-	if m.yes {
-		z.listed++
+	z.queriedCount++
+	if m.listed {
+		z.listedCount++
 	}
-	if m.welcome {
-		z.welcomed++
+	if m.allowlisted {
+		z.allowlistedCount++
 	}
-	z.seen[z.seenN%window] = m
-	z.seenN++
-	n := min(z.seenN, window)
-	var yes, welcome, known, knownYes, agreed int
-	for _, s := range z.seen[:n] {
+	z.samples[z.sampleCount%breakerWindow] = m
+	z.sampleCount++
+	n := min(z.sampleCount, breakerWindow)
+	var listed, allowlisted, known, knownListedCount, agreed int
+	for _, s := range z.samples[:n] {
 		add := func(c *int, b bool) {
 			if b {
 				*c++
 			}
 		}
-		add(&yes, s.yes)
-		add(&welcome, s.welcome)
-		add(&known, s.known)
-		add(&knownYes, s.known && s.yes)
-		add(&agreed, s.yes && s.agreed)
+		add(&listed, s.listed)
+		add(&allowlisted, s.allowlisted)
+		add(&known, s.knownSender)
+		add(&knownListedCount, s.knownSender && s.listed)
+		add(&agreed, s.listed && s.listedByOther)
 	}
 	switch {
-	case knownYes >= knownListed && float64(knownYes) > knownShare*float64(known):
-		return fmt.Sprintf("it lists %d of the last %d sources from which mail was accepted", knownYes, known), "look at the list's own news: one that lists the senders of your mail is of no use or in error"
-	case n >= windowLeast && float64(yes) >= mostListed*float64(n) && float64(agreed) < otherAgrees*float64(yes):
-		return fmt.Sprintf("it lists %d of the last %d sources, and no other list agrees", yes, n), "a list that lists nearly everybody is in error, or all who come are bots: a second list would tell"
-	case n >= windowLeast && float64(welcome) >= mostListed*float64(n):
-		return fmt.Sprintf("it welcomes %d of the last %d sources", welcome, n), "a welcome list that welcomes nearly everybody punishes too many queries: register with it"
+	case knownListedCount >= breakerMinKnown && float64(knownListedCount) > breakerKnownRatio*float64(known):
+		return fmt.Sprintf("it lists %d of the last %d sources from which mail was accepted", knownListedCount, known), "look at the list's own news: one that lists the senders of your mail is of no use or in error"
+	case n >= breakerMinSamples && float64(listed) >= breakerListedRatio*float64(n) && float64(agreed) < breakerAgreeRatio*float64(listed):
+		return fmt.Sprintf("it lists %d of the last %d sources, and no other list agrees", listed, n), "a list that lists nearly everybody is in error, or all who come are bots: a second list would tell"
+	case n >= breakerMinSamples && float64(allowlisted) >= breakerListedRatio*float64(n):
+		return fmt.Sprintf("it welcomes %d of the last %d sources", allowlisted, n), "a welcome list that welcomes nearly everybody punishes too many queries: register with it"
 	}
 	return "", ""
 }

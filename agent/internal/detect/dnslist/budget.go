@@ -6,79 +6,80 @@ import (
 	"time"
 )
 
-// This file keeps the number of the day's queries over restarts, so that an agent that restarts often does not ask more.
+// This file persists the daily query counts, so that frequent restarts do not exceed a list's budget.
 
-// saveEvery is how often Save returns something while queries are made.
-const saveEvery = 10 * time.Second
+// saveInterval is the minimum time between two results of Save while the engine runs.
+const saveInterval = 10 * time.Second
 
-// spentFile has the queries of the day in the state file, by zone without the key.
-type spentFile map[string]spentZone
+// savedBudgets holds the day's query counts in the state file, indexed by zone name without the access key.
+type savedBudgets map[string]savedBudget
 
-type spentZone struct {
-	Day    int64  `json:"day"`             // since 1970, UTC
-	Used   [2]int `json:"used"`            // IPv4, IPv6
-	Before [2]int `json:"before,omitzero"` // of Engine.Before
+type savedBudget struct {
+	Day       int64  `json:"day"`             // days since 1970, UTC
+	Used      [2]int `json:"used"`            // queries for IPv4 and for IPv6
+	PreAccept [2]int `json:"before,omitzero"` // pre-accept queries for IPv4 and for IPv6
 }
 
-func (z *zone) spent() spentZone {
+func (z *zone) budgetUsage() savedBudget {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	s := spentZone{Day: z.day, Used: z.used}
-	if z.before.day == z.day {
-		s.Before = z.before.used
+	s := savedBudget{Day: z.budgetDay, Used: z.budgetUsed}
+	if z.preAccept.day == z.budgetDay {
+		s.PreAccept = z.preAccept.used
 	}
 	return s
 }
 
-func (z *zone) resume(s spentZone) {
-	z.day, z.used, z.before = s.Day, s.Used, before{s.Day, s.Before}
+func (z *zone) restoreBudget(s savedBudget) {
+	z.budgetDay, z.budgetUsed, z.preAccept = s.Day, s.Used, preAcceptUsage{s.Day, s.PreAccept}
 }
 
-// load takes over how much the last agent has used today. It ignores what cannot be read or is of another day.
-func (e *Engine) load(saved []byte) {
-	var f spentFile
+// restoreBudgets restores today's query counts from the state file. It ignores data that is invalid or from another
+// day.
+func (e *Engine) restoreBudgets(saved []byte) {
+	var f savedBudgets
 	if json.Unmarshal(saved, &f) != nil {
 		return
 	}
-	today := e.o.Now().Unix() / 86400
+	today := e.opts.Now().Unix() / 86400
 	for _, z := range *e.zones.Load() {
 		s, ok := f[z.Zone]
 		if !ok || s.Day != today {
 			continue
 		}
 		sane := true
-		for _, n := range [...]int{s.Used[0], s.Used[1], s.Before[0], s.Before[1]} {
+		for _, n := range [...]int{s.Used[0], s.Used[1], s.PreAccept[0], s.PreAccept[1]} {
 			sane = sane && n >= 0 && n < 1<<30
 		}
 		if sane {
-			z.resume(s)
+			z.restoreBudget(s)
 		}
 	}
 }
 
-// Save returns what is to be kept over a restart. It returns false if nothing has changed, or if the last time was a moment ago
-// and Run goes on.
+// Save returns the state to persist across restarts. It returns false if nothing has changed, or if Run is still
+// running and the last save was less than saveInterval ago.
 func (e *Engine) Save() ([]byte, bool) {
-	now := e.o.Now()
+	now := e.opts.Now()
 	e.mu.Lock()
-	since, ended := now.Sub(e.savedAt), e.ended
+	since, ended := now.Sub(e.savedAt), e.stopped
 	e.mu.Unlock()
-	if !ended && since >= 0 && since < saveEvery {
+	if !ended && since >= 0 && since < saveInterval {
 		return nil, false
 	}
-	f := spentFile{}
+	f := savedBudgets{}
 	none := true
 	for _, z := range *e.zones.Load() {
-		s := z.spent()
+		s := z.budgetUsage()
 		f[z.Zone] = s
 		none = none && s.Used == [2]int{}
 	}
 	b, err := json.Marshal(f)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err != nil || none && e.saved == nil || bytes.Equal(b, e.saved) {
+	if err != nil || none && e.lastSaved == nil || bytes.Equal(b, e.lastSaved) {
 		return nil, false
 	}
-	e.savedAt, e.saved = now, b
+	e.savedAt, e.lastSaved = now, b
 	return b, true
 }

@@ -1,12 +1,14 @@
-// Package dnslist asks DNS lists (DNSBL and DNSWL, RFC 5782) about sources, and returns what they say in points. It does not judge sources.
+// Package dnslist queries DNSBLs and DNSWLs (RFC 5782) for sources and converts the answers to points. It does not
+// decide on blocks.
 //
-//	log path -> Collector -> queue -> workers, which ask all lists and the reverse DNS -> Finding
+//	log processing -> Collector -> queue -> workers, which query all lists and reverse DNS -> Finding
 //
-// An answer counts only by the list's table of codes (presets.go). A list that answers with errors, that lists its own test
-// entries wrongly, or that lists nearly everybody is suspended until it is right again (zone.go). Each list has a rate and a
-// daily budget; IPv6 may use half of it.
+// An answer is scored by the list's table of return codes (presets.go). A list that returns errors, fails its test
+// entries or lists nearly every source is suspended until it passes its tests again (zone.go). Each list has a rate
+// limit and a daily query budget, of which IPv6 may use half.
 //
-// A list's key is secret. It is in no name, error, status or log line: errors are printed by their Words, which have no names.
+// A list's access key is secret and never appears in a name, error, status or log line. DNS errors are formatted with
+// resolve.Error.Redacted, which omits the query name.
 package dnslist
 
 import (
@@ -24,59 +26,59 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// Resolver is the part of resolve.Resolver that is used here.
+// Resolver is the subset of resolve.Resolver that this package uses.
 type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 	Fresh(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 	FCrDNS(ctx context.Context, a netip.Addr) resolve.Names
 }
 
-// Options is what NewEngine needs. Lists (with their keys loaded) and Resolver must be set.
+// Options configures an Engine. Lists (with their keys loaded) and Resolver must be set.
 type Options struct {
 	Lists    []List
-	Saved    []byte // what Save returned in an earlier life: the queries of the day
+	Saved    []byte // result of Save before the restart: today's query counts
 	Resolver Resolver
-	Found    func(Finding)         // called by the workers, several at a time
-	Known    func(netip.Addr) bool // says whether mail of a source was accepted before; called by the workers
-	Skip     func(netip.Addr) bool // says whether a source need not be asked about; called by the workers
-	Private  bool                  // ask about private addresses too
-	// Published is the TXT record of the test entry of lists that an mxshield publishes, see Refusing.
+	Found    func(Finding)         // called concurrently by the workers
+	Known    func(netip.Addr) bool // reports whether mail from a source was accepted before; called by the workers
+	Skip     func(netip.Addr) bool // reports whether a source need not be queried; called by the workers
+	Private  bool                  // also query private addresses
+	// PublishedTXT is the TXT record of the test entry in DNSBLs that mxshield publishes. See NewMTAList.
 	Published string
-	Queue     int           // sources that may wait; default 10,000
-	Workers   int           // default 32
-	Sources   int           // that are remembered, with about 300 bytes each; default 32,768
-	Timeout   time.Duration // for all questions about one source; default 5 s
+	Queue     int           // maximum number of queued sources; default 10,000
+	Workers   int           // number of worker goroutines; default 32
+	Sources   int           // cached sources, about 300 bytes each; default 32,768
+	Timeout   time.Duration // limit for all queries about one source; default 5 s
 	Now       func() time.Time
 	Log       *slog.Logger
 }
 
-// Engine asks the lists. Make it with NewEngine. Run does the work.
+// Engine queries the lists in the background. Create it with NewEngine and start it with Run.
 type Engine struct {
-	o     Options
-	zones atomic.Pointer[[]*zone]
-	rdns  chan struct{} // slots
+	opts      Options
+	zones     atomic.Pointer[[]*zone]
+	rdnsSlots chan struct{} // semaphore for reverse DNS lookups
 
-	batches chan []note   // from a Collector
-	spare   chan []note   // back to it
-	offered atomic.Int64  // sources in batches that wait
-	refused atomic.Uint64 // sources in batches that were dropped because too many waited
+	batches        chan []compactAddr // batches sent by a Collector
+	freeBatches    chan []compactAddr // empty batches that a Collector can reuse
+	batchedCount   atomic.Int64       // number of sources in unprocessed batches
+	batchDropCount atomic.Uint64      // number of sources dropped because too many batches were waiting
 
-	setting sync.Mutex    // one SetLists at a time
-	news    chan struct{} // the lists have changed
-	mu      sync.Mutex
-	queue   waiting
-	sources sources
-	epoch   uint32 // rises when a list is suspended or removed; older findings confirm nothing
-	asked   uint64
-	dropped uint64
-	done    uint64
+	setListsMu   sync.Mutex    // serializes SetLists
+	listsChanged chan struct{} // signals Run that the lists have changed
+	mu           sync.Mutex
+	queue        sourceQueue
+	sources      sourceCache
+	epoch        uint32 // incremented when a list is suspended or removed, which invalidates older findings
+	queuedCount  uint64
+	droppedCount uint64
+	doneCount    uint64
 
-	savedAt time.Time
-	saved   []byte // what Save returned last
-	ended   bool   // Run has ended
+	savedAt   time.Time
+	lastSaved []byte // last result of Save
+	stopped   bool   // Run has returned
 }
 
-// NewEngine checks the options. It starts nothing.
+// NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
 func NewEngine(o Options) *Engine {
 	def := func(n *int, v int) {
 		if *n <= 0 {
@@ -105,24 +107,24 @@ func NewEngine(o Options) *Engine {
 		o.Known = func(netip.Addr) bool { return false }
 	}
 	e := &Engine{
-		o: o, queue: newWaiting(o.Queue), rdns: make(chan struct{}, rdnsSlots), sources: newSources(o.Sources),
-		batches: make(chan []note, maxBatches), spare: make(chan []note, 16), news: make(chan struct{}, 1),
+		opts: o, queue: newSourceQueue(o.Queue), rdnsSlots: make(chan struct{}, maxRDNSLookups), sources: newSourceCache(o.Sources),
+		batches: make(chan []compactAddr, maxBatches), freeBatches: make(chan []compactAddr, 16), listsChanged: make(chan struct{}, 1),
 	}
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
-	<-e.news // Run begins with a test anyway
-	e.load(o.Saved)
+	<-e.listsChanged // discard the signal, because Run starts by testing the lists
+	e.restoreBudgets(o.Saved)
 	return e
 }
 
-// SetLists replaces the lists. An unchanged one keeps its state; another one is tested first. Earlier findings confirm nothing
-// any more if a list is gone.
+// SetLists replaces the lists. An unchanged list keeps its state, and a new or changed list is tested before use. If a
+// list was removed or changed, earlier findings become invalid.
 func (e *Engine) SetLists(lists []List) {
-	e.setting.Lock()
-	defer e.setting.Unlock()
+	e.setListsMu.Lock()
+	defer e.setListsMu.Unlock()
 	was := *e.zones.Load()
 	now := make([]*zone, 0, len(lists))
-	kept := 0
+	unchanged := 0
 	for _, l := range lists {
 		if l.Rate <= 0 {
 			l.Rate = DefaultRate
@@ -130,41 +132,41 @@ func (e *Engine) SetLists(lists []List) {
 		if l.Daily <= 0 {
 			l.Daily = DefaultDaily
 		}
-		z := &zone{List: l, e: e}
-		for i := range z.fam {
-			z.fam[i].state, z.fam[i].tested = New, make(chan struct{})
+		z := &zone{List: l, engine: e}
+		for i := range z.families {
+			z.families[i].state, z.families[i].tested = New, make(chan struct{})
 		}
 		if i := slices.IndexFunc(was, func(o *zone) bool { return o.Zone == l.Zone }); i >= 0 {
 			if reflect.DeepEqual(was[i].List, l) {
 				z = was[i]
-				kept++
+				unchanged++
 			} else {
-				z.resume(was[i].spent())
+				z.restoreBudget(was[i].budgetUsage())
 			}
 		}
 		now = append(now, z)
 	}
 	e.zones.Store(&now)
 	select {
-	case e.news <- struct{}{}:
+	case e.listsChanged <- struct{}{}:
 	default:
 	}
-	if kept < len(was) {
-		e.forget()
+	if unchanged < len(was) {
+		e.invalidateFindings()
 	}
 }
 
-// Run asks until ctx ends.
+// Run tests the lists and queries them for queued sources until ctx is done.
 func (e *Engine) Run(ctx context.Context) error {
 	var all sync.WaitGroup
-	for range e.o.Workers {
+	for range e.opts.Workers {
 		all.Go(func() {
 			for {
 				select {
 				case <-ctx.Done():
 					return
 				case <-e.queue.ready:
-					e.work(ctx, e.pop())
+					e.processSource(ctx, e.pop())
 				}
 			}
 		})
@@ -175,7 +177,7 @@ func (e *Engine) Run(ctx context.Context) error {
 			case <-ctx.Done():
 				return
 			case list := <-e.batches:
-				e.take(list)
+				e.enqueueBatch(list)
 			}
 		}
 	})
@@ -184,10 +186,10 @@ func (e *Engine) Run(ctx context.Context) error {
 		defer tick.Stop()
 		for {
 			for _, z := range *e.zones.Load() {
-				for fam := range z.fam {
-					if z.due(fam, e.o.Now()) {
+				for fam := range z.families {
+					if z.isProbeDue(fam, e.opts.Now()) {
 						all.Go(func() {
-							ctx, cancel := context.WithTimeout(ctx, probeTime)
+							ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 							defer cancel()
 							z.probe(ctx, fam)
 						})
@@ -198,34 +200,35 @@ func (e *Engine) Run(ctx context.Context) error {
 			case <-ctx.Done():
 				return
 			case <-tick.C:
-			case <-e.news:
+			case <-e.listsChanged:
 			}
 		}
 	})
 	all.Wait()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.ended = true
+	e.stopped = true
 	return nil
 }
 
 var cgnat = netip.MustParsePrefix("100.64.0.0/10")
 
-// askable says whether lists can have an address.
-func (e *Engine) askable(a netip.Addr) bool {
+// isQueryable reports whether a is an address that a DNSBL can list.
+func (e *Engine) isQueryable(a netip.Addr) bool {
 	if !a.IsValid() || !a.IsGlobalUnicast() || a.Is4() && a.As4()[0] == 0 {
 		return false
 	}
-	return e.o.Private || !a.IsPrivate() && !cgnat.Contains(a)
+	return e.opts.Private || !a.IsPrivate() && !cgnat.Contains(a)
 }
 
-// askLocked queues a source, unless a recent answer is known. It never waits. It returns nil if the source was not queued.
-func (e *Engine) askLocked(a netip.Addr, now time.Time) *source {
-	k := keyOf(a)
+// enqueueLocked queues a source unless it is already queued or has a valid cached finding. It never blocks. It returns
+// nil if the source was not queued.
+func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
+	k := toSourceKey(a)
 	s := e.sources.get(k)
 	if s != nil {
-		outdated := s.epoch != e.epoch && s.found != nil && s.found.Listed()
-		if s.pending || !outdated && s.holds(now) {
+		outdated := s.epoch != e.epoch && s.finding != nil && s.finding.Listed()
+		if s.pending || !outdated && s.isFresh(now) {
 			return nil
 		}
 	}
@@ -239,19 +242,19 @@ func (e *Engine) askLocked(a netip.Addr, now time.Time) *source {
 	return s
 }
 
-// holds says whether what was found is still valid. A clock that was set back does not prolong it.
-func (s *source) holds(now time.Time) bool {
-	left := s.until - now.Unix()
-	return left > 0 && left <= int64(ttlMost/time.Second)
+// isFresh reports whether the cached result has not expired. Setting the clock back does not extend its lifetime.
+func (s *cachedSource) isFresh(now time.Time) bool {
+	left := s.expiresAt - now.Unix()
+	return left > 0 && left <= int64(maxTTL/time.Second)
 }
 
-// pushLocked queues a source. Another one that has to go for it can be queued again.
+// pushLocked queues a source. If that evicts another source, the evicted one can be queued again later.
 func (e *Engine) pushLocked(a netip.Addr) {
-	e.asked++
-	if gone := e.queue.push(a); gone.IsValid() {
-		e.asked--
-		e.dropped++
-		if s := e.sources.get(keyOf(gone)); s != nil {
+	e.queuedCount++
+	if evicted := e.queue.push(a); evicted.IsValid() {
+		e.queuedCount--
+		e.droppedCount++
+		if s := e.sources.get(toSourceKey(evicted)); s != nil {
 			s.pending = false
 		}
 	}
@@ -263,22 +266,23 @@ func (e *Engine) pop() netip.Addr {
 	return e.queue.pop()
 }
 
-// Rejected notes n lines in which the mail server refuses a source because of a list. It returns true if our own question has
-// confirmed that. If there is no answer yet, the source is queued, and Finding.Rejects has the number of these lines.
+// ConfirmReject records n log lines in which the MTA rejected a source because of a DNSBL. It reports whether the
+// engine's own query has confirmed the listing. If there is no result yet, it queues the source, and Finding.Rejects
+// will hold the number of these lines.
 func (e *Engine) Rejected(a netip.Addr, n int) (confirmed bool) {
 	a = a.Unmap().WithZone("")
-	if !e.askable(a) {
+	if !e.isQueryable(a) {
 		return false
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	now := e.o.Now()
-	s := e.sources.get(keyOf(a))
-	if s != nil && !s.pending && e.validLocked(s, now) {
-		return s.found.Listed()
+	now := e.opts.Now()
+	s := e.sources.get(toSourceKey(a))
+	if s != nil && !s.pending && e.hasValidFindingLocked(s, now) {
+		return s.finding.Listed()
 	}
 	if s == nil || !s.pending {
-		s = e.askLocked(a, now)
+		s = e.enqueueLocked(a, now)
 	}
 	if s != nil {
 		s.rejects = uint16(min(int(s.rejects)+n, maxRejects))
@@ -286,11 +290,11 @@ func (e *Engine) Rejected(a netip.Addr, n int) (confirmed bool) {
 	return false
 }
 
-func (e *Engine) validLocked(s *source, now time.Time) bool {
-	return s.found != nil && s.epoch == e.epoch && s.holds(now)
+func (e *Engine) hasValidFindingLocked(s *cachedSource, now time.Time) bool {
+	return s.finding != nil && s.epoch == e.epoch && s.isFresh(now)
 }
 
-// Recent returns what was found about a source, if it is still valid.
+// CachedFinding returns the cached finding for a source, if it is still valid.
 func (e *Engine) Recent(a netip.Addr) (Finding, bool) {
 	a = a.Unmap().WithZone("")
 	e.mu.Lock()
@@ -298,74 +302,74 @@ func (e *Engine) Recent(a netip.Addr) (Finding, bool) {
 	if !a.IsValid() {
 		return Finding{}, false
 	}
-	if s := e.sources.get(keyOf(a)); s != nil && e.validLocked(s, e.o.Now()) {
-		return *s.found, true
+	if s := e.sources.get(toSourceKey(a)); s != nil && e.hasValidFindingLocked(s, e.opts.Now()) {
+		return *s.finding, true
 	}
 	return Finding{}, false
 }
 
-// forget makes earlier findings invalid, because a list behind them may have been wrong.
-func (e *Engine) forget() {
+// invalidateFindings invalidates all cached findings, because a list that they rely on may have been wrong.
+func (e *Engine) invalidateFindings() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.epoch++
 }
 
-// work asks about one source of the queue, and hands over the finding.
-func (e *Engine) work(ctx context.Context, a netip.Addr) {
+// processSource queries the lists for one queued source and passes the finding to Options.OnFinding.
+func (e *Engine) processSource(ctx context.Context, a netip.Addr) {
 	e.mu.Lock()
 	epoch := e.epoch
 	e.mu.Unlock()
-	f, skip := Finding{TTL: ttlOff}, e.o.Skip(a)
+	f, skip := Finding{TTL: suspendedTTL}, e.opts.Skip(a)
 	if !skip {
-		f = e.check(ctx, a)
+		f = e.queryAll(ctx, a)
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	defer e.finished() // after Found has returned, so that Status.Done includes its effects
+	defer e.countDone() // runs after OnFinding, so that Status.Done includes its effects
 	e.mu.Lock()
-	s := e.sources.get(keyOf(a))
-	if s == nil { // pushed out meanwhile
-		s = e.sources.add(keyOf(a))
+	s := e.sources.get(toSourceKey(a))
+	if s == nil { // evicted from the cache during the queries
+		s = e.sources.add(toSourceKey(a))
 	}
-	s.pending, s.until, s.epoch, s.found = false, e.o.Now().Add(f.TTL).Unix(), epoch, nil
+	s.pending, s.expiresAt, s.epoch, s.finding = false, e.opts.Now().Add(f.TTL).Unix(), epoch, nil
 	f.Rejects, s.rejects = int(s.rejects), 0
 	if !skip {
-		kept := f
-		kept.Rejects, kept.Unknown = 0, nil
-		s.found = &kept
+		cached := f
+		cached.Rejects, cached.Unknown = 0, nil
+		s.finding = &cached
 	}
 	stale := e.epoch != epoch
 	e.mu.Unlock()
 	if skip || stale && f.Listed() {
-		return // a list was suspended meanwhile, perhaps one of these; the next event asks again
+		return // a contributing list may have been suspended meanwhile; the next event queries again
 	}
-	e.o.Found(f)
+	e.opts.Found(f)
 }
 
-func (e *Engine) finished() {
+func (e *Engine) countDone() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.done++
+	e.doneCount++
 }
 
-// check asks all lists and the reverse DNS about one source.
-func (e *Engine) check(ctx context.Context, a netip.Addr) Finding {
-	ctx, cancel := context.WithTimeout(ctx, e.o.Timeout)
+// queryAll queries all lists and reverse DNS for one source.
+func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
+	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
 	zones := *e.zones.Load()
-	outs := make([]outcome, len(zones))
+	outs := make([]queryResult, len(zones))
 	var all sync.WaitGroup
 	for i, z := range zones {
-		all.Go(func() { outs[i] = z.about(ctx, a) })
+		all.Go(func() { outs[i] = z.lookupSource(ctx, a) })
 	}
-	names := e.names(ctx, a)
+	names := e.lookupReverse(ctx, a)
 	all.Wait()
 
-	f := Finding{Source: a, TTL: ttlMost, RDNS: names.State, Names: names.Verified}
+	f := Finding{Source: a, TTL: maxTTL, RDNS: names.State, Names: names.Verified}
 	if names.State == resolve.StateTemporary {
-		f.TTL = ttlNames
+		f.TTL = rdnsFailedTTL
 	}
 	against, listings := 0, make([]*Listing, len(outs))
 	for i, o := range outs {
@@ -373,13 +377,13 @@ func (e *Engine) check(ctx context.Context, a netip.Addr) Finding {
 		switch {
 		case o.err != nil:
 			f.Unknown = append(f.Unknown, z.Name+": "+o.err.Words())
-			f.TTL = min(f.TTL, ttlUnknown)
+			f.TTL = min(f.TTL, queryFailedTTL)
 		case o.reason != "":
 			f.Unknown = append(f.Unknown, z.Name+": "+o.reason)
-			if o.off {
-				f.TTL = min(f.TTL, ttlOff)
+			if o.suspended {
+				f.TTL = min(f.TTL, suspendedTTL)
 			} else {
-				f.TTL = min(f.TTL, ttlUnknown)
+				f.TTL = min(f.TTL, queryFailedTTL)
 			}
 		default:
 			f.TTL = min(f.TTL, o.ttl)
@@ -394,18 +398,18 @@ func (e *Engine) check(ctx context.Context, a netip.Addr) Finding {
 		}
 		listings[i] = &l
 	}
-	known := e.o.Known(a)
+	known := e.opts.Known(a)
 	for i, o := range outs {
 		if o.err != nil || o.reason != "" {
 			continue
 		}
 		z, l := zones[i], listings[i]
-		m := mark{known: known}
+		m := breakerSample{knownSender: known}
 		if l != nil {
-			m.yes, m.welcome, m.agreed = l.Points > 0, l.Points < 0, against > 1
+			m.listed, m.allowlisted, m.listedByOther = l.Points > 0, l.Points < 0, against > 1
 		}
-		if reason, hint := z.tally(m); reason != "" {
-			z.suspend(-1, reason, hint, breakerOut)
+		if reason, hint := z.recordSample(m); reason != "" {
+			z.suspend(-1, reason, hint, breakerSuspension)
 			f.Unknown = append(f.Unknown, z.Name+": "+reason)
 			continue
 		}
@@ -415,73 +419,74 @@ func (e *Engine) check(ctx context.Context, a netip.Addr) Finding {
 		f.Listings = append(f.Listings, *l)
 		f.Sum += l.Points
 	}
-	f.TTL = max(ttlLeast, min(f.TTL, ttlMost))
+	f.TTL = max(minTTL, min(f.TTL, maxTTL))
 	return f
 }
 
-// The sources themselves run the reverse DNS. If theirs does not answer, the lists must be asked all the same. So only a few are
-// asked at once, for a short time. If there is no free slot, the name is unknown, which counts nothing.
+// A source may control its own reverse DNS zone, and an unresponsive zone must not delay the DNSBL queries. Reverse
+// lookups are therefore limited in number and time. If no slot is free, the name is unknown, which does not affect the
+// score.
 const (
-	rdnsSlots = 16
-	rdnsTime  = 2 * time.Second
+	maxRDNSLookups = 16
+	rdnsTimeout    = 2 * time.Second
 )
 
-// names asks for the reverse names of a source.
-func (e *Engine) names(ctx context.Context, a netip.Addr) resolve.Names {
+// lookupReverse returns the forward-confirmed reverse DNS names of a source.
+func (e *Engine) lookupReverse(ctx context.Context, a netip.Addr) resolve.Names {
 	select {
-	case e.rdns <- struct{}{}:
-		defer func() { <-e.rdns }()
+	case e.rdnsSlots <- struct{}{}:
+		defer func() { <-e.rdnsSlots }()
 	default:
 		return resolve.Names{State: resolve.StateTemporary, Err: resolve.ErrBusy}
 	}
-	ctx, cancel := context.WithTimeout(ctx, rdnsTime)
+	ctx, cancel := context.WithTimeout(ctx, rdnsTimeout)
 	defer cancel()
-	return e.o.Resolver.FCrDNS(ctx, a)
+	return e.opts.Resolver.FCrDNS(ctx, a)
 }
 
-// about asks one list about a source.
-func (z *zone) about(ctx context.Context, a netip.Addr) outcome {
-	fam := famOf(a)
-	if !z.ready(ctx, fam) {
+// lookupSource queries one list for a source and suspends the list if it keeps failing or returns an error code.
+func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
+	fam := familyIndex(a)
+	if !z.waitUntilUsable(ctx, fam) {
 		z.mu.Lock()
 		defer z.mu.Unlock()
-		z.skipped++
-		f := &z.fam[fam]
+		z.skippedCount++
+		f := &z.families[fam]
 		switch f.state {
 		case Unsupported:
-			return outcome{clean: true, ttl: ttlMost, unsupported: true}
+			return queryResult{unlisted: true, ttl: maxTTL, unsupported: true}
 		case Suspended:
-			return outcome{reason: "suspended: " + f.reason, off: true}
+			return queryResult{reason: "suspended: " + f.reason, suspended: true}
 		}
-		return outcome{reason: "not tested yet"}
+		return queryResult{reason: "not tested yet"}
 	}
 	o := z.query(ctx, a, false)
 	switch {
 	case o.err != nil:
-		if errors.Is(o.err, errBudget) || errors.Is(o.err, resolve.ErrBusy) || errors.Is(ctx.Err(), context.Canceled) {
-			return o // not the list's fault
+		if errors.Is(o.err, errOverBudget) || errors.Is(o.err, resolve.ErrBusy) || errors.Is(ctx.Err(), context.Canceled) {
+			return o // a local limit or cancellation does not count against the list
 		}
 		z.mu.Lock()
-		z.errs++
-		z.streak++
-		bad := z.streak >= maxErrors
+		z.errorCount++
+		z.consecutiveErrors++
+		bad := z.consecutiveErrors >= maxConsecutiveErrors
 		z.mu.Unlock()
 		if bad {
-			z.suspend(-1, fmt.Sprintf("%d queries in a row failed, the last one: %s", maxErrors, o.err.Words()), z.silence(o.err), 0)
+			z.suspend(-1, fmt.Sprintf("%d queries in a row failed, the last one: %s", maxConsecutiveErrors, o.err.Words()), z.lookupErrorHint(o.err), 0)
 		}
 		return o
 	case o.reason != "":
 		z.mu.Lock()
-		z.errs++
+		z.errorCount++
 		z.mu.Unlock()
 		z.suspend(-1, o.reason, o.hint, 0)
 		return o
 	}
 	z.mu.Lock()
-	z.streak = 0
+	z.consecutiveErrors = 0
 	z.mu.Unlock()
-	if p, _ := z.Points(o.codes); (p != 0 || z.policy(o.codes)) && !z.believe(ctx, fam) {
-		return outcome{reason: "its answer is not believed"}
+	if p, _ := z.Points(o.codes); (p != 0 || z.isPolicyListing(o.codes)) && !z.isTrustworthy(ctx, fam) {
+		return queryResult{reason: "its answer is not believed"}
 	}
 	return o
 }

@@ -20,24 +20,24 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// fakeDNS answers without a network. answer gets the name without its final dot.
+// fakeDNS is an in-memory resolver. Its answer function receives the name without the trailing dot.
 type fakeDNS struct {
-	mu     sync.Mutex
-	answer func(name string, qtype uint16) ([]string, *resolve.Error)
-	rdns   resolve.State
-	asked  map[string]int
-	n      int
-	delay  time.Duration
+	mu            sync.Mutex
+	answer        func(name string, qtype uint16) ([]string, *resolve.Error)
+	rdns          resolve.State
+	queriesByName map[string]int
+	queryCount    int
+	delay         time.Duration
 }
 
 func (f *fakeDNS) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	f.mu.Lock()
-	if f.asked == nil {
-		f.asked = map[string]int{}
+	if f.queriesByName == nil {
+		f.queriesByName = map[string]int{}
 	}
 	name = strings.TrimSuffix(name, ".")
-	f.asked[name]++
-	f.n++
+	f.queriesByName[name]++
+	f.queryCount++
 	delay, answer := f.delay, f.answer
 	f.mu.Unlock()
 	if delay > 0 {
@@ -57,13 +57,13 @@ func (f *fakeDNS) Lookup(ctx context.Context, name string, qtype uint16) (resolv
 		if qtype == dns.TypeTXT {
 			a.Records = append(a.Records, &dns.TXT{Txt: []string{s}})
 		} else {
-			a.Records = append(a.Records, recordsTTL(300, s)...)
+			a.Records = append(a.Records, aRecordWithTTL(300, s)...)
 		}
 	}
 	return a, nil
 }
 
-func recordsTTL(seconds uint32, addr string) []dns.RR {
+func aRecordWithTTL(seconds uint32, addr string) []dns.RR {
 	return []dns.RR{&dns.A{Hdr: dns.RR_Header{Ttl: seconds}, A: net.ParseIP(addr)}}
 }
 
@@ -78,16 +78,17 @@ func (f *fakeDNS) FCrDNS(ctx context.Context, _ netip.Addr) resolve.Names {
 	return resolve.Names{State: f.rdns}
 }
 
-func (f *fakeDNS) queries() int { f.mu.Lock(); defer f.mu.Unlock(); return f.n }
+func (f *fakeDNS) queries() int { f.mu.Lock(); defer f.mu.Unlock(); return f.queryCount }
 
-func (f *fakeDNS) set(a func(string, uint16) ([]string, *resolve.Error)) {
+func (f *fakeDNS) setAnswer(a func(string, uint16) ([]string, *resolve.Error)) {
 	f.mu.Lock()
 	f.answer = a
 	f.mu.Unlock()
 }
 
-// good is a list that keeps RFC 5782 and has some entries: reversed names without zone.
-func good(zone string, entries map[string]string) func(string, uint16) ([]string, *resolve.Error) {
+// compliantList returns the answer function of a list that follows RFC 5782. The keys of entries are reversed addresses
+// without the zone.
+func compliantList(zone string, entries map[string]string) func(string, uint16) ([]string, *resolve.Error) {
 	return func(name string, qtype uint16) ([]string, *resolve.Error) {
 		rev, ok := strings.CutSuffix(name, "."+zone)
 		if !ok {
@@ -106,25 +107,29 @@ func good(zone string, entries map[string]string) func(string, uint16) ([]string
 	}
 }
 
-// bench is an engine in a bubble of fake time.
-type bench struct {
+// testEngine is an Engine that records its findings and log output.
+type testEngine struct {
 	*Engine
-	dns  *fakeDNS
-	mu   sync.Mutex
-	got  []Finding
-	logs bytes.Buffer
+	dns       *fakeDNS
+	mu        sync.Mutex
+	delivered []Finding
+	logs      bytes.Buffer
 }
 
-func (b *bench) found(f Finding) { b.mu.Lock(); b.got = append(b.got, f); b.mu.Unlock() }
+func (b *testEngine) recordFinding(f Finding) {
+	b.mu.Lock()
+	b.delivered = append(b.delivered, f)
+	b.mu.Unlock()
+}
 
-func (b *bench) findings() []Finding {
+func (b *testEngine) findings() []Finding {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return append([]Finding(nil), b.got...)
+	return append([]Finding(nil), b.delivered...)
 }
 
-// bubble runs test with an engine over lists, in fake time.
-func bubble(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t *testing.T, b *bench)) {
+// withEngine runs test in a synctest bubble with a running engine that uses the given sites.
+func withEngine(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t *testing.T, b *testEngine)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		for _, s := range sites {
@@ -134,8 +139,8 @@ func bubble(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t *te
 			}
 			o.Lists = append(o.Lists, l)
 		}
-		b := &bench{dns: f}
-		o.Resolver, o.Found = f, b.found
+		b := &testEngine{dns: f}
+		o.Resolver, o.Found = f, b.recordFinding
 		o.Log = slog.New(slog.NewTextHandler(&b.logs, nil))
 		b.Engine = NewEngine(o)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -148,25 +153,25 @@ func bubble(t *testing.T, o Options, f *fakeDNS, sites []string, test func(t *te
 	})
 }
 
-const site = "bl.example.net=127.0.0.[2..11]*2"
+const testSite = "bl.example.net=127.0.0.[2..11]*2"
 
-func TestFinding(t *testing.T) {
-	f := &fakeDNS{rdns: resolve.StateMismatch, answer: good("bl.example.net", map[string]string{
+func TestEngineDeliversAndCachesFindings(t *testing.T) {
+	f := &fakeDNS{rdns: resolve.StateMismatch, answer: compliantList("bl.example.net", map[string]string{
 		"1.2.0.192": "127.0.0.2 127.0.0.4", "2.2.0.192": "127.0.0.99", "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2": "127.0.0.3",
 	})}
-	bubble(t, Options{}, f, []string{site}, func(t *testing.T, b *bench) {
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		for _, c := range []struct {
 			source string
 			sum    float64
 		}{{"192.0.2.1", 70}, {"::ffff:192.0.2.9", 0}, {"192.0.2.2", 0}, {"2001:db8::1", 70}, {"192.0.2.3", 0}} {
 			b.mu.Lock()
-			b.got = nil
+			b.delivered = nil
 			b.mu.Unlock()
-			if !b.Ask(addr(c.source)) {
-				t.Fatalf("%s is not asked about", c.source)
+			if !b.Enqueue(addr(c.source)) {
+				t.Fatalf("%s was not queued", c.source)
 			}
-			if b.Ask(addr(c.source)) {
-				t.Errorf("%s is asked about twice", c.source)
+			if b.Enqueue(addr(c.source)) {
+				t.Errorf("%s was queued twice", c.source)
 			}
 			synctest.Wait()
 			g := b.findings()
@@ -178,28 +183,28 @@ func TestFinding(t *testing.T) {
 			}
 		}
 		n := f.queries()
-		if b.Ask(addr("192.0.2.1")) {
-			t.Error("asked again within the TTL")
+		if b.Enqueue(addr("192.0.2.1")) {
+			t.Error("the source was queued again within the TTL")
 		}
-		if b.Ask(addr("2001:db8::abcd")) {
-			t.Error("an address of the same /64 is asked about")
+		if b.Enqueue(addr("2001:db8::abcd")) {
+			t.Error("another address in the same /64 was queued")
 		}
 		for _, a := range []string{"127.0.0.2", "10.1.2.3", "100.64.0.1", "fe80::1", "0.0.0.0", "::", "224.0.0.1", "fd00::1", "0.1.2.3"} {
-			if b.Ask(addr(a)) {
-				t.Errorf("%s is asked about", a)
+			if b.Enqueue(addr(a)) {
+				t.Errorf("%s was queued", a)
 			}
 		}
-		if b.Ask(netip.Addr{}) {
-			t.Error("nobody is asked about")
+		if b.Enqueue(netip.Addr{}) {
+			t.Error("the zero address was queued")
 		}
 		time.Sleep(6 * time.Minute)
 		synctest.Wait()
-		if !b.Ask(addr("192.0.2.1")) {
-			t.Error("not asked again after the TTL")
+		if !b.Enqueue(addr("192.0.2.1")) {
+			t.Error("the source was not queued again after the TTL")
 		}
 		synctest.Wait()
 		if f.queries() == n {
-			t.Error("no query")
+			t.Error("no query was sent")
 		}
 		if list := b.Report(t.Context(), addr("192.0.2.1")); len(list) != 1 || list[0].Says != Listed || !strings.Contains(list[0].TXT, "http://example.net") {
 			t.Errorf("%+v", list)
@@ -208,13 +213,13 @@ func TestFinding(t *testing.T) {
 			t.Errorf("%+v", list)
 		}
 		if list := b.Report(t.Context(), addr("10.0.0.1")); list != nil {
-			t.Errorf("asked about a private address: %+v", list)
+			t.Errorf("a private address was queried: %+v", list)
 		}
 	})
 }
 
-// What a list may do wrong: none of it makes a source listed, and each is told in words with a hint.
-func TestBadLists(t *testing.T) {
+// No kind of faulty answer makes a source listed, and the status gives a reason and a hint for each.
+func TestFaultyListIsSuspended(t *testing.T) {
 	all := func(codes ...string) func(string, uint16) ([]string, *resolve.Error) {
 		return func(string, uint16) ([]string, *resolve.Error) { return codes, nil }
 	}
@@ -248,9 +253,9 @@ func TestBadLists(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := &fakeDNS{answer: c.answer}
-			bubble(t, Options{}, f, []string{site, "ok.example.org"}, func(t *testing.T, b *bench) {
+			withEngine(t, Options{}, f, []string{testSite, "ok.example.org"}, func(t *testing.T, b *testEngine) {
 				for i := range 40 {
-					b.Ask(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
+					b.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
 				}
 				time.Sleep(10 * time.Second)
 				synctest.Wait()
@@ -266,14 +271,14 @@ func TestBadLists(t *testing.T) {
 				if z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, c.reason) || c.hinted != (z.IPv4.Hint != "") {
 					t.Errorf("%+v", z)
 				}
-				// It becomes right: found out within an hour at most.
-				f.set(good("bl.example.net", map[string]string{"9.9.2.192": "127.0.0.3", "77.2.0.192": "127.0.0.3"}))
+				// Once the list is fixed, the engine must notice within an hour.
+				f.setAnswer(compliantList("bl.example.net", map[string]string{"9.9.2.192": "127.0.0.3", "77.2.0.192": "127.0.0.3"}))
 				time.Sleep(2*time.Hour + time.Minute)
 				synctest.Wait()
 				if z := b.Status().Zones[0]; z.IPv4.State != OK {
 					t.Fatalf("%+v", z.IPv4)
 				}
-				b.Ask(addr("192.0.2.77"))
+				b.Enqueue(addr("192.0.2.77"))
 				synctest.Wait()
 				if g := b.findings(); !g[len(g)-1].Listed() {
 					t.Errorf("%+v", g[len(g)-1])
@@ -283,19 +288,19 @@ func TestBadLists(t *testing.T) {
 	}
 }
 
-// A list that was right and becomes wrong while it is asked: the first yes after a minute is held against a canary.
-func TestTurnsBad(t *testing.T) {
-	f := &fakeDNS{answer: good("bl.example.net", nil)}
-	bubble(t, Options{}, f, []string{site}, func(t *testing.T, b *bench) {
-		b.Ask(addr("192.0.2.1"))
+// If a healthy list starts to list every address, the first listing after a minute triggers a canary test.
+func TestCanaryDetectsWildcardList(t *testing.T) {
+	f := &fakeDNS{answer: compliantList("bl.example.net", nil)}
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
+		b.Enqueue(addr("192.0.2.1"))
 		synctest.Wait()
 		if z := b.Status().Zones[0]; z.IPv4.State != OK || z.Asked != 1 {
 			t.Fatalf("%+v", z)
 		}
 		time.Sleep(61 * time.Second)
-		f.set(func(string, uint16) ([]string, *resolve.Error) { return []string{"127.0.0.2"}, nil })
+		f.setAnswer(func(string, uint16) ([]string, *resolve.Error) { return []string{"127.0.0.2"}, nil })
 		for i := range 200 {
-			b.Ask(netip.AddrFrom4([4]byte{192, 0, 3, byte(i)}))
+			b.Enqueue(netip.AddrFrom4([4]byte{192, 0, 3, byte(i)}))
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
@@ -310,16 +315,16 @@ func TestTurnsBad(t *testing.T) {
 	})
 }
 
-// IPv6: a list without its test entry is not asked about IPv6, and the entry is asked for as IPv6.
-func TestNoIPv6(t *testing.T) {
+// A list without the IPv6 test entry is not queried for IPv6 sources. The test entry itself is queried in IPv6 form.
+func TestIPv4OnlyListIsSkippedForIPv6(t *testing.T) {
 	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
 		if strings.Contains(name, "f.7.f.f.f.f") {
 			return nil, nil
 		}
-		return good("bl.example.net", nil)(name, qtype)
+		return compliantList("bl.example.net", nil)(name, qtype)
 	}}
-	bubble(t, Options{}, f, []string{site}, func(t *testing.T, b *bench) {
-		b.Ask(addr("2001:db8::1"))
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
+		b.Enqueue(addr("2001:db8::1"))
 		synctest.Wait()
 		z := b.Status().Zones[0]
 		if z.IPv6.State != Unsupported || z.IPv4.State != OK {
@@ -327,19 +332,19 @@ func TestNoIPv6(t *testing.T) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.asked["2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+"bl.example.net"] == 0 {
-			t.Error("the test entry of IPv6 was not asked for")
+		if f.queriesByName["2.0.0.0.0.0.f.7.f.f.f.f."+strings.Repeat("0.", 20)+"bl.example.net"] == 0 {
+			t.Error("the IPv6 test entry was not queried")
 		}
-		for n := range f.asked {
+		for n := range f.queriesByName {
 			if strings.HasPrefix(n, "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0") {
-				t.Errorf("%s was asked for", n)
+				t.Errorf("%s was queried", n)
 			}
 		}
 	})
 }
 
-// A list that lists the senders of accepted mail is suspended, and one that lists nearly everybody.
-func TestBreaker(t *testing.T) {
+// The breaker suspends a list that lists known senders or nearly every source.
+func TestBreakerSuspendsOverbroadList(t *testing.T) {
 	everybody := func(zones ...string) func(string, uint16) ([]string, *resolve.Error) {
 		return func(name string, qtype uint16) ([]string, *resolve.Error) {
 			for _, z := range zones {
@@ -347,40 +352,40 @@ func TestBreaker(t *testing.T) {
 					return []string{"127.0.0.3"}, nil
 				}
 			}
-			return append(one(good("bl.example.net", nil)(name, qtype)), one(good("two.example.net", nil)(name, qtype))...), nil
+			return append(dropError(compliantList("bl.example.net", nil)(name, qtype)), dropError(compliantList("two.example.net", nil)(name, qtype))...), nil
 		}
 	}
-	feed := func(b *bench, n int) {
+	feed := func(b *testEngine, n int) {
 		for i := range n {
-			b.Ask(netip.AddrFrom4([4]byte{192, 0, byte(2 + i/200), byte(i % 200)}))
-			time.Sleep(20 * time.Millisecond) // the rate
+			b.Enqueue(netip.AddrFrom4([4]byte{192, 0, byte(2 + i/200), byte(i % 200)}))
+			time.Sleep(20 * time.Millisecond) // stay below the rate limit
 			synctest.Wait()
 		}
 	}
 	const two = "two.example.net=127.0.0.[2..11]"
 	f := &fakeDNS{answer: everybody("bl.example.net")}
-	bubble(t, Options{Known: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{site, two}, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Known: func(a netip.Addr) bool { return a.As4()[3] < 10 }}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 10)
 		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "from which mail was accepted") {
-			t.Errorf("it lists known senders: %+v", z)
+			t.Errorf("list that lists known senders: %+v", z)
 		}
 		if _, ok := b.Recent(addr("192.0.2.1")); ok {
-			t.Error("what it said before still counts")
+			t.Error("a finding from before the suspension is still valid")
 		}
 		if b.Rejected(addr("192.0.2.1"), 1) {
-			t.Error("what it said before confirms a rejection")
+			t.Error("a finding from before the suspension confirms a rejection")
 		}
 	})
 	f = &fakeDNS{answer: everybody("bl.example.net")}
-	bubble(t, Options{}, f, []string{site, two}, func(t *testing.T, b *bench) {
+	withEngine(t, Options{}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 70)
 		z := b.Status().Zones
 		if z[0].IPv4.State != Suspended || !strings.Contains(z[0].IPv4.Reason, "no other list agrees") || z[1].IPv4.State != OK {
-			t.Errorf("it lists everybody: %+v", z)
+			t.Errorf("list that lists every source: %+v", z)
 		}
 	})
 	f = &fakeDNS{answer: everybody("bl.example.net", "two.example.net")}
-	bubble(t, Options{}, f, []string{site, two}, func(t *testing.T, b *bench) {
+	withEngine(t, Options{}, f, []string{testSite, two}, func(t *testing.T, b *testEngine) {
 		feed(b, 200)
 		z := b.Status().Zones
 		if z[0].IPv4.State != OK || z[1].IPv4.State != OK || z[0].Listed != 200 {
@@ -388,22 +393,23 @@ func TestBreaker(t *testing.T) {
 		}
 	})
 	f = &fakeDNS{answer: everybody("bl.example.net")}
-	bubble(t, Options{}, f, []string{"bl.example.net=127.0.0.3*-2"}, func(t *testing.T, b *bench) {
+	withEngine(t, Options{}, f, []string{"bl.example.net=127.0.0.3*-2"}, func(t *testing.T, b *testEngine) {
 		feed(b, 70)
 		if z := b.Status().Zones[0]; z.IPv4.State != Suspended || !strings.Contains(z.IPv4.Reason, "welcomes") {
-			t.Errorf("it welcomes everybody: %+v", z)
+			t.Errorf("list that allowlists every source: %+v", z)
 		}
 	})
 }
 
-func one(s []string, _ *resolve.Error) []string { return s }
+func dropError(s []string, _ *resolve.Error) []string { return s }
 
-// A rejection by the MTA counts if our own query says so, at once or when the answer comes.
-func TestRejected(t *testing.T) {
-	f := &fakeDNS{answer: good("bl.example.net", map[string]string{"1.2.0.192": "127.0.0.2"})}
-	bubble(t, Options{}, f, []string{site}, func(t *testing.T, b *bench) {
+// A rejection by the MTA counts if the engine's own query confirms it, either from the cache or when the answer
+// arrives.
+func TestConfirmRejectRequiresOwnLookup(t *testing.T) {
+	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"1.2.0.192": "127.0.0.2"})}
+	withEngine(t, Options{}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		if b.Rejected(addr("192.0.2.1"), 2) || b.Rejected(addr("192.0.2.1"), 1) || b.Rejected(addr("192.0.2.2"), 1) {
-			t.Error("confirmed before anybody was asked")
+			t.Error("a rejection was confirmed before any query")
 		}
 		synctest.Wait()
 		for _, g := range b.findings() {
@@ -412,26 +418,26 @@ func TestRejected(t *testing.T) {
 			}
 		}
 		if !b.Rejected(addr("192.0.2.1"), 1) || b.Rejected(addr("192.0.2.2"), 1) {
-			t.Error("the answers are known")
+			t.Error("the cached findings were not used")
 		}
 	})
 }
 
-// Ten thousand new sources at once: no query above the budget, no memory beyond the bounds, and Ask never waits.
-func TestBurst(t *testing.T) {
-	f := &fakeDNS{answer: good("bl.example.net", nil), delay: 20 * time.Millisecond}
-	l, err := ParseSite(site)
+// A burst of 10,000 new sources must not exceed the query budget or the memory limits, and Enqueue must not block.
+func TestBurstStaysWithinBudget(t *testing.T) {
+	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: 20 * time.Millisecond}
+	l, err := ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.Daily, l.Rate = 500, 50
-	bubble(t, Options{Lists: []List{l}, Queue: 1000, Sources: 2000}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{l}, Queue: 1000, Sources: 2000}, f, nil, func(t *testing.T, b *testEngine) {
 		before := time.Now()
 		for i := range 10_000 {
-			b.Ask(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
+			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
 		}
 		if !time.Now().Equal(before) {
-			t.Error("Ask took time")
+			t.Error("Enqueue blocked")
 		}
 		s := b.Status()
 		if s.Dropped < 8000 || s.Waiting > 1000 || s.Known > 2000 {
@@ -440,31 +446,31 @@ func TestBurst(t *testing.T) {
 		for range 20 {
 			time.Sleep(time.Minute)
 			for i := range 3000 {
-				b.Ask(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}))
+				b.Enqueue(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}))
 			}
 		}
 		synctest.Wait()
 		s = b.Status()
-		// Tests are asked beyond it: six at the start, six more after a quarter of an hour.
+		// Test queries may exceed the budget: six at startup and six more after 15 minutes.
 		if n := f.queries(); n > 500+20 || s.Zones[0].Left > 0 || s.Zones[0].Skipped == 0 || s.Known > 2000 {
 			t.Errorf("%d queries, %+v", n, s)
 		}
 		time.Sleep(24 * time.Hour)
-		if b.Ask(addr("192.0.2.1")); true {
+		if b.Enqueue(addr("192.0.2.1")); true {
 			synctest.Wait()
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
 		if g := b.findings(); len(g[len(g)-1].Unknown) > 0 {
-			t.Errorf("the next day has its own budget: %+v", g[len(g)-1])
+			t.Errorf("the budget was not reset on the next day: %+v", g[len(g)-1])
 		}
 	})
-	// Half of it is kept from IPv6, whose sources are free.
-	f = &fakeDNS{answer: good("bl.example.net", nil)}
+	// IPv6 may use only half of the budget, because IPv6 sources cost an attacker nothing.
+	f = &fakeDNS{answer: compliantList("bl.example.net", nil)}
 	l.Rate = 10_000
-	bubble(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 2000 {
-			b.Ask(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i), 15: 1}))
+			b.Enqueue(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 0, byte(i >> 8), byte(i), 15: 1}))
 		}
 		synctest.Wait()
 		if left := b.Status().Zones[0].Left; left < 240 {
@@ -473,12 +479,12 @@ func TestBurst(t *testing.T) {
 	})
 }
 
-// A slow list holds up neither Ask nor the end.
-func TestSlowList(t *testing.T) {
-	f := &fakeDNS{answer: good("bl.example.net", nil), delay: time.Hour}
-	bubble(t, Options{Workers: 2}, f, []string{site}, func(t *testing.T, b *bench) {
+// A slow list delays neither Enqueue nor shutdown.
+func TestSlowListDoesNotBlockEngine(t *testing.T) {
+	f := &fakeDNS{answer: compliantList("bl.example.net", nil), delay: time.Hour}
+	withEngine(t, Options{Workers: 2}, f, []string{testSite}, func(t *testing.T, b *testEngine) {
 		for i := range 100 {
-			b.Ask(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
+			b.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
 		}
 		time.Sleep(31 * time.Second)
 		synctest.Wait()
@@ -493,19 +499,18 @@ func TestSlowList(t *testing.T) {
 	})
 }
 
-// Sources whose reverse zones never answer do not keep the lists from being asked.
-func TestSlowNames(t *testing.T) {
-	f := &fakeDNS{answer: good("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}), rdns: resolve.StateTemporary}
-	l, err := ParseSite(site)
+func TestSlowReverseDNSDoesNotDelayListQueries(t *testing.T) {
+	f := &fakeDNS{answer: compliantList("bl.example.net", map[string]string{"9.2.0.192": "127.0.0.2"}), rdns: resolve.StateTemporary}
+	l, err := ParseSite(testSite)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.Rate = 10_000
-	bubble(t, Options{Lists: []List{l}, Queue: 100_000}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{l}, Queue: 100_000}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 5000 {
-			b.Ask(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
+			b.Enqueue(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}))
 		}
-		b.Ask(addr("192.0.2.9"))
+		b.Enqueue(addr("192.0.2.9"))
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		g := b.findings()
@@ -521,8 +526,8 @@ func TestSlowNames(t *testing.T) {
 	})
 }
 
-// What lists say of an address, in words: the PBL counts nothing against a source, and is a listing all the same.
-func TestReport(t *testing.T) {
+// A PBL entry has no points but is still reported as a listing.
+func TestReportClassifiesListings(t *testing.T) {
 	zen, err := NewList("zen.spamhaus.org")
 	if err != nil {
 		t.Fatal(err)
@@ -533,11 +538,11 @@ func TestReport(t *testing.T) {
 	}
 	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
 		if strings.HasSuffix(name, "list.dnswl.org") {
-			return good("list.dnswl.org", map[string]string{"1.2.0.192": "127.0.9.2", "3.2.0.192": "127.0.9.0", "4.2.0.192": "127.0.200.9"})(name, qtype)
+			return compliantList("list.dnswl.org", map[string]string{"1.2.0.192": "127.0.9.2", "3.2.0.192": "127.0.9.0", "4.2.0.192": "127.0.200.9"})(name, qtype)
 		}
-		return good("zen.spamhaus.org", map[string]string{"1.2.0.192": "127.0.0.10", "2.2.0.192": "127.0.0.4"})(name, qtype)
+		return compliantList("zen.spamhaus.org", map[string]string{"1.2.0.192": "127.0.0.10", "2.2.0.192": "127.0.0.4"})(name, qtype)
 	}}
-	bubble(t, Options{Lists: []List{zen, wl}}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{zen, wl}}, f, nil, func(t *testing.T, b *testEngine) {
 		for a, want := range map[string]string{
 			"192.0.2.1": "listed PBL +0 https://check.spamhaus.org/results/?query=192.0.2.1; welcome DNSWL medium -60 ",
 			"192.0.2.2": "listed XBL +60 https://check.spamhaus.org/results/?query=192.0.2.2; clean  +0 ",
@@ -553,25 +558,25 @@ func TestReport(t *testing.T) {
 			}
 		}
 		if s := b.Status(); s.Done != 0 || s.Zones[0].Listed != 0 {
-			t.Errorf("a report counts: %+v", s)
+			t.Errorf("Report changed the counters: %+v", s)
 		}
 	})
 }
 
-// TestBudgetKept: an agent that restarts has no more queries for it; the next day has its own.
-func TestBudgetKept(t *testing.T) {
+// A restart does not reset the daily budget, but the next day does.
+func TestBudgetSurvivesRestart(t *testing.T) {
 	l, err := ParseSite("example.net=127.0.0.2")
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.Daily = 100
-	f := &fakeDNS{answer: good("example.net", nil)}
+	f := &fakeDNS{answer: compliantList("example.net", nil)}
 	var saved []byte
-	left := func(b *bench) int { return b.Status().Zones[0].Left }
+	left := func(b *testEngine) int { return b.Status().Zones[0].Left }
 	var before int
-	bubble(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
 		for i := range 20 {
-			b.Ask(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
+			b.Enqueue(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}))
 		}
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
@@ -580,28 +585,28 @@ func TestBudgetKept(t *testing.T) {
 		if _, again := b.Save(); !ok || again || strings.Contains(string(saved), "secret") {
 			t.Errorf("%s", saved)
 		}
-		b.Ask(addr("192.0.2.200"))
+		b.Enqueue(addr("192.0.2.200"))
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if _, ok := b.Save(); ok {
-			t.Error("it is saved at each query")
+			t.Error("the state was saved before the save interval elapsed")
 		}
 		b.mu.Lock()
-		b.ended = true // as at the end of Run
+		b.stopped = true // simulate that Run has returned
 		b.mu.Unlock()
 		if saved, ok = b.Save(); !ok {
-			t.Error("what came last is not saved at the end")
+			t.Error("the last queries were not saved at shutdown")
 		}
 		before = left(b)
 	})
-	// Bubbles begin at the same time, so this is the same day.
-	bubble(t, Options{Lists: []List{l}, Saved: saved}, f, nil, func(t *testing.T, b *bench) {
+	// All synctest bubbles start at the same time, so this is the same day.
+	withEngine(t, Options{Lists: []List{l}, Saved: saved}, f, nil, func(t *testing.T, b *testEngine) {
 		if n := left(b); before > 75 || n > before {
 			t.Errorf("%d queries are left after a restart, %d before", n, before)
 		}
 		time.Sleep(25 * time.Hour)
 		synctest.Wait()
-		b.Ask(addr("192.0.2.77"))
+		b.Enqueue(addr("192.0.2.77"))
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if n := left(b); n < before && n < 20 {
@@ -609,7 +614,7 @@ func TestBudgetKept(t *testing.T) {
 		}
 	})
 	for _, bad := range []string{"", "{", `{"example.net":{"day":10957,"used":[-5,0]}}`, `{"example.net":{"day":1,"used":[99,0]}}`, "null"} {
-		bubble(t, Options{Lists: []List{l}, Saved: []byte(bad)}, f, nil, func(t *testing.T, b *bench) {
+		withEngine(t, Options{Lists: []List{l}, Saved: []byte(bad)}, f, nil, func(t *testing.T, b *testEngine) {
 			if n := left(b); n < 90 {
 				t.Errorf("%s: %d queries are left", bad, n)
 			}
@@ -617,8 +622,9 @@ func TestBudgetKept(t *testing.T) {
 	}
 }
 
-// TestSetLists: a list that stays goes on without a new test, a new one is tested first, one that is gone says nothing any more.
-func TestSetLists(t *testing.T) {
+// An unchanged list is not tested again, a new list is tested before use, and the findings of a removed list become
+// invalid.
+func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 	site := func(s string) List {
 		l, err := ParseSite(s)
 		if err != nil {
@@ -631,15 +637,15 @@ func TestSetLists(t *testing.T) {
 	f := &fakeDNS{answer: func(name string, qtype uint16) ([]string, *resolve.Error) {
 		for _, z := range []string{"a.example", "c.example"} {
 			if strings.HasSuffix(name, z) {
-				return good(z, all)(name, qtype)
+				return compliantList(z, all)(name, qtype)
 			}
 		}
 		return nil, nil
 	}}
-	bubble(t, Options{Lists: []List{a}}, f, nil, func(t *testing.T, b *bench) {
+	withEngine(t, Options{Lists: []List{a}}, f, nil, func(t *testing.T, b *testEngine) {
 		sum := func(want float64) {
 			t.Helper()
-			b.Ask(addr("192.0.2.1"))
+			b.Enqueue(addr("192.0.2.1"))
 			time.Sleep(20 * time.Second)
 			synctest.Wait()
 			if got, ok := b.Recent(addr("192.0.2.1")); !ok || got.Sum != want {
@@ -647,9 +653,9 @@ func TestSetLists(t *testing.T) {
 			}
 		}
 		sum(35)
-		asked := b.Status().Zones[0].Asked
+		queried := b.Status().Zones[0].Asked
 		b.SetLists([]List{a, c})
-		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Asked != asked || z[1].IPv4.State != New {
+		if z := b.Status().Zones; len(z) != 2 || z[0].IPv4.State != OK || z[0].Asked != queried || z[1].IPv4.State != New {
 			t.Errorf("%+v", z)
 		}
 		time.Sleep(2 * time.Hour)
@@ -658,19 +664,18 @@ func TestSetLists(t *testing.T) {
 		c.Codes[0].Points = 20
 		b.SetLists([]List{c})
 		if _, ok := b.Recent(addr("192.0.2.1")); ok {
-			t.Error("what a list said that is gone still holds")
+			t.Error("a finding from a removed list is still valid")
 		}
 		time.Sleep(2 * time.Hour)
 		sum(20)
 		b.SetLists(nil)
 		if len(b.Status().Zones) != 0 {
-			t.Error("lists are left")
+			t.Error("lists remain after all were removed")
 		}
 	})
 }
 
-// The key of a list is nowhere to be seen.
-func TestSecret(t *testing.T) {
+func TestAccessKeyNeverAppearsInOutput(t *testing.T) {
 	const key = "q7secretq7secretq7"
 	for _, mode := range []string{"good", "error", "parked", "fails"} {
 		l, err := NewList("zen.dq.spamhaus.net")
@@ -690,10 +695,10 @@ func TestSecret(t *testing.T) {
 			case "fails":
 				return nil, &resolve.Error{Kind: resolve.ServFail}
 			}
-			return good(key+".zen.dq.spamhaus.net", map[string]string{"1.2.0.192": "127.0.0.3"})(name, qtype)
+			return compliantList(key+".zen.dq.spamhaus.net", map[string]string{"1.2.0.192": "127.0.0.3"})(name, qtype)
 		}}
-		bubble(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *bench) {
-			b.Ask(addr("192.0.2.1"))
+		withEngine(t, Options{Lists: []List{l}}, f, nil, func(t *testing.T, b *testEngine) {
+			b.Enqueue(addr("192.0.2.1"))
 			time.Sleep(10 * time.Second)
 			synctest.Wait()
 			text, _ := json.Marshal([]any{b.Status(), b.findings(), b.Report(t.Context(), addr("192.0.2.1"))})
@@ -709,26 +714,25 @@ func TestSecret(t *testing.T) {
 	}
 }
 
-// The memory of all sources that are remembered stays in its bounds.
-func TestMemory(t *testing.T) {
+func TestSourceCacheMemoryIsBounded(t *testing.T) {
 	e := NewEngine(Options{Resolver: &fakeDNS{}, Queue: 1 << 20})
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	for i := range 300_000 {
-		e.Ask(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}))
+		e.Enqueue(netip.AddrFrom4([4]byte{198, 18 + byte(i>>16), byte(i >> 8), byte(i)}))
 	}
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	if n := after.HeapAlloc - before.HeapAlloc; after.HeapAlloc > before.HeapAlloc && n > 32<<20 {
-		t.Errorf("%d bytes for %d sources", n, len(e.sources.m))
+		t.Errorf("%d bytes for %d sources", n, len(e.sources.slots))
 	}
-	if len(e.sources.m) != 32_768 {
-		t.Errorf("%d sources", len(e.sources.m))
+	if len(e.sources.slots) != 32_768 {
+		t.Errorf("%d sources", len(e.sources.slots))
 	}
 }
 
-// FuzzSpent: whatever stands in the state file as the queries of the day, a list has no more for it, and not for good less.
+// FuzzSpent checks that no saved query count can raise a list's budget or lower it beyond the current day.
 func FuzzSpent(f *testing.F) {
 	for _, s := range []string{
 		"", "{", "null", `{"bl.example.net":{"day":19675,"used":[5,6],"before":[1,2]}}`, `{"bl.example.net":{"day":19675,"used":[-5,6]}}`,
@@ -736,26 +740,26 @@ func FuzzSpent(f *testing.F) {
 	} {
 		f.Add([]byte(s))
 	}
-	l, err := ParseSite(site)
+	l, err := ParseSite(testSite)
 	if err != nil {
 		f.Fatal(err)
 	}
 	l.Daily = 100
 	f.Fuzz(func(t *testing.T, b []byte) {
-		now := time.Unix(1_700_000_000, 0) // of day 19675
+		now := time.Unix(1_700_000_000, 0) // falls on day 19675
 		e := NewEngine(Options{Lists: []List{l}, Saved: b, Resolver: &fakeDNS{}, Now: func() time.Time { return now }})
 		z := (*e.zones.Load())[0]
-		for i := range z.fam {
-			z.fam[i].state = OK
+		for i := range z.families {
+			z.families[i].state = OK
 		}
 		took := func() (all, before int) {
 			for fam := range 2 {
 				for range 200 {
 					now = now.Add(time.Second)
-					if z.takeSpare(fam) {
+					if z.reservePreAccept(fam) {
 						before++
 					}
-					if wait, ok := z.take(fam, false); ok && wait == 0 {
+					if wait, ok := z.reserveQuery(fam, false); ok && wait == 0 {
 						all++
 					}
 				}
@@ -763,22 +767,22 @@ func FuzzSpent(f *testing.F) {
 			return all, before
 		}
 		if left := e.Status().Zones[0].Left; left < 0 || left > 100 {
-			t.Fatalf("%q: %d are left", b, left)
+			t.Fatalf("%q: %d queries are left", b, left)
 		}
 		if all, before := took(); all > 100 || before > 50 {
-			t.Fatalf("%q: %d questions of 100, %d of 50", b, all, before)
+			t.Fatalf("%q: used %d of 100 queries and %d of 50 pre-accept queries", b, all, before)
 		}
 		now = now.Add(24 * time.Hour)
 		if all, before := took(); all != 100 || before == 0 {
-			t.Fatalf("%q: %d questions of the next day's 100, %d before", b, all, before)
+			t.Fatalf("%q: used %d of the next day's 100 queries and %d pre-accept queries", b, all, before)
 		}
 		if _, ok := e.Save(); !ok {
-			t.Fatal("it cannot be saved")
+			t.Fatal("the state cannot be saved")
 		}
 	})
 }
 
-func TestUnescape(t *testing.T) {
+func TestUnescapeDecodesZoneFileEscapes(t *testing.T) {
 	for in, want := range map[string]string{
 		"": "", "plain": "plain", `a\"b\\c`: `a"b\c`, `\027[31m\195\169`: "\x1b[31mé", `\`: `\`, `\25`: "25", `\256x`: "256x", `\\027`: `\027`, `x\0`: "x0",
 	} {

@@ -9,37 +9,37 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// A Listing is what one list says of a source.
+// A Listing is the entry of one list for a source.
 type Listing struct {
-	Zone   string       `json:"zone"` // never holds a key
+	Zone   string       `json:"zone"` // never includes the access key
 	Codes  []netip.Addr `json:"codes"`
-	Points float64      `json:"points"` // negative if the list speaks for the source
+	Points float64      `json:"points"` // negative if the list allowlists the source
 	Words  string       `json:"words,omitempty"`
 }
 
-// A Finding is what all lists and the reverse DNS say of a source.
+// A Finding is the combined result of all lists and of reverse DNS for a source.
 type Finding struct {
 	Source   netip.Addr    `json:"source"`
 	Listings []Listing     `json:"listings,omitempty"`
-	Sum      float64       `json:"sum"` // of all points
+	Sum      float64       `json:"sum"` // total points of all listings
 	RDNS     resolve.State `json:"rdns"`
-	Names    []string      `json:"names,omitempty"`   // verified ones
-	Unknown  []string      `json:"unknown,omitempty"` // lists that could not be asked, and why
-	TTL      time.Duration `json:"ttl"`               // how long it is believed
-	Rejects  int           `json:"-"`                 // events of kind DNSBLReject that waited for it, see Rejected
+	Names    []string      `json:"names,omitempty"`   // forward-confirmed PTR names
+	Unknown  []string      `json:"unknown,omitempty"` // lists that could not be queried, with the reasons
+	TTL      time.Duration `json:"ttl"`               // how long the finding is valid
+	Rejects  int           `json:"-"`                 // DNSBLReject events that waited for this finding; see ConfirmReject
 }
 
-// Bounds of how long a Finding is believed (postscreen's are the same).
+// Limits on how long a Finding is valid. postscreen uses the same limits.
 const (
-	ttlLeast   = time.Minute
-	ttlMost    = time.Hour
-	ttlUnknown = 2 * time.Minute  // if a list could not be asked
-	ttlOff     = 10 * time.Minute // if a list is suspended
-	ttlNames   = 10 * time.Minute // if the reverse DNS did not answer
-	maxRejects = 1000
+	minTTL         = time.Minute
+	maxTTL         = time.Hour
+	queryFailedTTL = 2 * time.Minute  // TTL if a list could not be queried
+	suspendedTTL   = 10 * time.Minute // TTL if a list is suspended
+	rdnsFailedTTL  = 10 * time.Minute // TTL if the reverse DNS lookup failed
+	maxRejects     = 1000
 )
 
-// Listed says whether a list speaks against the source.
+// Listed reports whether at least one list penalizes the source.
 func (f *Finding) Listed() bool {
 	for i := range f.Listings {
 		if f.Listings[i].Points > 0 {
@@ -49,7 +49,7 @@ func (f *Finding) Listed() bool {
 	return false
 }
 
-// Words returns the listings as people read them: "zen.spamhaus.org (SBL, XBL) +140".
+// Describe formats the listings for display, as in "zen.spamhaus.org (SBL, XBL) +140".
 func (f *Finding) Words() string {
 	var w []string
 	for _, l := range f.Listings {
@@ -65,8 +65,8 @@ func (f *Finding) Words() string {
 	return strings.Join(w, ", ")
 }
 
-// add adds the answer of a list.
-func (f *Finding) add(z *zone, o outcome) {
+// addListing adds the answer of one list to the finding.
+func (f *Finding) addListing(z *zone, o queryResult) {
 	if len(o.codes) == 0 {
 		return
 	}

@@ -10,113 +10,115 @@ import (
 	"time"
 )
 
-// A list is tested before it is used, every 15 minutes, and after a suspension. By RFC 5782 section 5 it must list 127.0.0.2 and must not list
-// 127.0.0.1. It must not list a canary either: a random address of 127/8, which cannot be in any cache. IPv6 has the same addresses as
-// ::ffff:127.0.0.2 and so on. If the first one is not listed, the list has no IPv6.
+// A list is tested before its first use, every 15 minutes, and after a suspension. RFC 5782 section 5 requires it to
+// list 127.0.0.2 and not to list 127.0.0.1. It must also not list a canary, a random address in 127/8 that cannot be in
+// any cache. The IPv6 tests use the IPv4-mapped forms. A list that does not list ::ffff:127.0.0.2 does not support
+// IPv6.
 const (
-	probeEvery  = 15 * time.Minute
-	probeTime   = 30 * time.Second // for all questions of a test
-	canaryEvery = time.Minute      // a listing only counts if the list was right about a canary within this time
+	probeInterval  = 15 * time.Minute
+	probeTimeout   = 30 * time.Second // limit for all queries of one test
+	canaryInterval = time.Minute      // a listing counts only if the list passed a canary test this recently
 )
 
 var (
-	testListed = netip.AddrFrom4([4]byte{127, 0, 0, 2})
-	testClean  = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	listedTestAddr   = netip.AddrFrom4([4]byte{127, 0, 0, 2})
+	unlistedTestAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 )
 
-// due says whether it is time for a test.
-func (z *zone) due(fam int, now time.Time) bool {
+// isProbeDue reports whether the list should be tested for an address family.
+func (z *zone) isProbeDue(fam int, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	f := &z.fam[fam]
-	return !f.testing && (f.state == New || !now.Before(f.next) || f.next.Sub(now) > backoffMost)
+	f := &z.families[fam]
+	return !f.probing && (f.state == New || !now.Before(f.nextProbe) || f.nextProbe.Sub(now) > maxBackoff)
 }
 
-// probe tests the list for an address family, and sets its state.
+// probe tests the list for an address family and updates its state.
 func (z *zone) probe(ctx context.Context, fam int) {
 	z.mu.Lock()
-	f := &z.fam[fam]
-	if f.testing {
+	f := &z.families[fam]
+	if f.probing {
 		z.mu.Unlock()
 		return
 	}
-	f.testing = true
+	f.probing = true
 	was := f.state
 	z.mu.Unlock()
 	defer func() {
 		z.mu.Lock()
-		f.testing = false
-		f.settled()
+		f.probing = false
+		f.signalTested()
 		z.mu.Unlock()
 	}()
-	reason, hint, unsupported := z.test(ctx, fam)
+	reason, hint, unsupported := z.checkTestEntries(ctx, fam)
 	if errors.Is(ctx.Err(), context.Canceled) && reason != "" {
-		return // the agent stops
+		return // the agent is shutting down
 	}
 	if reason != "" {
 		z.suspend(fam, reason, hint, 0)
 		return
 	}
 	z.mu.Lock()
-	now := z.e.o.Now()
+	now := z.engine.opts.Now()
 	next := OK
 	if unsupported {
 		next = Unsupported
 	}
 	if f.state != next {
-		f.since = now
+		f.stateSince = now
 	}
-	f.state, f.reason, f.hint, f.backoff, f.next, f.canary = next, "", "", 0, now.Add(probeEvery), now
+	f.state, f.reason, f.hint, f.backoff, f.nextProbe, f.lastCanary = next, "", "", 0, now.Add(probeInterval), now
 	z.mu.Unlock()
 	if was == Suspended && next == OK {
-		z.e.o.Log.Info("a DNS list is right again", "list", z.Name, "family", famNames[fam])
+		z.engine.opts.Log.Info("a DNS list is right again", "list", z.Name, "family", familyNames[fam])
 	}
 }
 
-var famNames = [2]string{"IPv4", "IPv6"}
+var familyNames = [2]string{"IPv4", "IPv6"}
 
-// test returns why the list is in error, or that it has no such family.
-func (z *zone) test(ctx context.Context, fam int) (reason, hint string, unsupported bool) {
+// checkTestEntries queries the list's test entries. It returns the reason if a test fails, or reports that the list
+// does not support the address family.
+func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint string, unsupported bool) {
 	at := func(a netip.Addr) netip.Addr {
 		if fam == 1 {
-			return mapped(a)
+			return toMappedIPv6(a)
 		}
 		return a
 	}
-	if !z.noListed {
-		o := z.query(ctx, at(testListed), true)
+	if !z.noListedEntry {
+		o := z.query(ctx, at(listedTestAddr), true)
 		switch {
 		case o.err != nil:
-			return "its test entry cannot be asked for: " + o.err.Words(), z.silence(o.err), false
+			return "its test entry cannot be asked for: " + o.err.Words(), z.lookupErrorHint(o.err), false
 		case o.reason != "":
 			return o.reason, o.hint, false
-		case o.clean && fam == 1:
+		case o.unlisted && fam == 1:
 			return "", "", true
 		case len(o.codes) == 0:
-			return fmt.Sprintf("it does not list its test entry %s (RFC 5782)", testListed), "the list is dead, the zone's name is wrong, or this resolver is refused", false
+			return fmt.Sprintf("it does not list its test entry %s (RFC 5782)", listedTestAddr), "the list is dead, the zone's name is wrong, or this resolver is refused", false
 		}
 	}
-	if reason, hint = z.canary(ctx, fam); reason != "" || z.noClean {
+	if reason, hint = z.checkCanary(ctx, fam); reason != "" || z.noUnlistedEntry {
 		return reason, hint, false
 	}
-	if reason, hint = z.proper(ctx); reason != "" {
+	if reason, hint = z.checkMTAList(ctx); reason != "" {
 		return reason, hint, false
 	}
-	o := z.query(ctx, at(testClean), true)
+	o := z.query(ctx, at(unlistedTestAddr), true)
 	switch {
 	case o.err != nil:
-		return "its test entry cannot be asked for: " + o.err.Words(), z.silence(o.err), false
+		return "its test entry cannot be asked for: " + o.err.Words(), z.lookupErrorHint(o.err), false
 	case o.reason != "":
 		return o.reason, o.hint, false
-	case !o.clean:
-		return fmt.Sprintf("it lists %s, which must not be listed (RFC 5782)", testClean), z.everybodyHint(), false
+	case !o.unlisted:
+		return fmt.Sprintf("it lists %s, which must not be listed (RFC 5782)", unlistedTestAddr), z.wildcardHint(), false
 	}
 	return "", "", false
 }
 
-// canary asks for a canary, and returns why the list is in error.
-func (z *zone) canary(ctx context.Context, fam int) (reason, hint string) {
-	if z.noClean {
+// checkCanary queries a random address in 127/8. It returns a reason if the query fails or the address is listed.
+func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
+	if z.noUnlistedEntry {
 		return "", ""
 	}
 	var b [4]byte
@@ -124,48 +126,49 @@ func (z *zone) canary(ctx context.Context, fam int) (reason, hint string) {
 	b[0], b[1] = 127, 1+b[1]%254
 	a := netip.AddrFrom4(b)
 	if fam == 1 {
-		a = mapped(a)
+		a = toMappedIPv6(a)
 	}
 	o := z.query(ctx, a, true)
 	switch {
 	case o.err != nil:
-		return "it could not be tested: " + o.err.Words(), z.silence(o.err)
+		return "it could not be tested: " + o.err.Words(), z.lookupErrorHint(o.err)
 	case o.reason != "":
 		return o.reason, o.hint
-	case !o.clean:
-		return fmt.Sprintf("it lists %s, an address nobody can have", a), z.everybodyHint()
+	case !o.unlisted:
+		return fmt.Sprintf("it lists %s, an address nobody can have", a), z.wildcardHint()
 	}
 	return "", ""
 }
 
-// everybodyHint is what to do about a list that names everybody.
-func (z *zone) everybodyHint() string {
-	if z.refuses {
+// wildcardHint returns advice for the operator about a list that lists every address.
+func (z *zone) wildcardHint() string {
+	if z.usedByMTA {
 		return "take it out of the mail server's settings, because it makes the server refuse everybody: its domain may have expired, or it punishes too many queries"
 	}
 	return "a list that lists everything: its domain may have expired, or it punishes too many queries"
 }
 
-// believe says whether a listing counts now. If the last canary is too old, it asks for another one.
-func (z *zone) believe(ctx context.Context, fam int) bool {
-	if z.noClean {
+// isTrustworthy reports whether a listing from this list counts now. It repeats the canary test if the last one is too
+// old.
+func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
+	if z.noUnlistedEntry {
 		return true
 	}
-	z.canaries.Lock() // a question that waits here finds it done
-	defer z.canaries.Unlock()
+	z.canaryMu.Lock() // concurrent callers wait here and reuse the result
+	defer z.canaryMu.Unlock()
 	z.mu.Lock()
-	f := &z.fam[fam]
-	since, state := z.e.o.Now().Sub(f.canary), f.state
+	f := &z.families[fam]
+	since, state := z.engine.opts.Now().Sub(f.lastCanary), f.state
 	z.mu.Unlock()
-	if state != OK || since >= 0 && since < canaryEvery {
+	if state != OK || since >= 0 && since < canaryInterval {
 		return state == OK
 	}
-	reason, hint := z.canary(ctx, fam)
+	reason, hint := z.checkCanary(ctx, fam)
 	if reason == "" {
 		z.mu.Lock()
 		defer z.mu.Unlock()
 		if f.state == OK {
-			f.canary = z.e.o.Now()
+			f.lastCanary = z.engine.opts.Now()
 		}
 		return f.state == OK
 	}

@@ -11,36 +11,36 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Says is what a list says of an address, in one word.
+// Result classifies a list's answer for an address.
 type Says string
 
-// What lists say.
+// Values of Result.
 const (
-	Listed  Says = "listed"  // the entry counts against the address, or is one of policy, such as the PBL's
-	Welcome Says = "welcome" // the entry counts for the address
-	Neutral Says = "neutral" // the entry does not count
-	Clean   Says = "clean"   // there is no entry
-	Unknown Says = "unknown" // the list could not be asked, or is not believed; Why has the reason
+	Listed  Says = "listed"  // the entry is a penalty or a policy listing such as the PBL
+	Welcome Says = "welcome" // the entry is a credit
+	Neutral Says = "neutral" // the entry has no points
+	Clean   Says = "clean"   // the address is not listed
+	Unknown Says = "unknown" // the list could not be queried or is not trusted; see Answer.Reason
 	NoIPv6  Says = "no_ipv6"
 )
 
-// An Answer is what one list says of an address.
+// An Answer is the detailed result of one list for an address.
 type Answer struct {
-	Zone   string       `json:"zone"` // never holds a key
+	Zone   string       `json:"zone"` // never includes the access key
 	Says   Says         `json:"says"`
 	Codes  []netip.Addr `json:"codes,omitempty"`
 	Points float64      `json:"points"`
-	Words  string       `json:"words,omitempty"` // what the codes mean
-	TXT    string       `json:"txt,omitempty"`   // the list's text, at most 500 bytes; quote it, because it is from outside
-	Page   string       `json:"page,omitempty"`  // where the owner of the address asks for removal
-	Why    string       `json:"why,omitempty"`   // the reason for Unknown
+	Words  string       `json:"words,omitempty"` // meaning of the return codes
+	TXT    string       `json:"txt,omitempty"`   // untrusted TXT record, at most 500 bytes; quote it for display
+	Page   string       `json:"page,omitempty"`  // URL at which the owner of the address can request delisting
+	Why    string       `json:"why,omitempty"`   // explanation if the result is Unknown
 }
 
-// Report asks all lists about an address now, also for their texts. It uses the budget, but the answers do not count and are not
-// remembered. For an address that no list can have, such as a private one, it returns nothing.
+// Report queries all lists for an address now, including their TXT records. The queries use the budget, but the answers
+// are neither scored nor stored. Report returns nil for an address that cannot be listed, such as a private one.
 func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	a = a.Unmap().WithZone("")
-	if !e.askable(a) {
+	if !e.isQueryable(a) {
 		return nil
 	}
 	zones := *e.zones.Load()
@@ -54,7 +54,7 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 }
 
 func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
-	o := z.about(ctx, a)
+	o := z.lookupSource(ctx, a)
 	r := Answer{Zone: z.Name, Codes: o.codes}
 	switch {
 	case o.err != nil:
@@ -65,13 +65,13 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		r.Says = NoIPv6
 	case len(o.codes) == 0:
 		r.Says = Clean
-	case z.refuses:
-		_, r.Words = z.meaning().Points(o.codes)
-		r.Says, r.TXT = Listed, z.txt(ctx, a)
+	case z.usedByMTA:
+		_, r.Words = z.presetView().Points(o.codes)
+		r.Says, r.TXT = Listed, z.lookupTXT(ctx, a)
 	default:
 		r.Points, r.Words = z.Points(o.codes)
 		switch {
-		case r.Points > 0 || z.policy(o.codes):
+		case r.Points > 0 || z.isPolicyListing(o.codes):
 			r.Says = Listed
 		case r.Points < 0:
 			r.Says = Welcome
@@ -81,19 +81,20 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		if r.Words == "" && r.Says == Neutral {
 			r.Words = "a code that is not in the table"
 		}
-		r.TXT = z.txt(ctx, a)
+		r.TXT = z.lookupTXT(ctx, a)
 	}
 	if r.Says == Listed {
-		r.Page = strings.ReplaceAll(z.page, "{}", a.String())
+		r.Page = strings.ReplaceAll(z.delistURL, "{}", a.String())
 	}
 	return r
 }
 
-// policy says whether a code is one of policy. That is no evidence against a source, but no mail server's address should have it.
-func (l *List) policy(codes []netip.Addr) bool {
+// isPolicyListing reports whether one of the codes is a policy listing. Such a listing is not evidence of abuse, but a
+// mail server's address should not have one.
+func (l *List) isPolicyListing(codes []netip.Addr) bool {
 	for i := range l.Codes {
 		for _, a := range codes {
-			if l.Codes[i].policy && l.Codes[i].Pattern.Match(a) {
+			if l.Codes[i].isPolicy && l.Codes[i].Pattern.Match(a) {
 				return true
 			}
 		}
@@ -101,12 +102,12 @@ func (l *List) policy(codes []netip.Addr) bool {
 	return false
 }
 
-// txt asks for the list's text about an address.
-func (z *zone) txt(ctx context.Context, a netip.Addr) string {
-	if _, ok := z.take(famOf(a), false); !ok {
+// lookupTXT returns the list's TXT record for an address.
+func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
+	if _, ok := z.reserveQuery(familyIndex(a), false); !ok {
 		return ""
 	}
-	ans, err := z.e.o.Resolver.Lookup(ctx, queryName(a, z.suffix()), dns.TypeTXT)
+	ans, err := z.engine.opts.Resolver.Lookup(ctx, queryName(a, z.querySuffix()), dns.TypeTXT)
 	if err != nil {
 		return ""
 	}
@@ -120,7 +121,7 @@ func (z *zone) txt(ctx context.Context, a netip.Addr) string {
 	return s[:min(len(s), 500)]
 }
 
-// unescape reads the escapes of zone files, \" and \DDD, which package dns leaves in texts.
+// unescape decodes the zone file escapes \" and \DDD, which package dns leaves in TXT strings.
 func unescape(s string) string {
 	b := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {

@@ -2,13 +2,13 @@ package dnslist
 
 import "time"
 
-// Status has the counters and the lists of an Engine.
+// Status holds the counters of an Engine and the status of its lists.
 type Status struct {
-	Asked   uint64       `json:"asked"`   // sources
-	Done    uint64       `json:"done"`    // sources for which Found has returned
-	Waiting int          `json:"waiting"` // sources
-	Dropped uint64       `json:"dropped"` // sources that were not asked about because too many waited
-	Known   int          `json:"known"`   // sources that are remembered
+	Asked   uint64       `json:"asked"`   // sources queued and not dropped
+	Done    uint64       `json:"done"`    // sources for which OnFinding has returned
+	Waiting int          `json:"waiting"` // sources currently in the queue
+	Dropped uint64       `json:"dropped"` // sources dropped because the queue was full
+	Known   int          `json:"known"`   // sources in the cache
 	Zones   []ZoneStatus `json:"zones"`
 }
 
@@ -17,15 +17,15 @@ type ZoneStatus struct {
 	Zone     string       `json:"zone"`
 	IPv4     FamilyStatus `json:"ipv4"`
 	IPv6     FamilyStatus `json:"ipv6"`
-	Asked    uint64       `json:"asked"` // sources
+	Asked    uint64       `json:"asked"` // sources that the list answered for
 	Listed   uint64       `json:"listed"`
 	Welcomed uint64       `json:"welcomed"`
 	Errors   uint64       `json:"errors"`
-	Skipped  uint64       `json:"skipped"` // sources it was not asked about because of its rate, its budget, or a suspension
-	Left     int          `json:"left"`    // queries left of today's budget
-	Millis   float64      `json:"ms"`      // moving average of the time for an answer
+	Skipped  uint64       `json:"skipped"` // sources skipped because of the rate limit, the budget or a suspension
+	Left     int          `json:"left"`    // queries left in today's budget
+	Millis   float64      `json:"ms"`      // moving average of the response time
 	Daily    int          `json:"-"`
-	Silent   bool         `json:"-"` // it does not answer about IPv4 now, which says nothing against its earlier answers
+	Silent   bool         `json:"-"` // the last IPv4 query failed; earlier answers remain valid
 }
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.
@@ -34,26 +34,26 @@ type FamilyStatus struct {
 	Reason string    `json:"reason,omitempty"`
 	Hint   string    `json:"hint,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
-	Next   time.Time `json:"next,omitzero"` // test
+	Next   time.Time `json:"next,omitzero"` // time of the next test
 }
 
-// Status returns the present status.
+// Status returns the current status.
 func (e *Engine) Status() Status {
 	e.mu.Lock()
-	s := Status{Asked: e.asked, Done: e.done, Waiting: e.queue.n + int(e.offered.Load()), Dropped: e.dropped + e.refused.Load(), Known: len(e.sources.m), Zones: []ZoneStatus{}}
+	s := Status{Asked: e.queuedCount, Done: e.doneCount, Waiting: e.queue.n + int(e.batchedCount.Load()), Dropped: e.droppedCount + e.batchDropCount.Load(), Known: len(e.sources.slots), Zones: []ZoneStatus{}}
 	e.mu.Unlock()
 	for _, z := range *e.zones.Load() {
 		z.mu.Lock()
-		fam := func(f *family) FamilyStatus {
-			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.since, Next: f.next}
+		fam := func(f *familyState) FamilyStatus {
+			return FamilyStatus{State: f.state, Reason: f.reason, Hint: f.hint, Since: f.stateSince, Next: f.nextProbe}
 		}
 		left := z.Daily
-		if z.day == e.o.Now().Unix()/86400 {
-			left = max(0, left-z.used[0]-z.used[1])
+		if z.budgetDay == e.opts.Now().Unix()/86400 {
+			left = max(0, left-z.budgetUsed[0]-z.budgetUsed[1])
 		}
 		s.Zones = append(s.Zones, ZoneStatus{
-			Zone: z.Name, IPv4: fam(&z.fam[0]), IPv6: fam(&z.fam[1]), Asked: z.asked, Listed: z.listed, Welcomed: z.welcomed,
-			Errors: z.errs, Skipped: z.skipped, Left: left, Daily: z.Daily, Millis: z.millis, Silent: z.silent[0],
+			Zone: z.Name, IPv4: fam(&z.families[0]), IPv6: fam(&z.families[1]), Asked: z.queriedCount, Listed: z.listedCount, Welcomed: z.allowlistedCount,
+			Errors: z.errorCount, Skipped: z.skippedCount, Left: left, Daily: z.Daily, Millis: z.latencyMillis, Silent: z.lastQueryFailed[0],
 		})
 		z.mu.Unlock()
 	}

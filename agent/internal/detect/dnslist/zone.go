@@ -16,70 +16,73 @@ import (
 )
 
 const (
-	backoffFirst = time.Minute // a suspended list is tested again after this time, which doubles up to backoffMost
-	backoffMost  = time.Hour
-	maxErrors    = 5  // failed queries in a row that suspend a list
-	maxAnswers   = 16 // codes at once
-	budget6Share = 2  // IPv6 may use one in so many of the day's queries, because an attacker with a /32 has very many sources
+	minBackoff           = time.Minute // delay before a suspended list is retested; doubles up to maxBackoff
+	maxBackoff           = time.Hour
+	maxConsecutiveErrors = 5  // consecutive failed queries that suspend a list
+	maxAnswers           = 16 // return codes in one answer
+	// ipv6BudgetDivisor limits IPv6 to half of the daily budget, because an attacker with a /32 has a huge number of
+	// sources.
+	ipv6BudgetDivisor = 2
 )
 
-// State of a list, for one address family.
+// State is the health of a list for one address family.
 type State string
 
-// The states.
+// Values of State.
 const (
 	New         State = "new"         // not tested yet
-	OK          State = "ok"          // its test entries are right
-	Suspended   State = "suspended"   // it is in error, and not asked until its test entries are right again
-	Unsupported State = "unsupported" // the list has no IPv6
+	OK          State = "ok"          // the list passed its tests
+	Suspended   State = "suspended"   // the list is faulty and is not used until it passes its tests again
+	Unsupported State = "unsupported" // the list does not support IPv6
 )
 
-// family is the state of a list for IPv4 or IPv6.
-type family struct {
+// familyState is the state of a list for IPv4 or IPv6.
+type familyState struct {
 	state        State
 	reason, hint string
-	since        time.Time
-	next         time.Time // of the next probe
+	stateSince   time.Time
+	nextProbe    time.Time // time of the next test
 	backoff      time.Duration
-	canary       time.Time // when the list was last right about a canary
-	testing      bool
+	lastCanary   time.Time // time of the last passed canary test
+	probing      bool
 	tested       chan struct{} // closed after the first test
 }
 
-// zone is a list with its state and its budget.
+// zone is a List with its runtime state and query budget.
 type zone struct {
 	List
-	e *Engine
+	engine *Engine
 
-	canaries sync.Mutex // one canary at a time
-	mu       sync.Mutex
-	fam      [2]family // IPv4, IPv6
-	tokens   float64
-	filled   time.Time
-	day      int64
-	used     [2]int // queries of the day
-	asked    uint64
-	listed   uint64
-	welcomed uint64
-	errs     uint64
-	skipped  uint64
-	streak   int     // errors in a row
-	silent   [2]bool // by family: the last query had no answer
-	millis   float64
-	seen     [window]mark // a ring, see tally
-	seenN    int
-	before   before
+	canaryMu          sync.Mutex // serializes canary tests
+	mu                sync.Mutex
+	families          [2]familyState // state for IPv4 and for IPv6
+	tokens            float64
+	refilledAt        time.Time
+	budgetDay         int64
+	budgetUsed        [2]int // today's queries for IPv4 and for IPv6
+	queriedCount      uint64
+	listedCount       uint64
+	allowlistedCount  uint64
+	errorCount        uint64
+	skippedCount      uint64
+	consecutiveErrors int     // number of consecutive failed queries
+	lastQueryFailed   [2]bool // whether the last IPv4 and the last IPv6 query failed
+	latencyMillis     float64
+	samples           [breakerWindow]breakerSample // ring buffer of recent answers; see recordSample
+	sampleCount       int
+	preAccept         preAcceptUsage
 }
 
-func famOf(a netip.Addr) int {
+func familyIndex(a netip.Addr) int {
 	if a.Is4() {
 		return 0
 	}
 	return 1
 }
 
-// settled wakes the questions that wait for the first test, once that is done. The zone's lock is held.
-func (f *family) settled() {
+// signalTested wakes the queries that wait for the first test, if that test has finished. The caller must hold the
+// zone's lock.
+func (f *familyState) signalTested() {
 	if f.state == New {
 		return
 	}
@@ -90,22 +93,23 @@ func (f *family) settled() {
 	}
 }
 
-// outcome is the result of one query, or why there is none.
-type outcome struct {
+// queryResult is the result of one query, or the reason why there is none.
+type queryResult struct {
 	codes        []netip.Addr
 	ttl          time.Duration
-	clean        bool
-	reason, hint string // set: the list is in error
-	off          bool   // the list was not asked, because it is suspended
-	unsupported  bool   // the list was not asked, because it has no IPv6
+	unlisted     bool
+	reason, hint string // set if the list is faulty
+	suspended    bool   // the list was skipped because it is suspended
+	unsupported  bool   // the list was skipped because it does not support IPv6
 	err          *resolve.Error
 }
 
-// read reads an answer: no entry, or codes of 127/8. One error code or one address outside 127/8 makes all of it an error of the list.
-func (l *List) read(ans resolve.Answer) outcome {
-	o := outcome{ttl: ans.TTL, clean: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
+// parseAnswer interprets a DNS answer as either unlisted or a set of return codes in 127/8. A single error code or
+// address outside 127/8 makes the whole answer an error.
+func (l *List) parseAnswer(ans resolve.Answer) queryResult {
+	o := queryResult{ttl: ans.TTL, unlisted: ans.NXDomain || ans.NoData || len(ans.Records) == 0}
 	if len(ans.Records) > maxAnswers {
-		return outcome{reason: fmt.Sprintf("it answers with %d codes at once", len(ans.Records)), hint: "no list does; is the resolver's answer rewritten?"}
+		return queryResult{reason: fmt.Sprintf("it answers with %d codes at once", len(ans.Records)), hint: "no list does; is the resolver's answer rewritten?"}
 	}
 	for _, rr := range ans.Records {
 		a, ok := resolve.Addr(rr)
@@ -113,12 +117,13 @@ func (l *List) read(ans resolve.Answer) outcome {
 			continue
 		}
 		if a.As4()[0] != 127 {
-			return outcome{reason: fmt.Sprintf("it answers %s, which is outside 127.0.0.0/8", a), hint: "the answer is rewritten: an expired or parked domain, or a resolver that makes up answers"}
+			return queryResult{reason: fmt.Sprintf("it answers %s, which is outside 127.0.0.0/8", a), hint: "the answer is rewritten: an expired or parked domain, or a resolver that makes up answers"}
 		}
 		if reason, hint, bad := l.ErrorCode(a); bad {
-			return outcome{reason: reason, hint: hint}
+			return queryResult{reason: reason, hint: hint}
 		}
-		o.ttl = min(o.ttl, time.Duration(rr.Header().Ttl)*time.Second) // the cache keeps it a minute at least
+		// Use the record's own TTL, because the cache raises it to at least a minute.
+		o.ttl = min(o.ttl, time.Duration(rr.Header().Ttl)*time.Second)
 		if !slices.Contains(o.codes, a) {
 			o.codes = append(o.codes, a)
 		}
@@ -127,8 +132,9 @@ func (l *List) read(ans resolve.Answer) outcome {
 	return o
 }
 
-// Points adds up the points of codes, and returns their meaning in words. Codes that match no pattern have no points.
-func (l *List) Points(codes []netip.Addr) (points float64, words string) {
+// Points returns the total points of the return codes and their description. Codes that match no pattern have no
+// points.
+func (l *List) Points(codes []netip.Addr) (points float64, description string) {
 	var w []string
 	for i := range l.Codes {
 		c := &l.Codes[i]
@@ -142,13 +148,14 @@ func (l *List) Points(codes []netip.Addr) (points float64, words string) {
 	return points, strings.Join(w, ", ")
 }
 
-var errBudget = errors.New("over the rate or the day's budget")
+var errOverBudget = errors.New("over the rate or the day's budget")
 
-// query asks the list about an address. It waits for the rate limit until ctx ends. With fresh, the answer does not come from the cache.
-func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) outcome {
-	wait, ok := z.take(famOf(a), fresh)
+// query queries the list for an address. It waits for the rate limiter until ctx is done. If fresh is true, it bypasses
+// the cache.
+func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) queryResult {
+	wait, ok := z.reserveQuery(familyIndex(a), fresh)
 	if !ok {
-		return outcome{err: &resolve.Error{Kind: resolve.Stopped, Err: errBudget}}
+		return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 	}
 	if wait > 0 {
 		t := time.NewTimer(wait)
@@ -156,120 +163,121 @@ func (z *zone) query(ctx context.Context, a netip.Addr, fresh bool) outcome {
 		select {
 		case <-t.C:
 		case <-ctx.Done():
-			z.give(famOf(a))
-			return outcome{err: &resolve.Error{Kind: resolve.Stopped, Err: errBudget}}
+			z.releaseQuery(familyIndex(a))
+			return queryResult{err: &resolve.Error{Kind: resolve.Stopped, Err: errOverBudget}}
 		}
 	}
-	ask := z.e.o.Resolver.Lookup
+	lookup := z.engine.opts.Resolver.Lookup
 	if fresh {
-		ask = z.e.o.Resolver.Fresh
+		lookup = z.engine.opts.Resolver.Fresh
 	}
-	ans, err := ask(ctx, queryName(a, z.suffix()), dns.TypeA)
+	ans, err := lookup(ctx, queryName(a, z.querySuffix()), dns.TypeA)
 	z.mu.Lock()
-	z.silent[famOf(a)] = err != nil
+	z.lastQueryFailed[familyIndex(a)] = err != nil
 	z.mu.Unlock()
 	if err != nil {
 		var e *resolve.Error
 		if !errors.As(err, &e) {
 			e = &resolve.Error{Kind: resolve.Network}
 		}
-		return outcome{err: e}
+		return queryResult{err: e}
 	}
 	if ans.Cached && !fresh {
-		z.give(famOf(a)) // the list was not asked
+		z.releaseQuery(familyIndex(a)) // a cached answer uses no budget
 	} else {
 		z.mu.Lock()
-		if ms := float64(ans.Took) / float64(time.Millisecond); z.millis == 0 {
-			z.millis = ms
+		if ms := float64(ans.Took) / float64(time.Millisecond); z.latencyMillis == 0 {
+			z.latencyMillis = ms
 		} else {
-			z.millis += (ms - z.millis) / 16
+			z.latencyMillis += (ms - z.latencyMillis) / 16
 		}
 		z.mu.Unlock()
 	}
-	return z.read(ans)
+	return z.parseAnswer(ans)
 }
 
-// take reserves a query of the day's budget, and returns how long to wait for the rate limit, a token bucket for two seconds.
-// Tests are counted but never refused, because without them the list is not believed.
-func (z *zone) take(fam int, test bool) (wait time.Duration, ok bool) {
+// reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter, a token bucket
+// with a burst of two seconds. Test queries are counted but never denied, because a list is not trusted without them.
+func (z *zone) reserveQuery(fam int, test bool) (wait time.Duration, ok bool) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	now := z.e.o.Now()
-	if day := now.Unix() / 86400; day != z.day {
-		z.day, z.used = day, [2]int{}
+	now := z.engine.opts.Now()
+	if day := now.Unix() / 86400; day != z.budgetDay {
+		z.budgetDay, z.budgetUsed = day, [2]int{}
 	}
 	if test {
-		z.used[fam]++
+		z.budgetUsed[fam]++
 		return 0, true
 	}
-	if z.used[0]+z.used[1] >= z.Daily || fam == 1 && z.used[1] >= z.Daily/budget6Share {
-		z.skipped++
+	if z.budgetUsed[0]+z.budgetUsed[1] >= z.Daily || fam == 1 && z.budgetUsed[1] >= z.Daily/ipv6BudgetDivisor {
+		z.skippedCount++
 		return 0, false
 	}
 	burst := max(1, 2*z.Rate)
-	if z.filled.IsZero() {
+	if z.refilledAt.IsZero() {
 		z.tokens = burst
-	} else if dt := now.Sub(z.filled).Seconds(); dt > 0 {
+	} else if dt := now.Sub(z.refilledAt).Seconds(); dt > 0 {
 		z.tokens = min(burst, z.tokens+dt*z.Rate)
 	}
-	z.filled = now
+	z.refilledAt = now
 	z.tokens--
 	if z.tokens < 0 {
 		wait = time.Duration(-z.tokens / z.Rate * float64(time.Second))
-		if wait > z.e.o.Timeout {
+		if wait > z.engine.opts.Timeout {
 			z.tokens++
-			z.skipped++
+			z.skippedCount++
 			return 0, false
 		}
 	}
-	z.used[fam]++
+	z.budgetUsed[fam]++
 	return wait, true
 }
 
-// give returns a query that take has reserved.
-func (z *zone) give(fam int) {
+// releaseQuery undoes a call of reserveQuery.
+func (z *zone) releaseQuery(fam int) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if z.tokens++; z.used[fam] > 0 {
-		z.used[fam]--
+	if z.tokens++; z.budgetUsed[fam] > 0 {
+		z.budgetUsed[fam]--
 	}
 }
 
-// suspend suspends the list for the time out; 0 means the next step of the backoff. fam is an address family, or -1 for both.
-func (z *zone) suspend(fam int, reason, hint string, out time.Duration) {
+// suspend suspends the list for the given duration, or for the next backoff step if duration is 0. fam is an address
+// family, or -1 for both.
+func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.mu.Lock()
-	now := z.e.o.Now()
-	news := false
-	for i := range z.fam {
-		f := &z.fam[i]
+	now := z.engine.opts.Now()
+	newlySuspended := false
+	for i := range z.families {
+		f := &z.families[i]
 		if fam >= 0 && i != fam || f.state == Unsupported {
 			continue
 		}
-		if f.state == Suspended && now.Before(f.next) {
-			continue // another question met the same error
+		if f.state == Suspended && now.Before(f.nextProbe) {
+			continue // a concurrent query already suspended the list
 		}
 		if f.state != Suspended {
-			news, f.since = true, now
+			newlySuspended, f.stateSince = true, now
 		}
-		if f.backoff = min(backoffMost, max(backoffFirst, 2*f.backoff)); out == 0 {
-			f.next = now.Add(f.backoff)
+		if f.backoff = min(maxBackoff, max(minBackoff, 2*f.backoff)); duration == 0 {
+			f.nextProbe = now.Add(f.backoff)
 		} else {
-			f.next = now.Add(out)
+			f.nextProbe = now.Add(duration)
 		}
-		f.state, f.reason, f.hint, f.canary = Suspended, reason, hint, time.Time{}
-		f.settled()
+		f.state, f.reason, f.hint, f.lastCanary = Suspended, reason, hint, time.Time{}
+		f.signalTested()
 	}
-	z.streak, z.seenN = 0, 0
+	z.consecutiveErrors, z.sampleCount = 0, 0
 	z.mu.Unlock()
-	if news {
-		z.e.o.Log.Warn("a DNS list is suspended: its answers do not count", "list", z.Name, "reason", reason, "hint", hint)
-		z.e.forget() // what it said before may be wrong too
+	if newlySuspended {
+		z.engine.opts.Log.Warn("a DNS list is suspended: its answers do not count", "list", z.Name, "reason", reason, "hint", hint)
+		z.engine.invalidateFindings() // the list's earlier answers may be wrong too
 	}
 }
 
-// ready says whether the list may be asked about a family. It waits for the first test.
-func (z *zone) ready(ctx context.Context, fam int) bool {
-	f := &z.fam[fam]
+// waitUntilUsable waits for the first test and reports whether the list may be queried for an address family.
+func (z *zone) waitUntilUsable(ctx context.Context, fam int) bool {
+	f := &z.families[fam]
 	select {
 	case <-f.tested:
 	case <-ctx.Done():

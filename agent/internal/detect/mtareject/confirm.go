@@ -10,145 +10,145 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// A Refusal is one that a list has confirmed.
+// A Rejection is a DNSBL rejection by the MTA that the agent's own query has confirmed.
 type Refusal struct {
 	Source      netip.Addr
-	List        string // the zone without a key, or List.Homes if the source is in a range of homes
-	Words       string // the list and what it says, as in "zen.spamhaus.org (XBL)"
-	Sessions    int    // in which the mail server has refused the source
+	List        string // zone without the access key, or List.ResidentialZone for a residential source
+	Words       string // list name and meaning of the codes, as in "zen.spamhaus.org (XBL)"
+	Sessions    int    // number of sessions in which the MTA rejected the source
 	First, Last time.Time
 }
 
-// question asks whether a list confirms a refusal.
-type question struct {
-	a    netip.Addr
-	list *list
+// confirmRequest is a queued request to confirm a rejection with a DNSBL query.
+type confirmRequest struct {
+	addr netip.Addr
+	list *trackedList
 }
 
-// Due returns a source about which a list would be asked now, as if the list had confirmed the refusal. It is for old logs: no list can be
-// asked about the past, and Run does not run.
-func (b *Tracker) Due() (r Refusal, ok bool) {
+// NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the list had confirmed
+// it. It is for replaying old logs without Run, because a DNSBL cannot be queried about the past.
+func (t *Tracker) Due() (r Refusal, ok bool) {
 	select {
-	case q := <-b.asks:
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		s := b.sources.get(q.a)
-		if s == nil || q.list.leaks() {
+	case q := <-t.requests:
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		s := t.sources.get(q.addr)
+		if s == nil || q.list.hasExceptions() {
 			return r, false
 		}
-		s.next = s.last + int64(Lasts/time.Second)
-		return q.refusal(s, dnslist.Opinion{}), true
+		s.nextQuery = s.lastRejected + int64(Lasts/time.Second)
+		return q.rejection(s, dnslist.Opinion{}), true
 	default:
 		return r, false
 	}
 }
 
-func (q *question) refusal(s *source, says dnslist.Opinion) Refusal {
-	r := Refusal{Source: q.a, List: q.list.Zone, Words: q.list.Name, Sessions: int(s.sessions), First: time.Unix(s.first, 0), Last: time.Unix(s.last, 0)}
-	if says.Words != "" {
-		r.Words += " (" + says.Words + ")"
+func (q *confirmRequest) rejection(s *rejectedSource, result dnslist.Opinion) Refusal {
+	r := Refusal{Source: q.addr, List: q.list.Zone, Words: q.list.Name, Sessions: int(s.sessions), First: time.Unix(s.firstRejected, 0), Last: time.Unix(s.lastRejected, 0)}
+	if result.Words != "" {
+		r.Words += " (" + result.Words + ")"
 	}
-	if says.Home {
+	if result.Home {
 		r.List = cmp.Or(q.list.Homes(), r.List)
 	}
 	return r
 }
 
-// site is a Site whose filter has been read.
-type site struct {
+// parsedSite is a Site with a parsed filter.
+type parsedSite struct {
 	zone   string
-	counts *dnslist.Pattern // nil: any answer
+	filter *dnslist.Pattern // nil matches any return code
 	weight int
 }
 
-func newSite(zone string, x *Site) site {
-	s := site{zone: zone, weight: x.Weight}
+func parseSite(zone string, x *Site) parsedSite {
+	s := parsedSite{zone: zone, weight: x.Weight}
 	if x.Filter == "" {
 		return s
 	}
 	if p, err := dnslist.ParsePattern(x.Filter); err == nil {
-		s.counts = &p
+		s.filter = &p
 	}
 	return s
 }
 
-func (s *site) matches(codes []netip.Addr) bool {
-	return len(codes) > 0 && (s.counts == nil || slices.ContainsFunc(codes, s.counts.Match))
+func (s *parsedSite) matches(codes []netip.Addr) bool {
+	return len(codes) > 0 && (s.filter == nil || slices.ContainsFunc(codes, s.filter.Match))
 }
 
-// answer asks about a source, and passes it on if the lists refuse it as the mail server does.
-func (b *Tracker) answer(ctx context.Context, q *question) {
-	known := b.o.Known(q.a)
-	if !b.engine.Has(q.list.Zone) {
-		b.setLists() // the log has just named the list, and Run may be busy with the settings
+// confirm queries the lists for a source and calls Options.OnConfirmed if their answers justify the MTA's rejection.
+func (t *Tracker) confirm(ctx context.Context, q *confirmRequest) {
+	known := t.opts.Known(q.addr)
+	if !t.engine.Has(q.list.Zone) {
+		t.setLists() // the list has just appeared in the log, and Run may be busy reading the settings
 	}
-	says, refused, sure := b.ask(ctx, q, known)
-	b.mu.Lock()
-	s := b.sources.get(q.a)
-	if !sure || s == nil || s.exempt {
-		b.mu.Unlock()
+	result, rejected, conclusive := t.queryLists(ctx, q, known)
+	t.mu.Lock()
+	s := t.sources.get(q.addr)
+	if !conclusive || s == nil || s.exempt {
+		t.mu.Unlock()
 		return
 	}
-	if !refused {
-		q.list.failed.denied++
-		b.mu.Unlock()
+	if !rejected {
+		q.list.stats.unconfirmed++
+		t.mu.Unlock()
 		return
 	}
-	q.list.failed.agreed++
-	s.next = s.last + int64(Lasts/time.Second)/2 // in a dry run it goes on
-	s.blocked = q.a
-	r := q.refusal(s, says)
-	b.mu.Unlock()
+	q.list.stats.confirmed++
+	s.nextQuery = s.lastRejected + int64(Lasts/time.Second)/2 // in a dry run, the source keeps connecting and being rejected
+	s.blockedAddr = q.addr
+	r := q.rejection(s, result)
+	t.mu.Unlock()
 	if known {
-		return // the list names a good sender, whom nobody but the mail server refuses
+		return // a listed known sender is never blocked; only the MTA rejects it
 	}
-	b.enforce() // the list may be new
-	b.mu.Lock()
-	blocks := slices.Contains(b.enforced, r.List)
-	b.mu.Unlock()
+	t.enforce() // the list may not be in the enforced set yet
+	t.mu.Lock()
+	blocks := slices.Contains(t.enforced, r.List)
+	t.mu.Unlock()
 	if blocks {
-		b.o.Confirmed(r)
+		t.opts.Confirmed(r)
 	}
 }
 
-// ask asks the list that refused a source. If that is one of postscreen's, it asks its other lists too until their weights are enough. sure is
-// false if an answer is missing.
-func (b *Tracker) ask(ctx context.Context, q *question, known bool) (says dnslist.Opinion, refused, sure bool) {
-	says = b.engine.AskOne(ctx, q.list.Zone, q.a, known)
-	if says.Unknown != "" {
-		return says, false, false
+// queryLists queries the list that caused a rejection. If postscreen uses that list, it also queries postscreen's other
+// lists until their weights reach the threshold. conclusive is false if a needed answer is missing.
+func (t *Tracker) queryLists(ctx context.Context, q *confirmRequest, known bool) (result dnslist.Opinion, rejected, conclusive bool) {
+	result = t.engine.AskOne(ctx, q.list.Zone, q.addr, known)
+	if result.Unknown != "" {
+		return result, false, false
 	}
-	b.mu.Lock()
-	sites, enough := b.sites, max(1, b.enough)
-	b.mu.Unlock()
+	t.mu.Lock()
+	sites, threshold := t.sites, max(1, t.threshold)
+	t.mu.Unlock()
 	weigh := func(zone string, codes []netip.Addr) (sum int) {
 		for _, s := range sites {
 			if s.zone == zone && s.matches(codes) {
-				sum += cmp.Or(s.weight, enough) // smtpd needs no other list
+				sum += cmp.Or(s.weight, threshold) // for smtpd, one list is enough to reject
 			}
 		}
 		return sum
 	}
-	named := func(s site) bool { return s.zone == q.list.Zone }
-	if !slices.ContainsFunc(sites, named) { // only the log names it
-		return says, len(says.Codes) > 0, true
+	named := func(s parsedSite) bool { return s.zone == q.list.Zone }
+	if !slices.ContainsFunc(sites, named) { // the list appears only in the log, not in the settings
+		return result, len(result.Codes) > 0, true
 	}
-	sum := weigh(q.list.Zone, says.Codes)
-	if !slices.ContainsFunc(sites, func(s site) bool { return named(s) && s.weight > 0 }) {
-		return says, sum >= enough, true
+	sum := weigh(q.list.Zone, result.Codes)
+	if !slices.ContainsFunc(sites, func(s parsedSite) bool { return named(s) && s.weight > 0 }) {
+		return result, sum >= threshold, true
 	}
-	sure = true
-	asked := map[string]bool{q.list.Zone: true}
+	conclusive = true
+	queried := map[string]bool{q.list.Zone: true}
 	for _, s := range sites {
-		if sum >= enough {
-			return says, true, true
+		if sum >= threshold {
+			return result, true, true
 		}
-		if s.weight > 0 && !asked[s.zone] {
-			asked[s.zone] = true
-			o := b.engine.AskOne(ctx, s.zone, q.a, known)
+		if s.weight > 0 && !queried[s.zone] {
+			queried[s.zone] = true
+			o := t.engine.AskOne(ctx, s.zone, q.addr, known)
 			sum += weigh(s.zone, o.Codes)
-			sure = sure && o.Unknown == ""
+			conclusive = conclusive && o.Unknown == ""
 		}
 	}
-	return says, sum >= enough, sure || sum >= enough
+	return result, sum >= threshold, conclusive || sum >= threshold
 }

@@ -6,34 +6,38 @@ import (
 	"time"
 )
 
-// source is one that the mail server has refused by a list. It is an IPv4 address or an IPv6 /64.
-type source struct {
-	list     *list // by which it was refused last
-	first    int64 // refusal
-	last     int64
-	next     int64      // it is not asked about before
-	blocked  netip.Addr // the address that a list has last confirmed; a block covers only this one at first
-	sessions uint8      // in which it was refused
-	over     bool       // the last of them has ended
-	passed   bool       // since the last refusal its mail was accepted, or somebody logged in
-	exempt   bool       // that happened between two refusals: its refusals are not for good
+// rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
+type rejectedSource struct {
+	list          *trackedList // list that caused the last rejection
+	firstRejected int64        // Unix time of the first rejection
+	lastRejected  int64
+	nextQuery     int64      // Unix time before which the source is not queried again
+	blockedAddr   netip.Addr // last confirmed address; the first block covers only this address
+	sessions      uint8      // number of sessions with a rejection
+	sessionEnded  bool       // the last such session has ended
+	accepted      bool       // the source delivered mail or logged in since its last rejection
+	exempt        bool       // the source was accepted between two rejections, so it is not always rejected
 }
 
-// sources remembers sources for half a day to a day. It has two halves, and forgets the older one when the newer one is full or old.
-type sources struct {
-	young, old map[uint64]*source
-	since      int64
+// sourceCache keeps sources for 12 to 24 hours. It has two generations and drops the previous one when the current one
+// is full or too old.
+type sourceCache struct {
+	current, previous map[uint64]*rejectedSource
+	rotatedAt         int64
 }
 
 const (
-	halfSources = 32_768
-	halfLife    = int64(12 * time.Hour / time.Second)
+	maxGenerationSize = 32_768
+	generationSeconds = int64(12 * time.Hour / time.Second)
 )
 
-func newSources() sources { return sources{young: map[uint64]*source{}, old: map[uint64]*source{}} }
+func newSourceCache() sourceCache {
+	return sourceCache{current: map[uint64]*rejectedSource{}, previous: map[uint64]*rejectedSource{}}
+}
 
-// keyOf returns the upper half of an IPv6 address, or an IPv4 address. The upper half of a public IPv6 address is larger than any of these.
-func keyOf(a netip.Addr) uint64 {
+// sourceKey returns an IPv4 address, or the upper 64 bits of an IPv6 address, as an integer. The key of a public IPv6
+// address is larger than any IPv4 key.
+func sourceKey(a netip.Addr) uint64 {
 	b := a.As16()
 	if a.Is4() {
 		return uint64(binary.BigEndian.Uint32(b[12:]))
@@ -41,114 +45,116 @@ func keyOf(a netip.Addr) uint64 {
 	return binary.BigEndian.Uint64(b[:])
 }
 
-// get returns what is remembered of a source, or nil.
-func (s *sources) get(a netip.Addr) *source {
-	if len(s.young)+len(s.old) == 0 {
+// get returns the record of a source, or nil.
+func (s *sourceCache) get(a netip.Addr) *rejectedSource {
+	if len(s.current)+len(s.previous) == 0 {
 		return nil
 	}
-	k := keyOf(a)
-	if x := s.young[k]; x != nil {
+	k := sourceKey(a)
+	if x := s.current[k]; x != nil {
 		return x
 	}
-	return s.old[k]
+	return s.previous[k]
 }
 
-// take returns the record of a source, a new one if there is none.
-func (s *sources) take(a netip.Addr, at int64) *source {
-	if age := at - s.since; len(s.young) >= halfSources || age >= halfLife || age <= -halfLife { // the clock may have been ahead
-		s.young, s.old, s.since = map[uint64]*source{}, s.young, at
+// getOrCreate returns the record of a source and creates it if necessary.
+func (s *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
+	// The age is negative if the clock was set back.
+	if age := at - s.rotatedAt; len(s.current) >= maxGenerationSize || age >= generationSeconds || age <= -generationSeconds {
+		s.current, s.previous, s.rotatedAt = map[uint64]*rejectedSource{}, s.current, at
 	}
-	k := keyOf(a)
-	x := s.young[k]
+	k := sourceKey(a)
+	x := s.current[k]
 	if x == nil {
-		if x = s.old[k]; x == nil {
-			x = &source{first: at}
+		if x = s.previous[k]; x == nil {
+			x = &rejectedSource{firstRejected: at}
 		}
-		s.young[k] = x
+		s.current[k] = x
 	}
 	return x
 }
 
 const (
-	// pause ends a session of a mail server whose log does not tell of its end, as Exim's and Sendmail's.
-	pause = 2
-	// longest ends any session.
-	longest = 600
-	// again is how long nobody asks again about a source without an answer, or with one that does not confirm the refusal.
-	again = 60
-	// ancient is how old a log line may be that leads to a question.
-	ancient = 3600
+	// sessionGapSeconds is the idle time that ends a session if the MTA does not log session ends, as with Exim and
+	// Sendmail.
+	sessionGapSeconds = 2
+	// maxSessionIdleSeconds is the idle time after which any session counts as ended.
+	maxSessionIdleSeconds = 600
+	// requerySeconds is the delay before a source is queried again after a missing or negative answer.
+	requerySeconds = 60
+	// maxEventAgeSeconds is the age of the oldest log line that can trigger a query.
+	maxEventAgeSeconds = 3600
 )
 
-// Refused takes in that the mail server has refused a client for good. name is the zone that the server named, and empty if postscreen
-// refused by several. ends says that the server's log tells when a session ends.
-func (b *Tracker) Refused(a netip.Addr, name string, ends bool, at, now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	l := b.heaviestLocked()
+// RecordRejection records that the MTA permanently rejected a client. name is the zone that the MTA logged, or empty if
+// postscreen combined several lists. logsSessionEnd is true if the log reports the end of each session.
+func (t *Tracker) Refused(a netip.Addr, name string, logsSessionEnd bool, at, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l := t.highestWeightListLocked()
 	if name != "" {
-		l = b.listLocked(name)
+		l = t.findOrAddListLocked(name)
 	}
 	if l == nil {
 		return
 	}
 	sec := at.Unix()
-	s := b.sources.take(a, sec)
-	if l.last = max(l.last, sec); s.sessions == 0 {
-		l.refused++
+	s := t.sources.getOrCreate(a, sec)
+	if l.lastRejected = max(l.lastRejected, sec); s.sessions == 0 {
+		l.rejectedCount++
 	}
-	if s.passed {
-		if s.passed = false; !s.exempt {
-			l.passed++
+	if s.accepted {
+		if s.accepted = false; !s.exempt {
+			l.acceptedCount++
 		}
 		s.exempt = true
 	}
-	silence := sec - s.last
-	if s.sessions == 0 || s.over || silence >= longest || !ends && silence >= pause {
+	idle := sec - s.lastRejected
+	if s.sessions == 0 || s.sessionEnded || idle >= maxSessionIdleSeconds || !logsSessionEnd && idle >= sessionGapSeconds {
 		s.sessions += min(1, 255-s.sessions)
 	}
-	s.list, s.last, s.over = l, max(s.last, sec), false
-	if s.blocked.IsValid() && s.blocked != a {
-		s.blocked, s.next = netip.Addr{}, 0
+	s.list, s.lastRejected, s.sessionEnded = l, max(s.lastRejected, sec), false
+	if s.blockedAddr.IsValid() && s.blockedAddr != a {
+		s.blockedAddr, s.nextQuery = netip.Addr{}, 0
 	}
-	if s.sessions < 2 || s.exempt || sec < s.next || now.Unix()-sec > ancient {
+	if s.sessions < 2 || s.exempt || sec < s.nextQuery || now.Unix()-sec > maxEventAgeSeconds {
 		return
 	}
-	s.next = sec + again
+	s.nextQuery = sec + requerySeconds
 	select {
-	case b.asks <- question{a, l}:
+	case t.requests <- confirmRequest{a, l}:
 	default:
-		b.dropped++
+		t.dropped++
 	}
 }
 
-// Ended takes in that a session has ended.
-func (b *Tracker) Ended(a netip.Addr) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if s := b.sources.get(a); s != nil {
-		s.over = true
+// RecordSessionEnd records that a session of a source has ended.
+func (t *Tracker) Ended(a netip.Addr) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s := t.sources.get(a); s != nil {
+		s.sessionEnded = true
 	}
 }
 
-// Passed takes in that mail of a client was accepted at port 25, or that somebody logged in there.
-func (b *Tracker) Passed(a netip.Addr, login bool, at time.Time) {
+// RecordAccepted records that a client delivered mail or logged in on port 25.
+func (t *Tracker) Passed(a netip.Addr, login bool, at time.Time) {
 	if !login {
-		b.engine.Accepted()
+		t.engine.Accepted()
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if s := b.sources.get(a); s != nil {
-		s.passed = true
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s := t.sources.get(a); s != nil {
+		s.accepted = true
 	}
 	if login && !a.IsPrivate() && !a.IsLoopback() {
-		b.login = max(b.login, at.Unix())
+		t.lastLogin = max(t.lastLogin, at.Unix())
 	}
 }
 
-// usersCome is how long after a login at port 25 people are expected there.
-const usersCome = 30 * 24 * time.Hour
+// port25LoginTTL is how long after a login on port 25 the tracker assumes that users submit mail there.
+const port25LoginTTL = 30 * 24 * time.Hour
 
-func (b *Tracker) usersComeLocked() bool {
-	return b.o.Now().Unix()-b.login < int64(usersCome/time.Second)
+func (t *Tracker) hasPort25UsersLocked() bool {
+	return t.opts.Now().Unix()-t.lastLogin < int64(port25LoginTTL/time.Second)
 }

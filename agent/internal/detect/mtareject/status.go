@@ -9,82 +9,85 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// failures are refusals that no answer of the list confirms.
-type failures struct {
-	last           int64   // when the log last showed an error of the list as a refusal
-	denied, agreed float32 // answers that did not confirm a refusal, and those that did
+// confirmationStats counts how often a list's answers confirm the MTA's rejections.
+type confirmationStats struct {
+	lastErrorAt            int64   // Unix time of the last logged rejection that was caused by an error code
+	unconfirmed, confirmed float32 // numbers of answers that contradicted and that confirmed a rejection
 }
 
-// Failed takes in that the mail server refused a client because of an error of a list.
-func (b *Tracker) Failed(name string, at time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if l := b.listLocked(name); l != nil {
-		l.last = max(l.last, at.Unix())
-		l.failed.last = max(l.failed.last, at.Unix())
+// RecordListError records that the MTA rejected a client because a list returned an error code.
+func (t *Tracker) Failed(name string, at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if l := t.findOrAddListLocked(name); l != nil {
+		l.lastRejected = max(l.lastRejected, at.Unix())
+		l.stats.lastErrorAt = max(l.stats.lastErrorAt, at.Unix())
 	}
 }
 
-// Status is what people must know of a list by which the mail server refuses.
+// Status describes a DNSBL that the MTA uses to reject clients.
 type Status struct {
 	dnslist.ZoneStatus
-	Blocks  bool   // whom it names may be blocked
-	Why     string // why not, if it works
-	Trouble string // why nobody can confirm its refusals
+	Blocks  bool   // sources on this list may be blocked
+	Why     string // why a working list causes no blocks
+	Trouble string // why the list's rejections cannot be confirmed
 	Cure    string
 }
 
 const (
-	failedFor  = time.Hour // how long a failure is told after its last line
-	mostDenied = 10        // answers that do not confirm a refusal, by chance: the source was delisted, or the mail server remembers longer
+	listErrorTTL = time.Hour // how long a list error is reported after its last log line
+	// minUnconfirmed is the number of contradicting answers from which a problem is reported. A few are normal: the
+	// source was delisted, or the MTA caches the listing longer.
+	minUnconfirmed = 10
 )
 
-// Why says by which list the mail server has refused a source lately, or "".
-func (b *Tracker) Why(a netip.Addr) string {
-	b.mu.Lock()
-	s := b.sources.get(a.Unmap())
+// DescribeRejection describes the MTA's DNSBL rejections of a source in the last 12 to 24 hours. It returns "" if there
+// were none.
+func (t *Tracker) Why(a netip.Addr) string {
+	t.mu.Lock()
+	s := t.sources.get(a.Unmap())
 	if s == nil || s.sessions == 0 {
-		b.mu.Unlock()
+		t.mu.Unlock()
 		return ""
 	}
 	n, name, zone := s.sessions, s.list.Name, s.list.Zone
-	b.mu.Unlock()
-	words := fmt.Sprintf("the mail server refused it by %s in %s", name, hint.Count(int(n), "session", "sessions"))
-	for _, l := range b.Status() {
+	t.mu.Unlock()
+	text := fmt.Sprintf("the mail server refused it by %s in %s", name, hint.Count(int(n), "session", "sessions"))
+	for _, l := range t.Status() {
 		if l.Zone == zone && l.Trouble != "" {
-			words += ", but nobody can confirm that it is listed: " + l.Trouble
+			text += ", but nobody can confirm that it is listed: " + l.Trouble
 		}
 	}
-	return words
+	return text
 }
 
-// Status returns the lists in use.
-func (b *Tracker) Status() (all []Status) {
+// Status returns the status of the lists in use.
+func (t *Tracker) Status() (all []Status) {
 	zones := map[string]dnslist.ZoneStatus{}
-	for _, z := range b.engine.Status().Zones {
+	for _, z := range t.engine.Status().Zones {
 		zones[z.Zone] = z
 	}
-	now := b.o.Now()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, l := range b.inUseLocked() {
+	now := t.opts.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, l := range t.listsInUseLocked() {
 		s := Status{ZoneStatus: zones[l.Zone]}
 		s.Zone = l.Name
-		f, v4 := &l.failed, s.IPv4
+		f, v4 := &l.stats, s.IPv4
 		switch {
-		case now.Unix()-f.last < int64(failedFor/time.Second):
+		case now.Unix()-f.lastErrorAt < int64(listErrorTTL/time.Second):
 			s.Trouble = "the list answers the mail server with an error, and the mail server refuses everybody for it"
 			s.Cure = fmt.Sprintf("let it ask through a resolver of your own, and let only real listings count, in Postfix with reject_rbl_client %s=127.0.0.[2..11]", l.Name)
 		case l.NoKey():
 			s.Trouble, s.Cure = "only the mail server knows the key", "name the list and its key_file under dns.lists"
 		case v4.State == dnslist.Suspended:
 			s.Trouble, s.Cure = v4.Reason, v4.Hint
-		case f.denied >= mostDenied && f.denied > f.agreed:
+		case f.unconfirmed >= minUnconfirmed && f.unconfirmed > f.confirmed:
 			s.Trouble, s.Cure = "the list does not name them when mxshield asks", "let both ask the same resolver (dns.resolvers)"
-		case l.leaks():
+		case l.hasExceptions():
 			s.Why = "the mail server takes mail of sources that it refuses by this list, for other recipients perhaps"
 		default:
-			s.Blocks = l.wasOK
+			s.Blocks = l.healthy
 		}
 		all = append(all, s)
 	}

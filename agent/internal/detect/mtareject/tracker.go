@@ -1,19 +1,21 @@
-// Package mtareject knows the DNS lists by which the mail server itself refuses clients, and whom it refused by them. If such a source
-// comes back and is refused again, its list is asked about it here too:
+// Package mtareject tracks the DNSBLs that the MTA itself uses and the clients that it rejects because of them. If a
+// client returns and is rejected again, the agent queries the same list to confirm the listing:
 //
-//	log line "blocked using bl.example" --Refused--> a second session --ask--> Confirmed --> judge
+//	log line "blocked using bl.example" -> RecordRejection -> second session -> DNSBL query -> OnConfirmed -> policy
 //
-// The mail server refuses the source anyway, so a block costs no mail. These rules keep it so:
+// The MTA rejects the client anyway, so a block loses no mail. These rules ensure that:
 //
-//   - In the first refused session the sender was told why. So it leads to no block.
-//   - An answer counts as the mail server counts it: by its filter, else any that is no error.
-//   - A block lasts for Lasts. After that the source is blocked again when the mail server refuses it again and the list still names it.
-//     So a source that is delisted is let in soon, and so is mail to people to whom the list does not apply.
-//   - A list blocks nobody where the mail server takes mail of sources that it has refused by it (list.leaks). It blocks no homes where
-//     people log in at port 25 (usersCome).
-//   - When a list gives wrong answers, the blocks that it led to are suspended (Options.Enforce).
+//   - The first rejected session never causes a block, so the sender receives the reason for the rejection.
+//   - An answer is interpreted as the MTA interprets it: by the MTA's filter or, without one, as a listing unless it is
+//     an error code.
+//   - A block expires after BlockDuration. The source is blocked again only if the MTA rejects it again and it is still
+//     listed. A delisted source therefore gets through soon, and so does mail to recipients that are exempt from the
+//     list.
+//   - A list causes no blocks if the MTA accepts mail from sources that it has rejected by that list
+//     (trackedList.hasExceptions). Residential ranges are not blocked if users log in on port 25 (port25LoginTTL).
+//   - If a list returns wrong answers, the blocks that it caused are suspended (Options.Enforce).
 //
-// A list is asked about nobody else.
+// The lists are not queried for any other source.
 package mtareject
 
 import (
@@ -28,198 +30,200 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// Lasts is how long a source is blocked after a refusal.
+// BlockDuration is how long a source is blocked after a confirmed rejection.
 const Lasts = 3 * time.Hour
 
-// Settings are those of the mail server.
+// Settings holds the MTA's DNSBL configuration.
 type Settings struct {
 	Sites  []Site
-	Enough int // the sum of weights from which on postscreen refuses; 0: it does not refuse by lists
+	Enough int // sum of weights at which postscreen rejects; 0 if it does not reject by DNSBL
 }
 
-// A Site is a list by which the mail server refuses.
+// A Site is a DNSBL in the MTA's configuration.
 type Site struct {
-	Name   string // of the zone; it may begin with a key, which is secret
-	Filter string // of answers, as in dnslist.ParsePattern; empty: any
-	Weight int    // of a site of postscreen; 0: this list alone is enough
+	Name   string // zone name, which may start with a secret access key
+	Filter string // return codes that count, in dnslist.ParsePattern syntax; empty for any
+	Weight int    // postscreen weight; 0 if this list alone causes a rejection
 }
 
-// Options is what New needs. Private, Log and Now may be left out.
+// Options configures a Tracker. QueryPrivate, Log and Now are optional.
 type Options struct {
 	Resolver  dnslist.Resolver
-	Private   bool   // ask about private addresses too
-	Published string // the text by which one knows lists that an mxshield publishes, see dnslist.Options
-	Own       string // the zone that this host publishes
-	Saved     []byte // what Save returned in an earlier life
+	Private   bool   // also query private addresses
+	Published string // TXT record that identifies lists published by mxshield; see dnslist.Options
+	Own       string // DNSBL zone that this host publishes
+	Saved     []byte // result of Save before the restart
 	Settings  func(context.Context) (Settings, error)
-	Known     func(netip.Addr) bool // says whether a source is known for good mail
-	Confirmed func(Refusal)         // gets whom to block
-	Enforce   func(zones []string)  // gets the lists that may block, see Refusal.List, whenever they change
+	Known     func(netip.Addr) bool // reports whether a source is a known sender
+	Confirmed func(Refusal)         // called for each source to block
+	Enforce   func(zones []string)  // called when the set of lists that may block changes; see Rejection.List
 	Log       *slog.Logger
 	Now       func() time.Time
 }
 
-// Tracker is safe for concurrent use. Its functions never wait. Only New and the goroutines of Run call the functions of the
-// Options.
+// Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
+// The callbacks in Options are called only by New and by the goroutines of Run.
 type Tracker struct {
-	o      Options
-	engine *dnslist.Engine
-	asks   chan question
-	news   chan struct{} // there is a new list
+	opts         Options
+	engine       *dnslist.Engine
+	requests     chan confirmRequest
+	listsChanged chan struct{} // signals Run that the lists have changed
 
-	setting sync.Mutex // see setLists
+	setListsMu sync.Mutex // serializes setLists
 
-	enforcing sync.Mutex // held while Options.Enforce is called, so that the last call is right
+	enforceMu sync.Mutex // held during Options.Enforce, so that the last call has the current set
 
-	mu       sync.Mutex
-	lists    map[string]*list // by zone
-	sites    []site
-	enough   int
-	sources  sources
-	login    int64 // when a stranger logged in at port 25
-	halved   int64 // when the counts of the lists were
-	dropped  uint64
-	enforced []string
+	mu        sync.Mutex
+	lists     map[string]*trackedList // indexed by zone
+	sites     []parsedSite
+	threshold int
+	sources   sourceCache
+	lastLogin int64 // Unix time of the last port 25 login from a public address
+	halvedAt  int64 // Unix time at which the lists' counters were last halved
+	dropped   uint64
+	enforced  []string
 
-	ended         bool // Run has ended
-	saved         string
+	stopped       bool // Run has returned
+	lastSaved     string
 	savedAt       time.Time
-	savedBlocking string
-	budgets       []byte // of the engine
+	savedEnforced string
+	budgets       []byte // last result of dnslist.Engine.Save
 }
 
-// Bounds.
+// Limits and intervals of a Tracker.
 const (
-	maxLists  = 16
-	maxAsks   = 4096
-	workers   = 16
-	queryRate = 500 // a second for each list: the resolver has most answers, because the mail server has just asked
-	lookEvery = 5 * time.Second
-	readEvery = time.Hour          // the settings
-	lastsUsed = 7 * 24 * time.Hour // how long after its last refusal a list is in use
+	maxLists           = 16
+	maxPendingRequests = 4096
+	numWorkers         = 16
+	queryRate          = 500 // queries per second and list; most are cached, because the MTA has just made them
+	enforceInterval    = 5 * time.Second
+	settingsInterval   = time.Hour          // how often the MTA's settings are read
+	listInUseTTL       = 7 * 24 * time.Hour // how long a list counts as in use after its last rejection
 )
 
-// New makes the book, and says which lists may block by what it knew before. It asks nobody before Run.
+// New returns a Tracker and calls Options.Enforce with the lists that may block according to the saved state. No
+// queries are made before Run.
 func New(o Options) *Tracker {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	b := &Tracker{o: o, asks: make(chan question, maxAsks), news: make(chan struct{}, 1), lists: map[string]*list{}, sources: newSources()}
-	budgets := b.restore(o.Saved)
-	if b.halved == 0 {
-		b.halved = o.Now().Unix() // there is nothing old yet
+	t := &Tracker{opts: o, requests: make(chan confirmRequest, maxPendingRequests), listsChanged: make(chan struct{}, 1), lists: map[string]*trackedList{}, sources: newSourceCache()}
+	budgets := t.restore(o.Saved)
+	if t.halvedAt == 0 {
+		t.halvedAt = o.Now().Unix() // new counters need no decay yet
 	}
-	b.o.Enforce(b.blockingLocked())
-	b.engine = dnslist.NewEngine(dnslist.Options{
+	t.opts.Enforce(t.updateEnforcedLocked())
+	t.engine = dnslist.NewEngine(dnslist.Options{
 		Resolver: o.Resolver, Private: o.Private, Published: o.Published, Saved: budgets, Log: o.Log, Now: o.Now, Workers: 1, Queue: 1, Sources: 1,
 	})
-	return b
+	return t
 }
 
-// Run asks the lists until ctx ends.
-func (b *Tracker) Run(ctx context.Context) {
+// Run confirms rejections and monitors the lists until ctx is done.
+func (t *Tracker) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer func() {
 		all.Wait()
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.ended = true
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.stopped = true
 	}()
-	all.Go(func() { _ = b.engine.Run(ctx) })
-	for range workers {
+	all.Go(func() { _ = t.engine.Run(ctx) })
+	for range numWorkers {
 		all.Go(func() {
 			for {
 				select {
 				case <-ctx.Done():
 					return
-				case q := <-b.asks:
-					b.answer(ctx, &q)
+				case q := <-t.requests:
+					t.confirm(ctx, &q)
 				}
 			}
 		})
 	}
-	look, read := time.NewTicker(lookEvery), time.NewTicker(readEvery)
-	defer look.Stop()
-	defer read.Stop()
-	b.readSettings(ctx)
+	enforceTicker, settingsTicker := time.NewTicker(enforceInterval), time.NewTicker(settingsInterval)
+	defer enforceTicker.Stop()
+	defer settingsTicker.Stop()
+	t.readSettings(ctx)
 	for {
-		b.enforce()
+		t.enforce()
 		select {
 		case <-ctx.Done():
 			return
-		case <-look.C:
-		case <-b.news:
-			b.setLists()
-		case <-read.C:
-			b.readSettings(ctx)
+		case <-enforceTicker.C:
+		case <-t.listsChanged:
+			t.setLists()
+		case <-settingsTicker.C:
+			t.readSettings(ctx)
 		}
 	}
 }
 
-// Report asks all lists in use about an address, because a person wants to know.
-func (b *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
-	return b.engine.Report(ctx, a)
+// Report queries all lists in use for an address, on behalf of an operator.
+func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
+	return t.engine.Report(ctx, a)
 }
 
-// setLists tells the engine which lists to ask.
-func (b *Tracker) setLists() {
-	b.setting.Lock() // else an older set could replace a newer one
-	defer b.setting.Unlock()
-	b.engine.SetLists(b.engineLists())
+// setLists passes the lists in use to the engine.
+func (t *Tracker) setLists() {
+	t.setListsMu.Lock() // prevents an older set from replacing a newer one
+	defer t.setListsMu.Unlock()
+	t.engine.SetLists(t.engineLists())
 }
 
-// ByNumber returns the zone of a list in use and the page where people ask for removal, see [dnslist.Engine.ByNumber].
-func (b *Tracker) ByNumber(n uint16) (name, page string) {
-	if b == nil {
+// ByNumber returns the zone and the delisting URL of a list in use. See [dnslist.Engine.ByNumber].
+func (t *Tracker) ByNumber(n uint16) (name, page string) {
+	if t == nil {
 		return "", ""
 	}
-	return b.engine.ByNumber(n)
+	return t.engine.ByNumber(n)
 }
 
-// readSettings takes over the lists that the mail server names in its settings.
-func (b *Tracker) readSettings(ctx context.Context) {
-	s, err := b.o.Settings(ctx)
+// readSettings loads the lists from the MTA's configuration.
+func (t *Tracker) readSettings(ctx context.Context) {
+	s, err := t.opts.Settings(ctx)
 	if err != nil {
-		return // what was known stays, and the log names the lists too
+		return // keep the previous settings; lists are also discovered from the log
 	}
-	var sites []site
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, l := range b.lists {
-		l.set = false
+	var sites []parsedSite
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, l := range t.lists {
+		l.configured = false
 	}
 	for _, x := range s.Sites {
-		if l := b.listLocked(x.Name); l != nil {
-			l.set = true
-			sites = append(sites, newSite(l.Zone, &x))
+		if l := t.findOrAddListLocked(x.Name); l != nil {
+			l.configured = true
+			sites = append(sites, parseSite(l.Zone, &x))
 		}
 	}
-	b.sites, b.enough = sites, s.Enough
-	poke(b.news) // a list may be out of use
+	t.sites, t.threshold = sites, s.Enough
+	signal(t.listsChanged) // a list may no longer be in use
 }
 
-// list is a DNS list by which the mail server refuses.
-type list struct {
+// trackedList is a DNSBL that the MTA uses, with its statistics.
+type trackedList struct {
 	dnslist.List
-	set     bool    // the settings name it
-	last    int64   // refusal
-	refused float32 // sources that the mail server refused by it; halved each week, as the next two
-	passed  float32 // ... and then took mail of, or a login
-	failed  failures
-	wasOK   bool // the last test of the list
+	configured    bool    // the list appears in the MTA's configuration
+	lastRejected  int64   // Unix time of the last rejection
+	rejectedCount float32 // sources rejected by this list; halved weekly, like the next two fields
+	acceptedCount float32 // rejected sources that later delivered mail or logged in
+	stats         confirmationStats
+	healthy       bool // the list passed its last test
 }
 
-// listLocked returns the list of a name in the settings or the log, or nil if it cannot confirm anything.
-func (b *Tracker) listLocked(name string) *list {
-	l := b.lists[dnslist.Zone(name)]
+// findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
+// cannot confirm rejections.
+func (t *Tracker) findOrAddListLocked(name string) *trackedList {
+	l := t.lists[dnslist.Zone(name)]
 	if l != nil && !l.NoKey() {
 		return l
 	}
 	n, err := dnslist.Refusing(name)
-	if err != nil && len(b.sites) > 0 && !slices.ContainsFunc(b.sites, func(s site) bool { return s.zone != b.sites[0].zone }) {
-		return b.lists[b.sites[0].zone] // the administrator hides the name of his only list, see mtaconf.RefusingLists
+	if err != nil && len(t.sites) > 0 && !slices.ContainsFunc(t.sites, func(s parsedSite) bool { return s.zone != t.sites[0].zone }) {
+		return t.lists[t.sites[0].zone] // the MTA hides the name of its only list; see mtaconf.RefusingLists
 	}
-	if err != nil || n.Zone == b.o.Own || l == nil && len(b.lists) >= maxLists {
+	if err != nil || n.Zone == t.opts.Own || l == nil && len(t.lists) >= maxLists {
 		return nil
 	}
 	if l != nil && n.NoKey() {
@@ -227,56 +231,60 @@ func (b *Tracker) listLocked(name string) *list {
 	}
 	n.Rate = queryRate
 	if l == nil {
-		l = &list{}
-		b.lists[n.Zone] = l
+		l = &trackedList{}
+		t.lists[n.Zone] = l
 	}
 	l.List = n
-	poke(b.news)
+	signal(t.listsChanged)
 	return l
 }
 
-// poke signals on a channel with room for one.
-func poke(c chan struct{}) {
+// signal sends on c, a channel with a buffer of one, without blocking.
+func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// mostPassed is the part of the refused sources that may get through, because the DNS did not answer the mail server in time for example.
-const mostPassed = 0.01
+// maxAcceptedRatio is the fraction of rejected sources that the MTA may later accept by accident, for example after a
+// DNS timeout.
+const maxAcceptedRatio = 0.01
 
-// heaviestLocked returns the site of postscreen with the highest weight. A log line has only the sum of all if postscreen drops the client.
-func (b *Tracker) heaviestLocked() *list {
-	best := site{}
-	for _, s := range b.sites {
+// highestWeightListLocked returns the postscreen list with the highest weight. It is needed because postscreen logs
+// only the total weight when it drops a client.
+func (t *Tracker) highestWeightListLocked() *trackedList {
+	best := parsedSite{}
+	for _, s := range t.sites {
 		if s.weight > best.weight {
 			best = s
 		}
 	}
-	return b.lists[best.zone]
+	return t.lists[best.zone]
 }
 
-// leaks says that the mail server takes mail from sources that it refuses by this list, because its rule does not hold for all recipients
-// perhaps. Then a block would cost mail.
-func (l *list) leaks() bool { return l.passed >= 0.5 && l.passed > mostPassed*l.refused }
+// hasExceptions reports whether the MTA accepts mail from sources that it also rejects by this list, perhaps because
+// some recipients are exempt. A block would then lose mail.
+func (l *trackedList) hasExceptions() bool {
+	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
+}
 
-// inUseLocked returns the lists by which the mail server refuses these days, sorted by name.
-func (b *Tracker) inUseLocked() (all []*list) {
-	now := b.o.Now().Unix()
-	for _, zone := range slices.Sorted(maps.Keys(b.lists)) {
-		if l := b.lists[zone]; l.set || now-l.last < int64(lastsUsed/time.Second) {
+// listsInUseLocked returns the lists that are configured or recently caused a rejection, sorted by name.
+func (t *Tracker) listsInUseLocked() (all []*trackedList) {
+	now := t.opts.Now().Unix()
+	for _, zone := range slices.Sorted(maps.Keys(t.lists)) {
+		if l := t.lists[zone]; l.configured || now-l.lastRejected < int64(listInUseTTL/time.Second) {
 			all = append(all, l)
 		}
 	}
 	return all
 }
 
-// engineLists returns the lists that the engine is to test and ask.
-func (b *Tracker) engineLists() (all []dnslist.List) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, l := range b.inUseLocked() {
+// engineLists returns the lists that the engine must test and query.
+func (t *Tracker) engineLists() (all []dnslist.List) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, l := range t.listsInUseLocked() {
 		if !l.NoKey() {
 			all = append(all, l.List)
 		}
@@ -284,49 +292,50 @@ func (b *Tracker) engineLists() (all []dnslist.List) {
 	return all
 }
 
-// enforce says which lists may block, if that has changed.
-func (b *Tracker) enforce() {
-	b.enforcing.Lock()
-	defer b.enforcing.Unlock()
-	zones := b.engine.Status().Zones
-	b.mu.Lock()
-	b.halveLocked()
+// enforce calls Options.Enforce if the set of lists that may block has changed.
+func (t *Tracker) enforce() {
+	t.enforceMu.Lock()
+	defer t.enforceMu.Unlock()
+	zones := t.engine.Status().Zones
+	t.mu.Lock()
+	t.decayCountersLocked()
 	for _, z := range zones {
-		if l := b.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.New && !z.Silent { // while a list is silent, its earlier answers stand
-			l.wasOK = z.IPv4.State == dnslist.OK
+		// An unresponsive list keeps its previous status.
+		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.New && !z.Silent {
+			l.healthy = z.IPv4.State == dnslist.OK
 		}
 	}
-	was := b.enforced
-	now := b.blockingLocked()
-	b.mu.Unlock()
+	was := t.enforced
+	now := t.updateEnforcedLocked()
+	t.mu.Unlock()
 	if !slices.Equal(now, was) {
-		b.o.Enforce(now)
+		t.opts.Enforce(now)
 	}
 }
 
-// blockingLocked returns the lists that may block.
-func (b *Tracker) blockingLocked() (zones []string) {
-	for _, l := range b.inUseLocked() {
-		if !l.wasOK || l.leaks() {
+// updateEnforcedLocked recomputes and returns the zones of the lists that may block.
+func (t *Tracker) updateEnforcedLocked() (zones []string) {
+	for _, l := range t.listsInUseLocked() {
+		if !l.healthy || l.hasExceptions() {
 			continue
 		}
-		if zones = append(zones, l.Zone); l.Homes() != "" && !b.usersComeLocked() {
+		if zones = append(zones, l.Zone); l.Homes() != "" && !t.hasPort25UsersLocked() {
 			zones = append(zones, l.Homes())
 		}
 	}
-	b.enforced = zones
+	t.enforced = zones
 	return zones
 }
 
-// halveLocked lets old counts fade.
-func (b *Tracker) halveLocked() {
-	now := b.o.Now().Unix()
-	if now-b.halved < int64(7*24*time.Hour/time.Second) {
+// decayCountersLocked halves the counters of all lists once a week.
+func (t *Tracker) decayCountersLocked() {
+	now := t.opts.Now().Unix()
+	if now-t.halvedAt < int64(7*24*time.Hour/time.Second) {
 		return
 	}
-	b.halved = now
-	for _, l := range b.lists {
-		l.refused, l.passed = l.refused/2, l.passed/2
-		l.failed.agreed, l.failed.denied = l.failed.agreed/2, l.failed.denied/2
+	t.halvedAt = now
+	for _, l := range t.lists {
+		l.rejectedCount, l.acceptedCount = l.rejectedCount/2, l.acceptedCount/2
+		l.stats.confirmed, l.stats.unconfirmed = l.stats.confirmed/2, l.stats.unconfirmed/2
 	}
 }

@@ -16,24 +16,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// lists answers for DNS lists: the code of an address by zone. An empty code is none.
-type lists struct {
-	mu    sync.Mutex
-	code  func(zone string, a netip.Addr) string
-	text  string // of the test entry
-	ipv6  bool   // the lists have IPv6 entries
-	asked map[netip.Addr]int
+// fakeDNSBL is a resolver that serves DNSBLs. code returns the return code for an address in a zone, or "" if the
+// address is not listed.
+type fakeDNSBL struct {
+	mu        sync.Mutex
+	code      func(zone string, a netip.Addr) string
+	txtRecord string // TXT record of the test entry
+	ipv6      bool   // the lists have IPv6 entries
+	queries   map[netip.Addr]int
 }
 
-func (l *lists) Fresh(ctx context.Context, name string, t uint16) (resolve.Answer, error) {
+func (l *fakeDNSBL) Fresh(ctx context.Context, name string, t uint16) (resolve.Answer, error) {
 	return l.Lookup(ctx, name, t)
 }
 
-func (l *lists) FCrDNS(context.Context, netip.Addr) resolve.Names {
+func (l *fakeDNSBL) FCrDNS(context.Context, netip.Addr) resolve.Names {
 	return resolve.Names{State: resolve.StateTemporary}
 }
 
-func (l *lists) Lookup(_ context.Context, name string, t uint16) (resolve.Answer, error) {
+func (l *fakeDNSBL) Lookup(_ context.Context, name string, t uint16) (resolve.Answer, error) {
 	labels := dns.SplitDomainName(name)
 	if len(labels) > 32 && !l.ipv6 {
 		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
@@ -41,9 +42,9 @@ func (l *lists) Lookup(_ context.Context, name string, t uint16) (resolve.Answer
 	a, zone := parseQuery(labels)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.asked[a]++
+	l.queries[a]++
 	if t == dns.TypeTXT {
-		rr, _ := dns.NewRR(name + ` 60 IN TXT "` + l.text + `"`)
+		rr, _ := dns.NewRR(name + ` 60 IN TXT "` + l.txtRecord + `"`)
 		return resolve.Answer{Records: []dns.RR{rr}, TTL: time.Minute}, nil
 	}
 	code := l.code(zone, a)
@@ -71,14 +72,14 @@ func parseQuery(labels []string) (netip.Addr, string) {
 	return netip.AddrFrom16([16]byte(b)), strings.Join(labels[32:], ".")
 }
 
-// host is a mail host with a book.
-type host struct {
-	t     *testing.T
-	dns   *lists
-	book  *Tracker
-	set   Settings
-	slow  time.Duration // how long it takes to read them
-	known map[netip.Addr]bool
+// testHost simulates a mail host with a Tracker.
+type testHost struct {
+	t             *testing.T
+	dns           *fakeDNSBL
+	tracker       *Tracker
+	settings      Settings
+	settingsDelay time.Duration // time that reading the settings takes
+	known         map[netip.Addr]bool
 
 	mu       sync.Mutex
 	blocked  []Refusal
@@ -86,12 +87,12 @@ type host struct {
 	stop     func()
 }
 
-const zen = "zen.spamhaus.org"
+const zenZone = "zen.spamhaus.org"
 
-var bot = netip.MustParseAddr("198.18.0.7")
+var botAddr = netip.MustParseAddr("198.18.0.7")
 
-// only lists these addresses under all zones.
-func only(code string, list ...netip.Addr) func(string, netip.Addr) string {
+// listOnly returns an answer function that lists only the given addresses, in every zone.
+func listOnly(code string, list ...netip.Addr) func(string, netip.Addr) string {
 	return func(_ string, a netip.Addr) string {
 		if slices.Contains(list, a) {
 			return code
@@ -100,20 +101,20 @@ func only(code string, list ...netip.Addr) func(string, netip.Addr) string {
 	}
 }
 
-// answer lets all lists answer the same from now on.
-func (l *lists) answer(code string) {
+// answerAllWith makes every later query return code.
+func (l *fakeDNSBL) answerAllWith(code string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.code = func(string, netip.Addr) string { return code }
 }
 
-func newHost(t *testing.T, code func(string, netip.Addr) string) *host {
-	return &host{t: t, dns: &lists{code: code, asked: map[netip.Addr]int{}}, known: map[netip.Addr]bool{}}
+func newTestHost(t *testing.T, code func(string, netip.Addr) string) *testHost {
+	return &testHost{t: t, dns: &fakeDNSBL{code: code, queries: map[netip.Addr]int{}}, known: map[netip.Addr]bool{}}
 }
 
-func (h *host) start(saved []byte) *host {
-	h.book = New(Options{
-		Resolver: h.dns, Published: "published", Own: "bl.example.org", Saved: saved, Settings: func(context.Context) (Settings, error) { time.Sleep(h.slow); return h.set, nil },
+func (h *testHost) start(saved []byte) *testHost {
+	h.tracker = New(Options{
+		Resolver: h.dns, Published: "published", Own: "bl.example.org", Saved: saved, Settings: func(context.Context) (Settings, error) { time.Sleep(h.settingsDelay); return h.settings, nil },
 		Known: func(a netip.Addr) bool { return h.known[a] },
 		Confirmed: func(r Refusal) {
 			h.mu.Lock()
@@ -128,49 +129,49 @@ func (h *host) start(saved []byte) *host {
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
-	all.Go(func() { h.book.Run(ctx) })
+	all.Go(func() { h.tracker.Run(ctx) })
 	h.stop = func() { cancel(); all.Wait() }
 	synctest.Wait()
 	return h
 }
 
-// session is one in which the mail server refuses n recipients by a list.
-func (h *host) session(a netip.Addr, list string, n int) {
+// rejectSession simulates a session in which the MTA rejects n recipients because of a list.
+func (h *testHost) rejectSession(a netip.Addr, list string, n int) {
 	for range n {
-		h.refuse(a, list)
+		h.reject(a, list)
 	}
-	h.book.Ended(a)
+	h.tracker.Ended(a)
 	time.Sleep(time.Second)
 	synctest.Wait()
 }
 
-func (h *host) refuse(a netip.Addr, list string) {
-	h.book.Refused(a, list, true, time.Now(), time.Now())
+func (h *testHost) reject(a netip.Addr, list string) {
+	h.tracker.Refused(a, list, true, time.Now(), time.Now())
 }
 
-// accept is a session in which the mail server takes a message.
-func (h *host) accept(a netip.Addr) {
-	h.book.Passed(a, false, time.Now())
-	h.book.Ended(a)
+// acceptSession simulates a session in which the MTA accepts a message.
+func (h *testHost) acceptSession(a netip.Addr) {
+	h.tracker.Passed(a, false, time.Now())
+	h.tracker.Ended(a)
 }
 
-func (h *host) blocks() int {
+func (h *testHost) blockCount() int {
 	synctest.Wait()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.blocked)
 }
 
-func (h *host) enforces() string {
-	time.Sleep(2 * lookEvery)
+func (h *testHost) enforcedZones() string {
+	time.Sleep(2 * enforceInterval)
 	synctest.Wait()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return strings.Join(h.enforced, " ")
 }
 
-func (h *host) trouble() string {
-	for _, s := range h.book.Status() {
+func (h *testHost) statusProblem() string {
+	for _, s := range h.tracker.Status() {
 		if s.Trouble != "" {
 			return s.Zone + ": " + s.Trouble + " (" + s.Cure + ")"
 		}
@@ -178,128 +179,129 @@ func (h *host) trouble() string {
 	return ""
 }
 
-// TestSecondSession: a listed source is passed on after its second refused session, and again when it comes back after its block. The list is
-// asked about nobody whom the mail server did not refuse twice.
-func TestSecondSession(t *testing.T) {
+// A listed source is blocked after its second rejected session, and again if it returns after the block. Sources that
+// were not rejected twice are never queried.
+func TestBlockAfterSecondRejectedSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		clean, guest := netip.MustParseAddr("198.18.0.8"), netip.MustParseAddr("198.18.0.9")
-		h := newHost(t, only("127.0.0.4", bot)).start(nil)
+		clean, accepted := netip.MustParseAddr("198.18.0.8"), netip.MustParseAddr("198.18.0.9")
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
-		h.session(bot, zen, 5)
-		if h.blocks() != 0 {
-			t.Fatal("blocked after the first session, in which a sender is told why")
+		h.rejectSession(botAddr, zenZone, 5)
+		if h.blockCount() != 0 {
+			t.Fatal("blocked after the first session, in which the sender must get the reason")
 		}
-		h.accept(guest)
-		h.session(clean, zen, 1)
-		h.session(clean, zen, 1)
-		h.session(bot, zen, 1)
-		if h.blocks() != 1 {
-			t.Fatalf("blocked %d times after the second session", h.blocks())
+		h.acceptSession(accepted)
+		h.rejectSession(clean, zenZone, 1)
+		h.rejectSession(clean, zenZone, 1)
+		h.rejectSession(botAddr, zenZone, 1)
+		if h.blockCount() != 1 {
+			t.Fatalf("blocked %d times after the second session", h.blockCount())
 		}
 		r := h.blocked[0]
-		if r.Source != bot || r.List != zen || r.Words != "zen.spamhaus.org (XBL)" || r.Sessions != 2 || !r.Last.After(r.First) {
+		if r.Source != botAddr || r.List != zenZone || r.Words != "zen.spamhaus.org (XBL)" || r.Sessions != 2 || !r.Last.After(r.First) {
 			t.Errorf("%+v", r)
 		}
-		if got := h.enforces(); got != "zen.spamhaus.org pbl.spamhaus.org" {
+		if got := h.enforcedZones(); got != "zen.spamhaus.org pbl.spamhaus.org" {
 			t.Errorf("lists that may block: %q", got)
 		}
 		time.Sleep(Lasts)
-		if h.session(bot, zen, 1); h.blocks() != 2 {
-			t.Error("it is still listed, and not blocked again")
+		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 2 {
+			t.Error("a source that is still listed was not blocked again")
 		}
-		if h.dns.asked[guest] != 0 || h.dns.asked[clean] == 0 {
-			t.Errorf("asked about %v", h.dns.asked)
+		if h.dns.queries[accepted] != 0 || h.dns.queries[clean] == 0 {
+			t.Errorf("queried addresses: %v", h.dns.queries)
 		}
-		if h.trouble() != "" {
-			t.Error(h.trouble())
+		if h.statusProblem() != "" {
+			t.Error(h.statusProblem())
 		}
 	})
 }
 
-// The first block covers only one address of a /64, so another listed address must be confirmed without waiting for that block to end.
+// The first block covers only one address of a /64, so another listed address must be confirmed without waiting for
+// that block to end.
 func TestNextAddressOfPrefixIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := netip.MustParseAddr("2001:db8:1::7"), netip.MustParseAddr("2001:db8:1::8")
-		h := newHost(t, only("127.0.0.4", first, second))
+		h := newTestHost(t, listOnly("127.0.0.4", first, second))
 		h.dns.ipv6 = true
 		defer h.start(nil).stop()
 		for range 4 {
-			h.session(first, zen, 1)
+			h.rejectSession(first, zenZone, 1)
 		}
-		if n := h.blocks(); n != 1 {
+		if n := h.blockCount(); n != 1 {
 			t.Fatalf("the first address was confirmed %d times, want once", n)
 		}
 		time.Sleep(time.Minute)
-		if h.session(second, zen, 1); h.blocks() != 2 || h.blocked[1].Source != second {
+		if h.rejectSession(second, zenZone, 1); h.blockCount() != 2 || h.blocked[1].Source != second {
 			t.Errorf("confirmed %+v, want both addresses", h.blocked)
 		}
 	})
 }
 
-// TestNewList: two refused sessions are read at once, while the mail server's settings are still being read. The questions about them do not get lost, nor
-// do the answers that confirm nothing.
-func TestNewList(t *testing.T) {
+// Two rejected sessions arrive while the MTA's settings are still being read. Neither their queries nor the negative
+// answers may be lost.
+func TestRejectionIsConfirmedWhileSettingsLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.4", bot))
-		h.slow = 3 * time.Second
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
+		h.settingsDelay = 3 * time.Second
 		h.start(nil)
 		defer h.stop()
 		twice := func(a netip.Addr) {
 			for range 2 {
-				h.refuse(a, zen)
-				h.book.Ended(a)
+				h.reject(a, zenZone)
+				h.tracker.Ended(a)
 			}
 		}
-		twice(bot)
-		if h.blocks() != 1 {
-			t.Errorf("%d blocks", h.blocks())
+		twice(botAddr)
+		if h.blockCount() != 1 {
+			t.Errorf("%d blocks", h.blockCount())
 		}
-		for i := range byte(mostDenied + 2) {
+		for i := range byte(minUnconfirmed + 2) {
 			twice(netip.AddrFrom4([4]byte{198, 18, 1, i}))
 		}
-		time.Sleep(2 * h.slow)
-		if !strings.Contains(h.trouble(), "dns.resolvers") {
-			t.Errorf("status says %q", h.trouble())
+		time.Sleep(2 * h.settingsDelay)
+		if !strings.Contains(h.statusProblem(), "dns.resolvers") {
+			t.Errorf("status problem is %q", h.statusProblem())
 		}
 	})
 }
 
-// TestOneSession: all refusals of a session are one, also where the log does not tell when it ends.
-func TestOneSession(t *testing.T) {
+// All rejections within one session count once, even if the log does not report the session's end.
+func TestRejectionsInOneSessionCountOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.4", bot)).start(nil)
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
 		exim := func() {
-			h.book.Refused(bot, zen, false, time.Now(), time.Now())
+			h.tracker.Refused(botAddr, zenZone, false, time.Now(), time.Now())
 			synctest.Wait()
 		}
 		for range 20 {
 			exim()
 			time.Sleep(500 * time.Millisecond)
 		}
-		if h.blocks() != 0 {
+		if h.blockCount() != 0 {
 			t.Error("blocked in its first session")
 		}
 		time.Sleep(5 * time.Second)
-		if exim(); h.blocks() != 1 {
-			t.Errorf("%d blocks after a pause", h.blocks())
+		if exim(); h.blockCount() != 1 {
+			t.Errorf("%d blocks after a pause", h.blockCount())
 		}
 	})
 }
 
-// TestListInError: a list that is in error confirms nothing, and status has a cure.
-func TestListInError(t *testing.T) {
+// A faulty list confirms no rejection, and its status includes a hint.
+func TestFaultyListConfirmsNothing(t *testing.T) {
 	inNet := func(code string) func(string, netip.Addr) string {
 		return func(_ string, a netip.Addr) string {
-			if a.IsLoopback() { // as a list that knows the tests
+			if a.IsLoopback() { // answer the test entries correctly
 				return ""
 			}
 			return code
 		}
 	}
 	for name, c := range map[string]struct {
-		code func(string, netip.Addr) string
-		says string
+		code   func(string, netip.Addr) string
+		result string
 	}{
 		"it refuses the resolver":          {func(string, netip.Addr) string { return "127.255.255.254" }, "refuses public and open resolvers"},
 		"it names everybody":               {func(string, netip.Addr) string { return "127.0.0.2" }, "an address nobody can have"},
@@ -309,119 +311,120 @@ func TestListInError(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h := newHost(t, c.code).start(nil)
+				h := newTestHost(t, c.code).start(nil)
 				defer h.stop()
 				for range 3 {
-					h.session(bot, zen, 1)
+					h.rejectSession(botAddr, zenZone, 1)
 				}
-				if h.blocks() != 0 || h.enforces() != "" {
-					t.Errorf("%d blocks; may block: %q", h.blocks(), h.enforces())
+				if h.blockCount() != 0 || h.enforcedZones() != "" {
+					t.Errorf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
 				}
-				if got := h.trouble(); !strings.HasPrefix(got, zen) || !strings.Contains(got, c.says) {
-					t.Errorf("status says %q, not %q", got, c.says)
+				if got := h.statusProblem(); !strings.HasPrefix(got, zenZone) || !strings.Contains(got, c.result) {
+					t.Errorf("status problem is %q, want %q", got, c.result)
 				}
 			})
 		})
 	}
 }
 
-// TestListFallsSilent: the blocks of a list stand while it does not answer, and no longer when it gives wrong answers.
-func TestListFallsSilent(t *testing.T) {
+// A list's blocks stay in force while it times out and are suspended when it returns wrong answers.
+func TestBlocksSurviveListTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.4", bot)).start(nil)
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
 		defer h.stop()
-		h.session(bot, zen, 1)
-		h.session(bot, zen, 1)
-		h.dns.answer("silent")
+		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone, 1)
+		h.dns.answerAllWith("silent")
 		time.Sleep(20 * time.Minute)
-		if !strings.Contains(h.enforces(), zen) || !strings.Contains(h.trouble(), "no answer in time") {
-			t.Errorf("may block: %q; %s", h.enforces(), h.trouble())
+		if !strings.Contains(h.enforcedZones(), zenZone) || !strings.Contains(h.statusProblem(), "no answer in time") {
+			t.Errorf("may block: %q; %s", h.enforcedZones(), h.statusProblem())
 		}
-		h.dns.answer("127.0.0.2")
+		h.dns.answerAllWith("127.0.0.2")
 		time.Sleep(time.Hour)
-		if h.enforces() != "" {
-			t.Errorf("may block: %q", h.enforces())
+		if h.enforcedZones() != "" {
+			t.Errorf("may block: %q", h.enforcedZones())
 		}
 	})
 }
 
-// TestErrorInTheLog: Postfix refuses everybody because a list answers with an error. Its log shows that.
-func TestErrorInTheLog(t *testing.T) {
+// The log shows that Postfix rejects every client because a list returns an error code.
+func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("")).start(nil)
+		h := newTestHost(t, listOnly("")).start(nil)
 		defer h.stop()
-		h.book.Failed(zen, time.Now())
-		if got := h.trouble(); !strings.Contains(got, "refuses everybody") || !strings.Contains(got, "=127.0.0.[2..11]") {
+		h.tracker.Failed(zenZone, time.Now())
+		if got := h.statusProblem(); !strings.Contains(got, "refuses everybody") || !strings.Contains(got, "=127.0.0.[2..11]") {
 			t.Errorf("%q", got)
 		}
-		time.Sleep(2 * failedFor)
-		if got := h.trouble(); got != "" {
-			t.Errorf("still %q", got)
+		time.Sleep(2 * listErrorTTL)
+		if got := h.statusProblem(); got != "" {
+			t.Errorf("the problem is still reported: %q", got)
 		}
 	})
 }
 
-// TestExceptions: where the mail server takes mail of sources that it refuses by a list, the list blocks nobody, and its blocks end.
-func TestExceptions(t *testing.T) {
+// If the MTA accepts mail from sources that it rejects by a list, that list causes no blocks and its existing blocks
+// are lifted.
+func TestListWithMTAExceptionsDoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, func(_ string, a netip.Addr) string {
+		h := newTestHost(t, func(_ string, a netip.Addr) string {
 			if a.IsLoopback() || a.As4()[0] != 198 {
 				return ""
 			}
 			return "127.0.0.3"
 		}).start(nil)
 		defer h.stop()
-		h.session(bot, zen, 1)
-		h.session(bot, zen, 1)
-		if h.blocks() != 1 || !strings.Contains(h.enforces(), zen) {
-			t.Fatalf("%d blocks; may block: %q", h.blocks(), h.enforces())
+		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone, 1)
+		if h.blockCount() != 1 || !strings.Contains(h.enforcedZones(), zenZone) {
+			t.Fatalf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
 		}
-		honest := netip.MustParseAddr("198.18.1.1")
-		h.session(honest, zen, 1)
-		h.accept(honest) // it writes to postmaster
-		h.session(honest, zen, 1)
-		h.session(honest, zen, 1)
-		if h.blocks() != 1 || h.enforces() != "" {
-			t.Errorf("%d blocks; may block: %q", h.blocks(), h.enforces())
+		legitimate := netip.MustParseAddr("198.18.1.1")
+		h.rejectSession(legitimate, zenZone, 1)
+		h.acceptSession(legitimate) // for example, mail to postmaster
+		h.rejectSession(legitimate, zenZone, 1)
+		h.rejectSession(legitimate, zenZone, 1)
+		if h.blockCount() != 1 || h.enforcedZones() != "" {
+			t.Errorf("%d blocks; may block: %q", h.blockCount(), h.enforcedZones())
 		}
-		if s := h.book.Status()[0]; s.Blocks || s.Why == "" || s.Trouble != "" {
+		if s := h.tracker.Status()[0]; s.Blocks || s.Why == "" || s.Trouble != "" {
 			t.Errorf("%+v", s)
 		}
-		// One in a thousand is no rule: the DNS did not answer the mail server in time.
+		// One accepted source in a thousand is not an exception. It can result from a DNS timeout at the MTA.
 		for i := range 1000 {
-			h.refuse(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), zen)
+			h.reject(netip.AddrFrom4([4]byte{198, 19, byte(i >> 8), byte(i)}), zenZone)
 		}
-		if got := h.enforces(); !strings.Contains(got, zen) {
+		if got := h.enforcedZones(); !strings.Contains(got, zenZone) {
 			t.Errorf("may block: %q", got)
 		}
 	})
 }
 
-// TestHomes: where people log in at port 25, no range of homes is blocked.
-func TestHomes(t *testing.T) {
+func TestPort25LoginDisablesResidentialBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.10", bot)).start(nil)
+		h := newTestHost(t, listOnly("127.0.0.10", botAddr)).start(nil)
 		defer h.stop()
-		h.session(bot, zen, 1)
-		h.session(bot, zen, 1)
-		if h.blocks() != 1 || h.blocked[0].List != "pbl.spamhaus.org" {
+		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone, 1)
+		if h.blockCount() != 1 || h.blocked[0].List != "pbl.spamhaus.org" {
 			t.Fatalf("%+v", h.blocked)
 		}
-		h.book.Passed(netip.MustParseAddr("198.18.3.3"), true, time.Now())
-		if got := h.enforces(); got != zen {
+		h.tracker.Passed(netip.MustParseAddr("198.18.3.3"), true, time.Now())
+		if got := h.enforcedZones(); got != zenZone {
 			t.Errorf("may block: %q", got)
 		}
 		time.Sleep(Lasts)
-		if h.session(bot, zen, 1); h.blocks() != 1 {
-			t.Errorf("a home is blocked: %+v", h.blocked)
+		if h.rejectSession(botAddr, zenZone, 1); h.blockCount() != 1 {
+			t.Errorf("a residential address was blocked: %+v", h.blocked)
 		}
 	})
 }
 
-// TestKnownSender: a good sender is not blocked when a list names it. A list that names more of them than get mail in is in error.
-func TestKnownSender(t *testing.T) {
+// A listed known sender is not blocked. A list is suspended if it lists more known senders than the MTA accepts mail
+// from.
+func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, func(_ string, a netip.Addr) string {
+		h := newTestHost(t, func(_ string, a netip.Addr) string {
 			if a.IsLoopback() || a.As4()[0] != 198 {
 				return ""
 			}
@@ -430,118 +433,116 @@ func TestKnownSender(t *testing.T) {
 		defer h.stop()
 		for i := range 13 {
 			if i == 3 {
-				if h.enforces() == "" {
-					t.Fatal("a few good senders are named, as happens")
+				if h.enforcedZones() == "" {
+					t.Fatal("the list was suspended for listing only a few known senders")
 				}
 			}
 			a := netip.AddrFrom4([4]byte{198, 18, 9, byte(i)})
-			h.book.Passed(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
+			h.tracker.Passed(netip.AddrFrom4([4]byte{203, 0, 113, 1}), false, time.Now())
 			h.known[a] = true
-			h.session(a, zen, 1)
-			h.session(a, zen, 1)
+			h.rejectSession(a, zenZone, 1)
+			h.rejectSession(a, zenZone, 1)
 		}
-		if h.blocks() != 0 || h.enforces() != "" || !strings.Contains(h.trouble(), "from which mail was accepted") {
-			t.Errorf("%d blocks; may block: %q; %s", h.blocks(), h.enforces(), h.trouble())
+		if h.blockCount() != 0 || h.enforcedZones() != "" || !strings.Contains(h.statusProblem(), "from which mail was accepted") {
+			t.Errorf("%d blocks; may block: %q; %s", h.blockCount(), h.enforcedZones(), h.statusProblem())
 		}
 	})
 }
 
-// TestSettings: an answer counts as it counts for Postfix.
-func TestSettings(t *testing.T) {
+func TestConfirmationUsesPostfixFiltersAndWeights(t *testing.T) {
 	const other = "bl.example.net"
-	codes := map[string]string{zen: "127.0.0.10", other: "127.0.0.2"}
+	codes := map[string]string{zenZone: "127.0.0.10", other: "127.0.0.2"}
 	for name, c := range map[string]struct {
 		set    Settings
-		list   string // as the log names it
+		list   string // list name in the log line
 		blocks int
 	}{
-		"any answer":               {Settings{Sites: []Site{{Name: zen}}}, zen, 1},
-		"the filter leaves it out": {Settings{Sites: []Site{{Name: zen, Filter: "127.0.0.[2..9]"}}}, zen, 0},
-		"one of two filters":       {Settings{Sites: []Site{{Name: zen, Filter: "127.0.0.2"}, {Name: zen, Filter: "127.0.0.[10;11]"}}}, zen, 1},
-		"postscreen adds up":       {Settings{[]Site{{zen, "", 2}, {other, "", 1}}, 3}, zen, 1},
-		"it is not enough":         {Settings{[]Site{{zen, "", 2}, {other, "127.0.0.3", 1}}, 3}, zen, 0},
-		"the log has only the sum": {Settings{[]Site{{other, "", 1}, {zen, "", 2}}, 3}, "", 1},
+		"any answer":               {Settings{Sites: []Site{{Name: zenZone}}}, zenZone, 1},
+		"the filter leaves it out": {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.[2..9]"}}}, zenZone, 0},
+		"one of two filters":       {Settings{Sites: []Site{{Name: zenZone, Filter: "127.0.0.2"}, {Name: zenZone, Filter: "127.0.0.[10;11]"}}}, zenZone, 1},
+		"postscreen adds up":       {Settings{[]Site{{zenZone, "", 2}, {other, "", 1}}, 3}, zenZone, 1},
+		"it is not enough":         {Settings{[]Site{{zenZone, "", 2}, {other, "127.0.0.3", 1}}, 3}, zenZone, 0},
+		"the log has only the sum": {Settings{[]Site{{other, "", 1}, {zenZone, "", 2}}, 3}, "", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h := newHost(t, func(zone string, a netip.Addr) string {
-					if a == bot {
+				h := newTestHost(t, func(zone string, a netip.Addr) string {
+					if a == botAddr {
 						return codes[zone]
 					}
 					return ""
 				})
-				h.set = c.set
+				h.settings = c.set
 				h.start(nil)
 				defer h.stop()
-				h.session(bot, c.list, 1)
-				h.session(bot, c.list, 1)
-				if h.blocks() != c.blocks {
-					t.Errorf("%d blocks, not %d; %s", h.blocks(), c.blocks, h.trouble())
+				h.rejectSession(botAddr, c.list, 1)
+				h.rejectSession(botAddr, c.list, 1)
+				if h.blockCount() != c.blocks {
+					t.Errorf("%d blocks, want %d; %s", h.blockCount(), c.blocks, h.statusProblem())
 				}
 			})
 		})
 	}
 }
 
-// TestNeverAsked: no list that an mxshield publishes confirms a block, and none of good senders or names.
-func TestNeverAsked(t *testing.T) {
+// Lists published by mxshield, DNSWLs, defunct lists and invalid names never confirm a block.
+func TestUnsuitableListsNeverConfirm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.4", bot))
-		h.dns.text = "published"
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr))
+		h.dns.txtRecord = "published"
 		h.start(nil)
 		defer h.stop()
 		for _, name := range []string{"bl.example.org", "bl.other.example", "list.dnswl.org", "dnsbl.sorbs.net", "no zone", ""} {
-			h.session(bot, name, 1)
-			h.session(bot, name, 1)
+			h.rejectSession(botAddr, name, 1)
+			h.rejectSession(botAddr, name, 1)
 		}
-		if h.blocks() != 0 || h.enforces() != "" {
-			t.Errorf("%+v; may block: %q", h.blocked, h.enforces())
+		if h.blockCount() != 0 || h.enforcedZones() != "" {
+			t.Errorf("%+v; may block: %q", h.blocked, h.enforcedZones())
 		}
 	})
 }
 
-// TestKey: the key of a list is used and never told.
-func TestKey(t *testing.T) {
+func TestAccessKeyIsUsedButNotExposed(t *testing.T) {
 	const key = "abcdefgh0123456789abcdefgh"
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, func(zone string, a netip.Addr) string {
-			if a == bot && zone == key+".zen.dq.spamhaus.net" {
+		h := newTestHost(t, func(zone string, a netip.Addr) string {
+			if a == botAddr && zone == key+".zen.dq.spamhaus.net" {
 				return "127.0.0.4"
 			}
 			return ""
 		}).start(nil)
 		defer h.stop()
-		h.session(bot, "zen.dq.spamhaus.net", 1) // the mail server hides the key
-		h.session(bot, "zen.dq.spamhaus.net", 1)
-		if got := h.trouble(); h.blocks() != 0 || !strings.Contains(got, "key_file") {
-			t.Errorf("%d blocks, %q", h.blocks(), got)
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1) // the MTA omits the key from its log
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
+		if got := h.statusProblem(); h.blockCount() != 0 || !strings.Contains(got, "key_file") {
+			t.Errorf("%d blocks, %q", h.blockCount(), got)
 		}
 		time.Sleep(2 * time.Minute)
-		h.session(bot, key+".zen.dq.spamhaus.net", 1)
+		h.rejectSession(botAddr, key+".zen.dq.spamhaus.net", 1)
 		time.Sleep(2 * time.Minute)
-		h.session(bot, "zen.dq.spamhaus.net", 1)
-		if h.blocks() == 0 || h.blocked[0].Words != "zen.dq.spamhaus.net (XBL)" || h.trouble() != "" {
-			t.Errorf("%+v, %q", h.blocked, h.trouble())
+		h.rejectSession(botAddr, "zen.dq.spamhaus.net", 1)
+		if h.blockCount() == 0 || h.blocked[0].Words != "zen.dq.spamhaus.net (XBL)" || h.statusProblem() != "" {
+			t.Errorf("%+v, %q", h.blocked, h.statusProblem())
 		}
-		if b, _ := h.book.Save(); strings.Contains(string(b), key) {
-			t.Errorf("the state file has the key: %s", b)
+		if b, _ := h.tracker.Save(); strings.Contains(string(b), key) {
+			t.Errorf("the state file contains the key: %s", b)
 		}
 	})
 }
 
-// TestRestart: a new agent goes on enforcing blocks by the lists that were right before.
-func TestRestart(t *testing.T) {
+// After a restart, the agent keeps enforcing the blocks of lists that were healthy before.
+func TestEnforcedListsSurviveRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t, only("127.0.0.4", bot)).start(nil)
-		h.session(bot, zen, 1)
-		h.session(bot, zen, 1)
+		h := newTestHost(t, listOnly("127.0.0.4", botAddr)).start(nil)
+		h.rejectSession(botAddr, zenZone, 1)
+		h.rejectSession(botAddr, zenZone, 1)
 		h.stop()
-		saved, ok := h.book.Save()
+		saved, ok := h.tracker.Save()
 		if !ok {
 			t.Fatal("nothing to save")
 		}
-		next := newHost(t, func(string, netip.Addr) string { return "silent" })
-		next.book = New(Options{Resolver: next.dns, Saved: saved, Enforce: func(z []string) { next.enforced = z }})
+		next := newTestHost(t, func(string, netip.Addr) string { return "silent" })
+		next.tracker = New(Options{Resolver: next.dns, Saved: saved, Enforce: func(z []string) { next.enforced = z }})
 		if got := strings.Join(next.enforced, " "); got != "zen.spamhaus.org pbl.spamhaus.org" {
 			t.Errorf("may block: %q", got)
 		}
@@ -555,22 +556,22 @@ func TestRestart(t *testing.T) {
 	})
 }
 
-// TestManySources: the memory has a limit, and a flood does not wait for the lists.
-func TestManySources(t *testing.T) {
-	h := newHost(t, only(""))
-	h.book = New(Options{Resolver: h.dns, Enforce: func([]string) {}})
+// Memory is bounded during a flood, and recording rejections does not wait for the lists.
+func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
+	h := newTestHost(t, listOnly(""))
+	h.tracker = New(Options{Resolver: h.dns, Enforce: func([]string) {}})
 	now := time.Now()
-	for i := range 4 * halfSources {
+	for i := range 4 * maxGenerationSize {
 		a := netip.AddrFrom4([4]byte{11, byte(i >> 16), byte(i >> 8), byte(i)})
 		for range 2 {
-			h.book.Refused(a, zen, true, now, now)
-			h.book.Ended(a)
+			h.tracker.Refused(a, zenZone, true, now, now)
+			h.tracker.Ended(a)
 		}
 	}
-	if n := len(h.book.sources.young) + len(h.book.sources.old); n > 2*halfSources {
-		t.Errorf("%d sources are remembered", n)
+	if n := len(h.tracker.sources.current) + len(h.tracker.sources.previous); n > 2*maxGenerationSize {
+		t.Errorf("%d sources are stored", n)
 	}
-	if len(h.book.asks) != maxAsks || h.book.dropped == 0 {
-		t.Errorf("%d wait, %d were dropped", len(h.book.asks), h.book.dropped)
+	if len(h.tracker.requests) != maxPendingRequests || h.tracker.dropped == 0 {
+		t.Errorf("%d requests are queued, %d were dropped", len(h.tracker.requests), h.tracker.dropped)
 	}
 }

@@ -18,47 +18,48 @@ type socket interface {
 	Close() error
 }
 
-// kept is a socket that stays open. Who serves it gets a duplicate, which may be closed.
-type kept struct {
+// heldSocket is a socket that stays open. Servers get a duplicate, which they may close.
+type heldSocket struct {
 	socket
-	network string // tcp or udp
-	at      netip.AddrPort
-	both    bool   // it accepts both IPv4 and IPv6
-	name    string // systemd's name for it
+	network   string // tcp or udp
+	addr      netip.AddrPort
+	dualStack bool   // the socket accepts both IPv4 and IPv6
+	name      string // name of the socket in systemd
 }
 
-// serves reports whether package net would have opened a socket like this one.
-func (k *kept) serves(network string, at netip.AddrPort) bool {
-	if network[:len("tcp")] != k.network || at.Port() != k.at.Port() {
+// matches reports whether package net would have opened an equivalent socket for network and at.
+func (k *heldSocket) matches(network string, at netip.AddrPort) bool {
+	if network[:len("tcp")] != k.network || at.Port() != k.addr.Port() {
 		return false
 	}
-	want, have := at.Addr().Unmap(), k.at.Addr()
+	want, have := at.Addr().Unmap(), k.addr.Addr()
 	if want.IsUnspecified() && have.IsUnspecified() {
-		return k.both || want.Is4() == have.Is4()
+		return k.dualStack || want.Is4() == have.Is4()
 	}
 	return want == have
 }
 
-func (k *kept) servesAddr(a net.Addr) bool {
+func (k *heldSocket) matchesAddr(a net.Addr) bool {
 	at, err := netip.ParseAddrPort(a.String())
-	return err == nil && k.serves(a.Network(), at)
+	return err == nil && k.matches(a.Network(), at)
 }
 
-// duplicate returns another descriptor of the same socket.
-func duplicate(k *kept) (socket, error) {
+// duplicate returns a new file descriptor for the same socket.
+func duplicate(k *heldSocket) (socket, error) {
 	f, err := k.File()
 	if err != nil {
 		return nil, err
 	}
-	d, err := examine(f)
+	d, err := socketFromFile(f)
 	if err != nil {
 		return nil, err
 	}
 	return d.socket, nil
 }
 
-// examine finds out whether f is a socket that listens by TCP or UDP, and on which address. It closes f.
-func examine(f *os.File) (*kept, error) {
+// socketFromFile checks that f is a listening TCP socket or an unconnected UDP socket, and returns it with its address.
+// It closes f.
+func socketFromFile(f *os.File) (*heldSocket, error) {
 	defer f.Close()
 	fd := int(f.Fd())
 	get := func(level, option int) int {
@@ -68,9 +69,9 @@ func examine(f *os.File) (*kept, error) {
 		}
 		return n
 	}
-	k := &kept{both: get(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY) == 0}
+	k := &heldSocket{dualStack: get(unix.IPPROTO_IPV6, unix.IPV6_V6ONLY) == 0}
 	switch get(unix.SOL_SOCKET, unix.SO_PROTOCOL) {
-	case unix.IPPROTO_TCP, unix.IPPROTO_MPTCP: // Go listens by MPTCP if the kernel supports it
+	case unix.IPPROTO_TCP, unix.IPPROTO_MPTCP: // Go listens with MPTCP if the kernel supports it
 		if get(unix.SOL_SOCKET, unix.SO_ACCEPTCONN) != 1 {
 			return nil, errors.New("the TCP socket does not listen")
 		}
@@ -78,13 +79,13 @@ func examine(f *os.File) (*kept, error) {
 		if err != nil {
 			return nil, fmt.Errorf("take the TCP socket: %w", err)
 		}
-		k.socket, k.network, k.at = l.(*net.TCPListener), "tcp", l.Addr().(*net.TCPAddr).AddrPort()
+		k.socket, k.network, k.addr = l.(*net.TCPListener), "tcp", l.Addr().(*net.TCPAddr).AddrPort()
 	case unix.IPPROTO_UDP:
 		if _, err := unix.Getpeername(fd); err == nil {
 			return nil, errors.New("the UDP socket is connected")
 		}
-		// systemd sets SO_REUSEADDR on every socket of a .socket unit. With UDP, any user who sets it too could bind the same
-		// port and get the datagrams (socket(7); udp_lib_lport_inuse in the kernel).
+		// systemd sets SO_REUSEADDR on every socket of a .socket unit. With UDP, any user that also sets it could bind
+		// the same port and receive the datagrams (socket(7); udp_lib_lport_inuse in the kernel).
 		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 0); err != nil {
 			return nil, fmt.Errorf("keep others off the UDP port: %w", err)
 		}
@@ -92,10 +93,10 @@ func examine(f *os.File) (*kept, error) {
 		if err != nil {
 			return nil, fmt.Errorf("take the UDP socket: %w", err)
 		}
-		k.socket, k.network, k.at = c.(*net.UDPConn), "udp", c.LocalAddr().(*net.UDPAddr).AddrPort()
+		k.socket, k.network, k.addr = c.(*net.UDPConn), "udp", c.LocalAddr().(*net.UDPAddr).AddrPort()
 	default:
 		return nil, errors.New("it is no TCP or UDP socket")
 	}
-	k.at = netip.AddrPortFrom(k.at.Addr().Unmap(), k.at.Port())
+	k.addr = netip.AddrPortFrom(k.addr.Addr().Unmap(), k.addr.Port())
 	return k, nil
 }

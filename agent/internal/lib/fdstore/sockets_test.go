@@ -16,23 +16,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// store plays the part of systemd in the protocol.
-type store struct {
+// fakeSystemd implements systemd's side of the file descriptor store protocol.
+type fakeSystemd struct {
 	t    *testing.T
-	path systemd
+	path notifySocket
 	conn *net.UnixConn
 	mu   sync.Mutex
 	held []*os.File
 }
 
-func newStore(t *testing.T) *store {
+func newFakeSystemd(t *testing.T) *fakeSystemd {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
 	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &store{t: t, path: systemd(path), conn: c}
+	s := &fakeSystemd{t: t, path: notifySocket(path), conn: c}
 	done := make(chan struct{})
 	go func() { defer close(done); s.serve() }()
 	t.Cleanup(func() {
@@ -43,7 +43,7 @@ func newStore(t *testing.T) *store {
 	return s
 }
 
-func (s *store) serve() {
+func (s *fakeSystemd) serve() {
 	b, oob := make([]byte, 4096), make([]byte, 256)
 	for {
 		n, on, _, _, err := s.conn.ReadMsgUnix(b, oob)
@@ -66,19 +66,19 @@ func (s *store) serve() {
 		case text == "BARRIER=1":
 			unix.Close(fds[0])
 		default:
-			s.t.Errorf("systemd does not know %q", text)
+			s.t.Errorf("unexpected notification %q", text)
 		}
 	}
 }
 
-func (s *store) remove(which func(*os.File) bool) {
+func (s *fakeSystemd) remove(which func(*os.File) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.held = slices.DeleteFunc(s.held, func(f *os.File) bool { return which(f) && f.Close() == nil })
 }
 
 // names returns the names of the stored sockets, after all earlier messages have been processed.
-func (s *store) names() (list []string) {
+func (s *fakeSystemd) names() (list []string) {
 	s.t.Helper()
 	if err := s.path.remove([]string{"nobody"}); err != nil {
 		s.t.Fatal(err)
@@ -92,9 +92,9 @@ func (s *store) names() (list []string) {
 	return list
 }
 
-// start starts a new agent. systemd passes it the stored sockets and those in more. The agent ends with the test, or when end
-// is called.
-func (s *store) start(log *slog.Logger, more []*os.File, wanted ...net.Addr) (a *Sockets, end func()) {
+// startAgent simulates the start of an agent that receives the stored sockets and those in more. The agent stops when
+// the test ends or when end is called.
+func (s *fakeSystemd) startAgent(log *slog.Logger, more []*os.File, wanted ...net.Addr) (a *Sockets, end func()) {
 	s.t.Helper()
 	s.names()
 	files := more
@@ -105,10 +105,10 @@ func (s *store) start(log *slog.Logger, more []*os.File, wanted ...net.Addr) (a 
 	s.mu.Unlock()
 	a = receive(log, s.path, files, wanted)
 	end = func() {
-		for _, k := range a.kept {
+		for _, k := range a.held {
 			k.Close()
 		}
-		a.kept = nil
+		a.held = nil
 	}
 	s.t.Cleanup(end)
 	return a, end
@@ -123,7 +123,7 @@ func dup(t *testing.T, f interface{ Fd() uintptr }, name string) *os.File {
 	return os.NewFile(uintptr(fd), name)
 }
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLog = slog.New(slog.DiscardHandler)
 
 // freePort returns a port that is free for TCP and for UDP.
 func freePort(t *testing.T) uint16 {
@@ -144,14 +144,14 @@ func freePort(t *testing.T) uint16 {
 	return 0
 }
 
-type pair struct {
+type listenerPair struct {
 	udp *net.UDPConn
 	tcp *net.TCPListener
 }
 
-func (p pair) close() { p.udp.Close(); p.tcp.Close() }
+func (p listenerPair) close() { p.udp.Close(); p.tcp.Close() }
 
-func listen(t *testing.T, a *Sockets, at netip.AddrPort) pair {
+func listen(t *testing.T, a *Sockets, at netip.AddrPort) listenerPair {
 	t.Helper()
 	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
 	if err != nil {
@@ -161,16 +161,16 @@ func listen(t *testing.T, a *Sockets, at netip.AddrPort) pair {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(pair{udp, tcp}.close)
-	return pair{udp, tcp}
+	t.Cleanup(listenerPair{udp, tcp}.close)
+	return listenerPair{udp, tcp}
 }
 
-func both(at netip.AddrPort) []net.Addr {
+func udpAndTCPAddrs(at netip.AddrPort) []net.Addr {
 	return []net.Addr{net.UDPAddrFromAddrPort(at), net.TCPAddrFromAddrPort(at)}
 }
 
-// taken reports whether the port is in use, also for a program that sets the options to share a port.
-func taken(at netip.AddrPort) bool {
+// isPortInUse reports whether the port cannot be bound, even with SO_REUSEADDR and SO_REUSEPORT.
+func isPortInUse(at netip.AddrPort) bool {
 	for _, kind := range []int{unix.SOCK_DGRAM, unix.SOCK_STREAM} {
 		fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
@@ -186,19 +186,19 @@ func taken(at netip.AddrPort) bool {
 	return true
 }
 
-// TestRestart: requests that arrive while no agent runs are answered by the next agent, and no other program can take the port.
-func TestRestart(t *testing.T) {
+// Requests that arrive while no agent runs are answered by the next agent, and no other program can bind the port.
+func TestPortsStayOpenAcrossRestart(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "0.0.0.0", "::", "::1"} {
 		t.Run(host, func(t *testing.T) {
-			s := newStore(t)
+			s := newFakeSystemd(t)
 			at := netip.AddrPortFrom(netip.MustParseAddr(host), freePort(t))
 			target := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), at.Port())
 			if host == "::1" {
 				target = at
 			}
-			first, end := s.start(quiet, nil, both(at)...)
+			first, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 			listen(t, first, at).close()
-			end() // the agent is dead, and its sockets are closed
+			end() // the agent exits, which closes its sockets
 
 			query, err := net.Dial("udp", target.String())
 			if err != nil {
@@ -213,13 +213,13 @@ func TestRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			if target.Addr().Is4() && !taken(target) {
-				t.Error("another program can have the port")
+			if target.Addr().Is4() && !isPortInUse(target) {
+				t.Error("another program can bind the port")
 			}
 
-			next, _ := s.start(quiet, nil, both(at)...)
-			if len(next.kept) != 2 {
-				t.Fatalf("took over %d sockets", len(next.kept))
+			next, _ := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
+			if len(next.held) != 2 {
+				t.Fatalf("adopted %d sockets, want 2", len(next.held))
 			}
 			now := listen(t, next, at)
 			b := make([]byte, 100)
@@ -233,7 +233,7 @@ func TestRestart(t *testing.T) {
 				t.Fatal("the connection: ", err)
 			}
 			c.Close()
-			// A server may fail, and listen again in the same process.
+			// A server may fail and then listen again in the same process.
 			now.close()
 			listen(t, next, at)
 			if names := s.names(); len(names) != 2 {
@@ -243,52 +243,52 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// TestMoved: sockets that the new config does not need are closed everywhere before any new one is opened. Otherwise 0.0.0.0
-// could not be opened while 127.0.0.1 is.
-func TestMoved(t *testing.T) {
-	s := newStore(t)
+// Sockets that the new config does not need are closed, in systemd too, before any new one is opened. Otherwise,
+// binding 0.0.0.0 would conflict with 127.0.0.1.
+func TestUnusedSocketsAreClosedAfterAddressChange(t *testing.T) {
+	s := newFakeSystemd(t)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-	old, end := s.start(quiet, nil, both(at)...)
+	old, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 	listen(t, old, at).close()
 	end()
 	wide := netip.AddrPortFrom(netip.IPv4Unspecified(), at.Port())
-	next, end := s.start(quiet, nil, both(wide)...)
+	next, end := s.startAgent(discardLog, nil, udpAndTCPAddrs(wide)...)
 	listen(t, next, wide).close()
 	end()
-	if _, end = s.start(quiet, nil); taken(at) || s.names() != nil {
-		t.Errorf("an agent that serves nobody keeps the port: %v", s.names())
+	if _, end = s.startAgent(discardLog, nil); isPortInUse(at) || s.names() != nil {
+		t.Errorf("an agent without listeners keeps the port: %v", s.names())
 	}
 	end()
 }
 
-// TestHalf: if only one of TCP and UDP can be opened, the other one is closed again, because nobody would answer there.
-func TestHalf(t *testing.T) {
-	s := newStore(t)
+// If only one of the TCP and UDP sockets can be opened, it is closed again, because the agent would not serve it.
+func TestFailedTCPListenReleasesUDPSocket(t *testing.T) {
+	s := newFakeSystemd(t)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
 	other, err := net.Listen("tcp4", at.String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	a, _ := s.start(quiet, nil, both(at)...)
+	a, _ := s.startAgent(discardLog, nil, udpAndTCPAddrs(at)...)
 	udp, err := a.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := a.ListenTCP("tcp", net.TCPAddrFromAddrPort(at)); err == nil {
-		t.Fatal("two have the port")
+		t.Fatal("ListenTCP succeeded on a port that is in use")
 	}
 	udp.Close()
 	c, err := net.ListenPacket("udp4", at.String())
 	if err != nil {
-		t.Fatal("the other half is still open: ", err)
+		t.Fatal("the UDP socket is still open: ", err)
 	}
 	c.Close()
 }
 
-// TestSocketUnit: sockets of a .socket unit are used if the config has their addresses. systemd opens them in a way that lets
-// others share the UDP port, and the package ends that.
-func TestSocketUnit(t *testing.T) {
+// Sockets of a .socket unit are used if their addresses are configured. systemd opens them with SO_REUSEADDR, which
+// lets other programs share the UDP port, so the package clears that option.
+func TestSocketUnitSocketsAreAdopted(t *testing.T) {
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
 	unit := func(kind, proto int, listen bool) *os.File {
 		t.Helper()
@@ -310,21 +310,21 @@ func TestSocketUnit(t *testing.T) {
 		}
 		return f
 	}
-	s := newStore(t)
+	s := newFakeSystemd(t)
 	udp, tcp := unit(unix.SOCK_DGRAM, 0, false), unit(unix.SOCK_STREAM, 0, true)
 	defer udp.Close()
 	defer tcp.Close()
-	if taken(at) {
-		t.Fatal("nobody could share the UDP port: this test shows nothing")
+	if isPortInUse(at) {
+		t.Fatal("test precondition failed: the UDP port cannot be shared")
 	}
-	a, end := s.start(quiet, []*os.File{dup(t, udp, udp.Name()), dup(t, tcp, tcp.Name())}, both(at)...)
+	a, end := s.startAgent(discardLog, []*os.File{dup(t, udp, udp.Name()), dup(t, tcp, tcp.Name())}, udpAndTCPAddrs(at)...)
 	listen(t, a, at).close()
 	end()
-	if !taken(at) {
+	if !isPortInUse(at) {
 		t.Error("another program can share the port")
 	}
 	if names := s.names(); names != nil {
-		t.Errorf("systemd holds them twice: %v", names)
+		t.Errorf("the unit's sockets were also added to the store: %v", names)
 	}
 	tcp.Close()
 
@@ -344,23 +344,22 @@ func TestSocketUnit(t *testing.T) {
 		t.Fatal(err)
 	}
 	silent := unit(unix.SOCK_STREAM, 0, false)
-	a, _ = s.start(slog.New(slog.NewTextHandler(&log, nil)), []*os.File{pipe, connected, silent, dup(t, udp, "other.socket")}, net.TCPAddrFromAddrPort(at))
-	if len(a.kept) != 0 {
-		t.Errorf("took %v", a.kept[0])
+	a, _ = s.startAgent(slog.New(slog.NewTextHandler(&log, nil)), []*os.File{pipe, connected, silent, dup(t, udp, "other.socket")}, net.TCPAddrFromAddrPort(at))
+	if len(a.held) != 0 {
+		t.Errorf("adopted the unsuitable socket %v", a.held[0])
 	}
 	for _, want := range []string{"no TCP or UDP socket", "is connected", "does not listen", "other.socket error=\"no listener of the config is at udp " + at.String()} {
 		if !strings.Contains(log.String(), want) {
-			t.Errorf("the log does not say %q:\n%s", want, &log)
+			t.Errorf("the log does not contain %q:\n%s", want, &log)
 		}
 	}
 }
 
-// TestAlone: without systemd, no socket stays open.
-func TestAlone(t *testing.T) {
+func TestSocketsCloseWithoutSystemd(t *testing.T) {
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), freePort(t))
-	a := receive(quiet, "", nil, both(at))
+	a := receive(discardLog, "", nil, udpAndTCPAddrs(at))
 	listen(t, a, at).close()
-	if taken(at) {
-		t.Error("the port is still taken")
+	if isPortInUse(at) {
+		t.Error("the port is still in use")
 	}
 }

@@ -13,20 +13,20 @@ import (
 )
 
 const (
-	firstPassed = 3               // SD_LISTEN_FDS_START
-	answerTime  = 5 * time.Second // systemd answers within a moment; versions before 246 do not answer
-	storePrefix = "stored-"       // begins the names that this package gives; the names of .socket units end in .socket
+	firstPassedFD  = 3               // SD_LISTEN_FDS_START
+	barrierTimeout = 5 * time.Second // systemd replies almost at once; versions before 246 never reply
+	storePrefix    = "stored-"       // prefix of the names that this package assigns; unit sockets end in .socket
 )
 
-// storedName returns the name of a socket in systemd's store. Such a name must not have a colon.
+// storedName returns the name of a socket in systemd's store. The name must not contain a colon.
 func storedName(network string, at netip.AddrPort) string {
 	return storePrefix + network + "-" + strings.ReplaceAll(at.String(), ":", "_")
 }
 
-func stored(name string) bool { return strings.HasPrefix(name, storePrefix) }
+func isStoredName(name string) bool { return strings.HasPrefix(name, storePrefix) }
 
-// inherited returns the descriptors that systemd passes to this process, as sd_listen_fds_with_names(3) does.
-func inherited() (files []*os.File) {
+// inheritedFiles returns the descriptors that systemd passed to this process, as sd_listen_fds_with_names(3) does.
+func inheritedFiles() (files []*os.File) {
 	pid, perr := strconv.Atoi(os.Getenv("LISTEN_PID"))
 	n, nerr := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
@@ -34,24 +34,25 @@ func inherited() (files []*os.File) {
 		return nil
 	}
 	for _, key := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
-		os.Unsetenv(key) // child processes must not use them
+		os.Unsetenv(key) // child processes must not inherit these variables
 	}
 	for i := range n {
 		name := "unknown"
 		if i < len(names) {
 			name = names[i]
 		}
-		unix.CloseOnExec(firstPassed + i)
-		files = append(files, os.NewFile(uintptr(firstPassed+i), name))
+		unix.CloseOnExec(firstPassedFD + i)
+		files = append(files, os.NewFile(uintptr(firstPassedFD+i), name))
 	}
 	return files
 }
 
-// systemd is the address of its notification socket (sd_notify(3)). It is empty if systemd did not start this process.
-type systemd string
+// notifySocket is the address of systemd's notification socket (sd_notify(3)). It is empty if systemd did not start
+// this process.
+type notifySocket string
 
-// store passes a socket to systemd. If the unit has no FileDescriptorStoreMax=, systemd ignores it without an error.
-func (m systemd) store(s socket, name string) error {
+// store passes a socket to systemd. If the unit has no FileDescriptorStoreMax=, systemd silently ignores the socket.
+func (m notifySocket) store(s socket, name string) error {
 	raw, err := s.SyscallConn()
 	if err != nil {
 		return err
@@ -63,8 +64,8 @@ func (m systemd) store(s socket, name string) error {
 	return errors.Join(err, cerr)
 }
 
-// remove tells systemd to close stored sockets. When it returns, their ports are free.
-func (m systemd) remove(names []string) error {
+// remove makes systemd close stored sockets. Their ports are free when it returns.
+func (m notifySocket) remove(names []string) error {
 	for _, name := range names {
 		if err := m.send(nil, "FDSTOREREMOVE=1", "FDNAME="+name); err != nil {
 			return err
@@ -81,7 +82,7 @@ func (m systemd) remove(names []string) error {
 	if err != nil {
 		return err
 	}
-	if err := r.SetReadDeadline(time.Now().Add(answerTime)); err != nil {
+	if err := r.SetReadDeadline(time.Now().Add(barrierTimeout)); err != nil {
 		return err
 	}
 	if _, err := r.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
@@ -90,7 +91,7 @@ func (m systemd) remove(names []string) error {
 	return nil
 }
 
-func (m systemd) send(fds []int, lines ...string) error {
+func (m notifySocket) send(fds []int, lines ...string) error {
 	c, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 
 const secret = "s3cret+key"
 
-// ask sends a request with secrets at every place that may have some.
-func ask(t *testing.T, c *Client, base, path string) (*Answer, error) {
+// getWithSecrets sends a request with secrets in the user info, the query string and a header.
+func getWithSecrets(t *testing.T, c *Client, base, path string) (*Answer, error) {
 	t.Helper()
 	r, err := http.NewRequest(http.MethodGet, strings.Replace(base, "://", "://user:"+"s3cret-password@", 1)+path+"?key=s3cret-query", nil)
 	if err != nil {
@@ -26,24 +26,24 @@ func ask(t *testing.T, c *Client, base, path string) (*Answer, error) {
 	r.Header.Set("X-Api-Key", secret)
 	a, err := c.Do(t.Context(), r)
 	if err != nil && strings.Contains(err.Error(), "s3cret") {
-		t.Errorf("the error has a secret: %v", err)
+		t.Errorf("the error contains a secret: %v", err)
 	}
 	return a, err
 }
 
-func serve(t *testing.T, h http.HandlerFunc) string {
+func startServer(t *testing.T, h http.HandlerFunc) string {
 	t.Helper()
 	srv := httptest.NewServer(h)
 	t.Cleanup(srv.Close)
 	return srv.URL
 }
 
-// TestBounds: whatever a server does, the answer is small, comes in time or not at all, and the error says why.
-func TestBounds(t *testing.T) {
-	other := serve(t, func(_ http.ResponseWriter, r *http.Request) {
+// Whatever the server does, the response is limited in size and time, and the error gives the reason.
+func TestClientEnforcesLimits(t *testing.T) {
+	other := startServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("another host got a request with a key: %s", r.URL)
 	})
-	base := serve(t, func(w http.ResponseWriter, r *http.Request) {
+	base := startServer(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/good":
 			_, _ = io.WriteString(w, r.UserAgent())
@@ -52,7 +52,7 @@ func TestBounds(t *testing.T) {
 		case "/bomb":
 			w.Header().Set("Content-Encoding", "gzip")
 			z := gzip.NewWriter(w)
-			for range 10_000 { // 100 MB in 100 kB
+			for range 10_000 { // 100 MB compressed to 100 kB
 				if _, err := z.Write(make([]byte, 10_000)); err != nil {
 					return
 				}
@@ -78,47 +78,47 @@ func TestBounds(t *testing.T) {
 		}
 	})
 	c := New(Options{Agent: "mxshield/1", MaxBytes: 1000, Timeout: time.Minute, Secrets: []string{secret}, Redirects: true})
-	if a, err := ask(t, c, base, "/good"); err != nil || string(a.Body) != "mxshield/1" {
+	if a, err := getWithSecrets(t, c, base, "/good"); err != nil || string(a.Body) != "mxshield/1" {
 		t.Errorf("%v %v", a, err)
 	}
-	if a, err := ask(t, c, base, "/missing"); err != nil || a.Says() != "404 Not Found" {
+	if a, err := getWithSecrets(t, c, base, "/missing"); err != nil || a.Says() != "404 Not Found" {
 		t.Errorf("%v %v", a, err)
 	}
-	for path, words := range map[string]string{
+	for path, want := range map[string]string{
 		"/large": "longer than 1000 bytes", "/bomb": "longer than 1000 bytes", "/headers": "header", "/loop": "too often", "/away": "another host",
 		"/nowhere": "no URL", "/short": "EOF",
 	} {
-		if _, err := ask(t, c, base, path); err == nil || !strings.Contains(err.Error(), words) {
-			t.Errorf("%s: %v, not %q", path, err, words)
+		if _, err := getWithSecrets(t, c, base, path); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", path, err, want)
 		}
 	}
-	c.o.Timeout = 50 * time.Millisecond
-	if _, err := ask(t, c, base, "/endless"); !errors.Is(err, context.DeadlineExceeded) || err.Error() != "it takes too long to answer" {
-		t.Errorf("a server that says nothing: %v", err)
+	c.opts.Timeout = 50 * time.Millisecond
+	if _, err := getWithSecrets(t, c, base, "/endless"); !errors.Is(err, context.DeadlineExceeded) || err.Error() != "it takes too long to answer" {
+		t.Errorf("stalled response body: %v", err)
 	}
-	stays := New(Options{})
-	if a, err := ask(t, stays, base, "/away"); err != nil || a.Status != http.StatusFound {
-		t.Errorf("a redirect that is not to be followed: %v %v", a, err)
+	noRedirects := New(Options{})
+	if a, err := getWithSecrets(t, noRedirects, base, "/away"); err != nil || a.Status != http.StatusFound {
+		t.Errorf("redirects disabled: %v %v", a, err)
 	}
-	if _, err := ask(t, stays, "http://127.0.0.1:1", "/"); !errors.Is(err, ErrNotReached) || !strings.Contains(err.Error(), "refused") {
-		t.Errorf("nobody is there: %v", err)
+	if _, err := getWithSecrets(t, noRedirects, "http://127.0.0.1:1", "/"); !errors.Is(err, ErrNotReached) || !strings.Contains(err.Error(), "refused") {
+		t.Errorf("closed port: %v", err)
 	}
 }
 
-// TestLater: both headers, with numbers and dates, right and absurd.
-func TestLater(t *testing.T) {
+// TestRetryAfterHeaderParsing covers Retry-After and X-RateLimit-Reset with valid and invalid numbers and dates.
+func TestRetryAfterHeaderParsing(t *testing.T) {
 	now := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	date := func(d time.Duration) string { return now.Add(d).Format(http.TimeFormat) }
 	unix := func(d time.Duration) string { return strconv.FormatInt(now.Add(d).Unix(), 10) }
 	for _, x := range []struct {
 		status  int
-		headers string // name: value, divided by |
+		headers string // "name: value" pairs, separated by |
 		wait    time.Duration
 	}{
 		{429, "", time.Hour},
 		{429, "Retry-After: 300", 5 * time.Minute},
 		{429, "Retry-After: " + date(2*time.Hour), 2 * time.Hour},
-		{429, "Retry-After: " + date(2*time.Hour) + "|Date: " + date(time.Hour), time.Hour}, // its clock is fast
+		{429, "Retry-After: " + date(2*time.Hour) + "|Date: " + date(time.Hour), time.Hour}, // the server's clock is ahead
 		{429, "X-RateLimit-Reset: " + unix(3*time.Hour), 3 * time.Hour},
 		{429, "X-RateLimit-Reset: 120", 2 * time.Minute},
 		{429, "Retry-After: 600|X-RateLimit-Reset: " + unix(3*time.Hour), 10 * time.Minute},
@@ -139,34 +139,34 @@ func TestLater(t *testing.T) {
 			name, value, _ := strings.Cut(line, ": ")
 			h.Set(name, value)
 		}
-		err := laterOf(&Answer{Status: x.status, Header: h}, now)
+		err := checkRetryAfter(&Answer{Status: x.status, Header: h}, now)
 		var l *Later
 		if !errors.As(err, &l) {
 			l = &Later{Until: now}
 		}
 		if got := l.Until.Sub(now); got != x.wait {
-			t.Errorf("%d %q: %v, not %v", x.status, x.headers, got, x.wait)
+			t.Errorf("%d %q: %v, want %v", x.status, x.headers, got, x.wait)
 		}
 	}
 }
 
-// TestAskLater: the answer is there as well, for services that say more in its body.
-func TestAskLater(t *testing.T) {
-	base := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+// The response is returned along with the error, because some services put details in the body.
+func TestRateLimitedResponseKeepsBody(t *testing.T) {
+	base := startServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusTooManyRequests)
 		_, _ = io.WriteString(w, "daily limit")
 	})
-	a, err := ask(t, New(Options{}), base, "/")
+	a, err := getWithSecrets(t, New(Options{}), base, "/")
 	var l *Later
 	if !errors.As(err, &l) || a == nil || string(a.Body) != "daily limit" || !strings.Contains(err.Error(), "429 Too Many Requests") {
 		t.Errorf("%v %v", a, err)
 	}
 }
 
-func TestRedact(t *testing.T) {
+func TestRedactRemovesSecretsAndURLs(t *testing.T) {
 	c := New(Options{Secrets: []string{secret, ""}})
 	text := fmt.Sprintf("no %s, s3cret%%2Bkey at http://u:s3cret@a.example:81/s3cret?s3cret, (ftp://s3cret@/x)", secret)
 	if got, want := c.Redact(text), "no ***, *** at a.example:81 (***"; got != want {
-		t.Errorf("%q, not %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -10,119 +10,120 @@ import (
 	"github.com/oschwald/maxminddb-golang/v2"
 )
 
-// oldAfter is how old a database may become. Their makers publish new ones every week or month.
-const oldAfter = 60 * 24 * time.Hour
+// staleAfter is the age at which a database is reported as outdated. Vendors publish updates weekly or monthly.
+const staleAfter = 60 * 24 * time.Hour
 
-// DB answers from several databases: what the first one does not know, the next one may. It is safe for concurrent use.
+// DB combines several databases. Fields that one database lacks are taken from the next. It is safe for concurrent use.
 type DB struct {
 	mu    sync.Mutex
-	files []file
+	files []dbFile
 }
 
-// file is a database as it is on disk, and as it was read.
-type file struct {
-	path    string
-	tried   state     // when it was last read
-	seen    state     // when it was last looked at
-	use     *database // the last good one; nil: there was none
-	trouble error     // why the file on disk is not in use
+// dbFile tracks a database file on disk and its loaded contents.
+type dbFile struct {
+	path          string
+	triedVersion  fileVersion // version of the file at the last load attempt
+	polledVersion fileVersion // version of the file at the last poll
+	loaded        *database   // last database that loaded successfully, or nil
+	loadErr       error       // reason why the file on disk is not in use
 }
 
-// state tells whether a file has changed.
-type state struct {
-	time time.Time
-	size int64
+// fileVersion holds the attributes that are used to detect a changed file.
+type fileVersion struct {
+	modTime time.Time
+	size    int64
 }
 
-func stateOf(path string) (s state) {
+func statVersion(path string) (s fileVersion) {
 	if info, err := os.Stat(path); err == nil {
-		s = state{info.ModTime(), info.Size()}
+		s = fileVersion{info.ModTime(), info.Size()}
 	}
 	return s
 }
 
-// New returns a DB of the databases at these paths. Refresh reads them.
+// New returns a DB for the databases at paths. Call Refresh to load them.
 func New(paths []string) *DB {
-	b := &DB{files: make([]file, len(paths))}
+	db := &DB{files: make([]dbFile, len(paths))}
 	for i, p := range paths {
-		b.files[i].path = p
-		b.files[i].seen = stateOf(p)
+		db.files[i].path = p
+		db.files[i].polledVersion = statVersion(p)
 	}
-	return b
+	return db
 }
 
-// Empty reports whether the DB has no databases, readable or not.
-func (b *DB) Empty() bool { return len(b.files) == 0 }
+// Empty reports whether no database paths are configured.
+func (db *DB) Empty() bool { return len(db.files) == 0 }
 
-// Refresh reads the databases that have changed. One that was written since the last call may still be incomplete, so it is read by the
-// next call. A database that cannot be read leaves the one before in use.
-func (b *DB) Refresh() {
-	for i := range b.files {
-		f := &b.files[i] // only Refresh changes tried and seen
-		now := stateOf(f.path)
-		settled := now == f.seen
-		f.seen = now
-		if !settled || now == f.tried && now != (state{}) {
+// Refresh loads the databases that have changed. A file that was modified since the last call may still be incomplete,
+// so it is loaded by the next call. If a file cannot be loaded, its previous version stays in use.
+func (db *DB) Refresh() {
+	for i := range db.files {
+		f := &db.files[i] // no lock is needed: only Refresh changes the version fields
+		now := statVersion(f.path)
+		settled := now == f.polledVersion
+		f.polledVersion = now
+		if !settled || now == f.triedVersion && now != (fileVersion{}) {
 			continue
 		}
 		next, err := readDatabase(f.path)
-		f.tried = now
-		b.mu.Lock()
-		if f.trouble = err; err == nil {
-			f.use = next
+		f.triedVersion = now
+		db.mu.Lock()
+		if f.loadErr = err; err == nil {
+			f.loaded = next
 		}
-		b.mu.Unlock()
+		db.mu.Unlock()
 	}
 }
 
-// Troubles says what is wrong with the databases, by path.
-func (b *DB) Troubles(now time.Time) map[string]string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// Problems returns a description of each unusable or outdated database, indexed by path.
+func (db *DB) Troubles(now time.Time) map[string]string {
+	db.mu.Lock()
+	defer db.mu.Unlock()
 	all := map[string]string{}
-	for i := range b.files {
-		switch f := &b.files[i]; {
-		case f.trouble == nil && f.use == nil: // it was not read yet
-		case f.trouble != nil && f.use == nil:
-			all[f.path] = fmt.Sprintf("%s cannot be used: %v", f.path, f.trouble)
-		case f.trouble != nil:
-			all[f.path] = fmt.Sprintf("%s cannot be used, and the one of %s stays in use: %v", f.path, day(f.use.built), f.trouble)
-		case now.Sub(f.use.built) > oldAfter:
-			all[f.path] = fmt.Sprintf("%s is of %s: networks have changed hands since; is the job that fetches a new one still running?", f.path, day(f.use.built))
+	for i := range db.files {
+		switch f := &db.files[i]; {
+		case f.loadErr == nil && f.loaded == nil: // not loaded yet
+		case f.loadErr != nil && f.loaded == nil:
+			all[f.path] = fmt.Sprintf("%s cannot be used: %v", f.path, f.loadErr)
+		case f.loadErr != nil:
+			all[f.path] = fmt.Sprintf("%s cannot be used, and the one of %s stays in use: %v", f.path, formatDate(f.loaded.builtAt), f.loadErr)
+		case now.Sub(f.loaded.builtAt) > staleAfter:
+			all[f.path] = fmt.Sprintf("%s is of %s: networks have changed hands since; is the job that fetches a new one still running?", f.path, formatDate(f.loaded.builtAt))
 		}
 	}
 	return all
 }
 
-func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
-func (b *DB) databases() (list []*database) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for i := range b.files {
-		if d := b.files[i].use; d != nil {
+func (db *DB) databases() (list []*database) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	for i := range db.files {
+		if d := db.files[i].loaded; d != nil {
 			list = append(list, d)
 		}
 	}
 	return list
 }
 
-// Knows says what the databases know.
-func (b *DB) Knows() (ases, countries bool) {
-	for _, d := range b.databases() {
-		ases, countries = ases || d.ases, countries || d.countries
+// Coverage reports whether the loaded databases contain AS numbers and countries.
+func (db *DB) Knows() (ases, countries bool) {
+	for _, d := range db.databases() {
+		ases, countries = ases || d.hasASNs, countries || d.hasCountries
 	}
 	return ases, countries
 }
 
-// Of returns what is known of the network of an address.
-func (b *DB) Of(a netip.Addr) Network { return b.Reader().Of(a) }
+// Lookup returns the AS and country of an address, as far as they are known.
+func (db *DB) Of(a netip.Addr) Network { return db.Reader().Of(a) }
 
-// NetworksOf calls visit for each prefix of an AS, as the first database has them that knows the AS. It returns the name of the AS.
-func (b *DB) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
-	for _, d := range b.databases() {
+// VisitPrefixes calls visit for each prefix of an AS, using the first database that contains the AS. It returns the
+// name of the AS.
+func (db *DB) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
+	for _, d := range db.databases() {
 		found := false
-		name = d.networksOf(as, func(p netip.Prefix) { found = true; visit(p) })
+		name = d.visitPrefixes(as, func(p netip.Prefix) { found = true; visit(p) })
 		if found {
 			return name
 		}
@@ -130,38 +131,39 @@ func (b *DB) NetworksOf(as uint32, visit func(netip.Prefix)) (name string) {
 	return ""
 }
 
-// A Reader answers many questions quickly, from the databases as they were when it was made. Only one goroutine may use it.
+// A Reader speeds up bulk lookups by caching decoded records. It uses the databases that were loaded when it was
+// created, and is not safe for concurrent use.
 type Reader struct {
-	parts []part
+	readers []cachingReader
 }
 
-type part struct {
-	of    *maxminddb.Reader
-	known map[uintptr]Network // by record
+type cachingReader struct {
+	reader  *maxminddb.Reader
+	decoded map[uintptr]Network // decoded records, indexed by offset
 }
 
 // Reader returns a new Reader.
-func (b *DB) Reader() *Reader {
+func (db *DB) Reader() *Reader {
 	r := new(Reader)
-	for _, d := range b.databases() {
-		r.parts = append(r.parts, part{d.reader, map[uintptr]Network{}})
+	for _, d := range db.databases() {
+		r.readers = append(r.readers, cachingReader{d.reader, map[uintptr]Network{}})
 	}
 	return r
 }
 
-// Of returns what is known of the network of an address.
+// Lookup returns the AS and country of an address, as far as they are known.
 func (r *Reader) Of(a netip.Addr) (n Network) {
-	for _, p := range r.parts {
-		found := p.of.Lookup(a)
+	for _, p := range r.readers {
+		found := p.reader.Lookup(a)
 		if !found.Found() {
 			continue
 		}
-		of, known := p.known[found.Offset()]
+		network, known := p.decoded[found.Offset()]
 		if !known {
-			of, _ = decode(found) // readAll has found no fault
-			p.known[found.Offset()] = of
+			network, _ = decodeNetwork(found) // validate has already decoded every record
+			p.decoded[found.Offset()] = network
 		}
-		n.fill(of)
+		n.fillMissing(network)
 	}
 	return n
 }

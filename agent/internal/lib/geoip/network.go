@@ -1,5 +1,6 @@
-// Package geoip says to whom a network belongs: its AS (autonomous system) and its country. It reads local databases in MaxMind's format
-// (https://maxmind.github.io/MaxMind-DB/). Their owner supplies them, and replaces them while the agent runs.
+// Package geoip looks up the autonomous system (AS) and the country of an IP address. It reads local databases in
+// MaxMind's format (https://maxmind.github.io/MaxMind-DB/). The operator supplies the databases and may replace them
+// while the agent runs.
 package geoip
 
 import (
@@ -8,15 +9,15 @@ import (
 	"unicode"
 )
 
-// Network is what is known of the network of an address. Each field may be empty.
+// Network describes the network that an address belongs to. Any field may be empty.
 type Network struct {
 	AS      uint32
-	Name    string // of the AS
-	Country string // two letters, ISO 3166-1
+	Name    string // name of the AS
+	Country string // two-letter ISO 3166-1 code
 }
 
-// fill takes over from another database what n lacks.
-func (n *Network) fill(o Network) {
+// fillMissing copies from o the fields that are empty in n.
+func (n *Network) fillMissing(o Network) {
 	if n.AS == 0 {
 		n.AS, n.Name = o.AS, o.Name
 	}
@@ -25,38 +26,39 @@ func (n *Network) fill(o Network) {
 	}
 }
 
-// networkOf reads a record. Its fields have other names with each maker: MaxMind and DB-IP write autonomous_system_number and nest the
-// country's iso_code; others write asn, as a number or as "AS64496", with as_name, and country_code or a bare country.
-func networkOf(record map[string]any) Network {
-	n := Network{AS: number(record, "autonomous_system_number", "asn")}
+// parseRecord extracts a Network from a database record. Field names vary by vendor. MaxMind and DB-IP use
+// autonomous_system_number and a nested country iso_code. Others use asn (a number or "AS64496") with as_name, and
+// country_code or a plain country field.
+func parseRecord(record map[string]any) Network {
+	n := Network{AS: asNumberField(record, "autonomous_system_number", "asn")}
 	if n.AS != 0 {
-		n.Name = text(record, "autonomous_system_organization", "as_name", "as_org", "organization")
+		n.Name = stringField(record, "autonomous_system_organization", "as_name", "as_org", "organization")
 	}
 	for _, key := range []string{"country", "registered_country"} {
 		if nested, ok := record[key].(map[string]any); ok && n.Country == "" {
-			n.Country = code(text(nested, "iso_code"))
+			n.Country = countryCode(stringField(nested, "iso_code"))
 		}
 	}
 	if n.Country == "" {
-		n.Country = code(text(record, "country_code", "country"))
+		n.Country = countryCode(stringField(record, "country_code", "country"))
 	}
 	return n
 }
 
-func text(record map[string]any, keys ...string) string {
+func stringField(record map[string]any, keys ...string) string {
 	for _, k := range keys {
 		if s, ok := record[k].(string); ok && s != "" {
-			return plain(s[:min(len(s), maxName)])
+			return stripUnprintable(s[:min(len(s), maxNameLen)])
 		}
 	}
 	return ""
 }
 
-// maxName bounds a name, in bytes.
-const maxName = 100
+// maxNameLen is the maximum length of a name in bytes.
+const maxNameLen = 100
 
-// plain leaves out what is no text: names are shown on terminals.
-func plain(s string) string {
+// stripUnprintable removes unprintable characters, because names are shown on terminals.
+func stripUnprintable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r == unicode.ReplacementChar || !unicode.IsPrint(r) {
 			return -1
@@ -65,7 +67,7 @@ func plain(s string) string {
 	}, s)
 }
 
-func number(record map[string]any, keys ...string) uint32 {
+func asNumberField(record map[string]any, keys ...string) uint32 {
 	for _, k := range keys {
 		switch v := record[k].(type) {
 		case uint64:
@@ -79,7 +81,7 @@ func number(record map[string]any, keys ...string) uint32 {
 	return 0
 }
 
-// ParseAS reads the number of an AS, with or without the letters AS in front.
+// ParseAS parses an AS number with an optional "AS" prefix.
 func ParseAS(s string) (uint32, error) {
 	if len(s) > 2 && strings.EqualFold(s[:2], "AS") {
 		s = s[2:]
@@ -88,8 +90,9 @@ func ParseAS(s string) (uint32, error) {
 	return uint32(n), err
 }
 
-// code returns a country's two letters. Other texts are names of countries.
-func code(s string) string {
+// countryCode returns s in upper case if it is a two-letter code. It returns "" for anything else, such as a country
+// name.
+func countryCode(s string) string {
 	s = strings.ToUpper(s)
 	if len(s) != 2 || strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != "" {
 		return ""

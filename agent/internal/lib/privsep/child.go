@@ -13,14 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file starts child processes. The systemd unit gives the agent ambient capabilities, which the kernel passes to
-// each program that it starts (capabilities(7)). All programs are therefore started here, without them. Only journalctl
-// may read everything that the agent may read.
+// This file starts child processes. The systemd unit gives the agent ambient capabilities, which the kernel passes on
+// to every program that the agent starts (capabilities(7)). All programs are therefore started here, without those
+// capabilities. Only journalctl keeps the capability to read all files.
 
-// Cmd is a command that runs without the agent's capabilities. It is the leader of a process group, which ends with its context.
+// Cmd is a command that runs without the agent's capabilities. It leads its own process group, which is killed when the
+// context is done.
 type Cmd struct{ *exec.Cmd }
 
-// Command returns a command whose texts are in English.
+// Command returns a Cmd that runs in the C locale, so that its messages are in English.
 func Command(ctx context.Context, name string, args ...string) *Cmd {
 	c := &Cmd{exec.CommandContext(ctx, name, args...)}
 	c.Env = append(os.Environ(), "LC_ALL=C")
@@ -30,22 +31,22 @@ func Command(ctx context.Context, name string, args ...string) *Cmd {
 	return c
 }
 
-// Start starts it.
+// Start starts the command without the agent's ambient capabilities.
 func (c *Cmd) Start() error {
-	// A program gets the rights of the thread that starts it. Taking them from this thread changes nothing for the agent, whose own
-	// rights are not ambient.
+	// A child inherits the ambient capabilities of the thread that starts it. Clearing them on this thread does not
+	// affect the agent, which does not rely on the ambient set.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
 		return os.NewSyscallError("prctl", err)
 	}
-	if filepath.Base(c.Path) == "journalctl" && os.Geteuid() != 0 && mayReadAll() {
+	if filepath.Base(c.Path) == "journalctl" && os.Geteuid() != 0 && hasReadCapability() {
 		c.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_DAC_READ_SEARCH}
 	}
 	return c.Cmd.Start()
 }
 
-// Run starts it and waits for its end.
+// Run starts the command and waits for it to exit.
 func (c *Cmd) Run() error {
 	if err := c.Start(); err != nil {
 		return err
@@ -53,7 +54,7 @@ func (c *Cmd) Run() error {
 	return c.Wait()
 }
 
-// Output runs it and returns what it has written to its standard output.
+// Output runs the command and returns its standard output.
 func (c *Cmd) Output() ([]byte, error) {
 	var out bytes.Buffer
 	c.Stdout = &out
@@ -61,8 +62,8 @@ func (c *Cmd) Output() ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// mayReadAll reports whether the agent can read files that belong to others, because its unit lets it.
-func mayReadAll() bool {
+// hasReadCapability reports whether the agent has CAP_DAC_READ_SEARCH, which lets it read other users' files.
+func hasReadCapability() bool {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
 	return unix.Capget(&header, &data[0]) == nil && data[0].Permitted&(1<<unix.CAP_DAC_READ_SEARCH) != 0

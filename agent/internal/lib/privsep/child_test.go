@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const inside = "MXSHIELD_TEST_INSIDE"
+const childEnvVar = "MXSHIELD_TEST_INSIDE"
 
-// TestRights: a program of an agent with capabilities has none, or only that to read.
-func TestRights(t *testing.T) {
-	if os.Getenv(inside) != "" {
+// A child of an agent with capabilities has none, except that journalctl keeps CAP_DAC_READ_SEARCH.
+func TestChildDropsCapabilities(t *testing.T) {
+	if os.Getenv(childEnvVar) != "" {
 		journalctl := filepath.Join(t.TempDir(), "journalctl")
 		if err := os.Symlink("/bin/sed", journalctl); err != nil {
 			t.Fatal(err)
@@ -30,13 +30,13 @@ func TestRights(t *testing.T) {
 		return
 	}
 	if os.Getuid() != 0 {
-		t.Skip("skipped: it needs root to hand on capabilities")
+		t.Skip("skipped: passing on capabilities requires root")
 	}
 	text, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, err := os.MkdirTemp("", "mxshield-test-") // t.TempDir is closed to others
+	dir, err := os.MkdirTemp("", "mxshield-test-") // t.TempDir is not accessible to other users
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,8 +45,8 @@ func TestRights(t *testing.T) {
 	if err := errors.Join(os.Chmod(dir, 0o755), os.WriteFile(self, text, 0o755)); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(self, "-test.run=^TestRights$", "-test.v")
-	cmd.Env, cmd.Dir = append(os.Environ(), inside+"=1"), "/"
+	cmd := exec.Command(self, "-test.run=^TestChildDropsCapabilities$", "-test.v")
+	cmd.Env, cmd.Dir = append(os.Environ(), childEnvVar+"=1"), "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  &syscall.Credential{Uid: 65534, Gid: 65534},
 		AmbientCaps: []uintptr{unix.CAP_DAC_READ_SEARCH, unix.CAP_NET_ADMIN},
@@ -56,13 +56,13 @@ func TestRights(t *testing.T) {
 	}
 }
 
-// TestOutput: programs speak English, and one that is not there is an error.
-func TestOutput(t *testing.T) {
+// Commands run in the C locale, and a missing program is an error.
+func TestCommandUsesCLocale(t *testing.T) {
 	c := Command(t.Context(), "sh", "-c", "echo $LC_ALL")
 	if out, err := c.Output(); err != nil || string(out) != "C\n" {
 		t.Errorf("%q, %v", out, err)
 	}
 	if err := Command(t.Context(), "/no/such/program").Run(); err == nil {
-		t.Error("a program that is not there ran")
+		t.Error("running a missing program returned no error")
 	}
 }

@@ -16,38 +16,39 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file runs the programs that the config names: account_hook, own_hook, and the command of notify.
+// This file runs the hooks in the config: account_hook, own_hook and the notify command.
 //
-// Such a program may need root's rights, to lock an account for example, and the agent has a user of its own. So systemd listens on Socket for
-// the agent and starts `mxshield-agent hook` as root for each call (Serve). That runs only what root's config names and only root can change:
-// whoever takes the agent over can call these programs, and no others. Where the agent runs as root, or without systemd, it starts them itself.
+// A hook may need root privileges, for example to lock an account, but the agent runs as its own user. systemd
+// therefore listens on HookSocket and starts `mxshield-agent hook` as root for each call (ServeHook). This helper runs
+// only programs that root's config names and that only root can modify, so a compromised agent cannot run anything
+// else. If the agent runs as root or without systemd, it starts the hooks itself.
 //
-// The same helper writes the cluster's key file if that belongs to root.
+// The same helper writes the cluster key file if root owns it.
 
-// HookSocket is where systemd listens: see scripts/package/systemd/mxshield-hook.socket.
+// HookSocket is the socket on which systemd accepts hook calls. See scripts/package/systemd/mxshield-hook.socket.
 const HookSocket = "/run/mxshield-hook.sock"
 
 const (
-	maxTime = 10 * time.Second // for a program
-	maxCall = 1 << 20          // bytes of a call
+	hookTimeout = 10 * time.Second // run time limit of a hook
+	maxCallSize = 1 << 20          // size limit of an encoded call in bytes
 )
 
-// HookCall is one call of a program.
+// HookCall is a request to run a hook.
 type HookCall struct {
 	Program string   `json:"program"`
 	Args    []string `json:"args"`
-	Node    string   `json:"node"`            // the program finds it in MXSHIELD_NODE
-	Check   bool     `json:"check,omitempty"` // only say whether it could run
+	Node    string   `json:"node"`            // passed to the hook as MXSHIELD_NODE
+	Check   bool     `json:"check,omitempty"` // only check that the hook could run
 
-	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, no program runs, and this is written to the cluster's key file
+	ClusterKeys string `json:"cluster_keys,omitempty"` // if set, written to the cluster key file instead of running a hook
 }
 
-// answer is empty if all went well.
-type answer struct {
+// hookResponse is the helper's reply to a HookCall. Error is empty on success.
+type hookResponse struct {
 	Error string `json:"error"`
 }
 
-// Do runs the program, or only checks it.
+// Do runs the hook or, if c.Check is set, only checks that it could run.
 func (c *HookCall) Do(ctx context.Context) error {
 	if os.Geteuid() == 0 {
 		return c.run(ctx, 0)
@@ -60,7 +61,7 @@ func (c *HookCall) Do(ctx context.Context) error {
 
 var errNoHelper = errors.New(HookSocket + " does not exist")
 
-// SaveClusterKeys has root write text to the key file that the config names.
+// SaveClusterKeys makes the root helper write text to the configured cluster key file.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
 	if err := (&HookCall{ClusterKeys: string(text)}).send(ctx); err != nil {
 		return hint.New("start mxshield-hook.socket, or give the key file to the agent's user", "write the cluster key as root: %w", err)
@@ -79,10 +80,10 @@ func (c *HookCall) send(ctx context.Context) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	_ = conn.SetDeadline(time.Now().Add(maxTime + 5*time.Second)) // a busy host starts a unit slowly
-	var a answer
+	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second)) // allow for a slow start of the unit on a busy host
+	var a hookResponse
 	if err = json.NewEncoder(conn).Encode(c); err == nil {
-		err = json.NewDecoder(io.LimitReader(conn, maxCall)).Decode(&a)
+		err = json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&a)
 	}
 	switch {
 	case err != nil:
@@ -93,55 +94,55 @@ func (c *HookCall) send(ctx context.Context) error {
 	return nil
 }
 
-// HookPermissions are what root's config lets the agent request.
+// HookPermissions describes what root's config allows the agent to request.
 type HookPermissions struct {
 	Programs []string
-	SaveKeys func(text []byte) error // nil: there is no key file
+	SaveKeys func(text []byte) error // nil if no key file is configured
 }
 
-// ServeHook answers one call.
+// ServeHook handles one HookCall from conn.
 func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (HookPermissions, error)) error {
 	var c HookCall
-	if err := json.NewDecoder(io.LimitReader(conn, maxCall)).Decode(&c); err != nil {
+	if err := json.NewDecoder(io.LimitReader(conn, maxCallSize)).Decode(&c); err != nil {
 		return fmt.Errorf("read the call: %w", err)
 	}
-	may, err := permissions()
+	allowed, err := permissions()
 	switch {
 	case err != nil:
-	case c.ClusterKeys != "" && may.SaveKeys == nil:
+	case c.ClusterKeys != "" && allowed.SaveKeys == nil:
 		err = errors.New("the config names no cluster key")
 	case c.ClusterKeys != "":
-		err = may.SaveKeys([]byte(c.ClusterKeys))
-	case c.Program == "" || !slices.Contains(may.Programs, c.Program):
+		err = allowed.SaveKeys([]byte(c.ClusterKeys))
+	case c.Program == "" || !slices.Contains(allowed.Programs, c.Program):
 		err = fmt.Errorf("the config names no program %.200q", c.Program)
 	default:
 		err = c.run(ctx, 0)
 	}
-	var a answer
+	var a hookResponse
 	if err != nil {
 		a.Error = err.Error()
 	}
 	return json.NewEncoder(conn).Encode(a)
 }
 
-// run runs a program without a shell, and ends it after maxTime.
+// run executes the hook without a shell and kills it after hookTimeout.
 func (c *HookCall) run(ctx context.Context, uid int) error {
 	path, err := HookProgram(c.Program, uid)
 	if err != nil || c.Check {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxTime)
+	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
 	cmd := Command(ctx, path, c.Args...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "MXSHIELD_NODE=" + c.Node}
 	cmd.Dir = "/"
-	said := &capped{}
-	cmd.Stdout, cmd.Stderr = said, said
+	output := &cappedBuffer{}
+	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Run(); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			err = fmt.Errorf("it was ended after %s", maxTime)
+			err = fmt.Errorf("it was ended after %s", hookTimeout)
 		}
-		if s := strings.TrimSpace(said.String()); s != "" {
+		if s := strings.TrimSpace(output.String()); s != "" {
 			return fmt.Errorf("%w: %q", err, s)
 		}
 		return err
@@ -149,7 +150,7 @@ func (c *HookCall) run(ctx context.Context, uid int) error {
 	return nil
 }
 
-// HookProgram follows links to a program that only root and the user can change.
+// HookProgram resolves path and checks that it is an executable that only root and uid can modify.
 func HookProgram(path string, uid int) (string, error) {
 	path, err := OnlyOf(path, uid)
 	if err != nil {
@@ -163,12 +164,12 @@ func HookProgram(path string, uid int) (string, error) {
 	return path, nil
 }
 
-// capped keeps the first 200 bytes of what is written to it.
-type capped struct{ b bytes.Buffer }
+// cappedBuffer keeps the first 200 bytes written to it.
+type cappedBuffer struct{ b bytes.Buffer }
 
-func (c *capped) Write(p []byte) (int, error) {
+func (c *cappedBuffer) Write(p []byte) (int, error) {
 	c.b.Write(p[:min(len(p), 200-c.b.Len())])
 	return len(p), nil
 }
 
-func (c *capped) String() string { return c.b.String() }
+func (c *cappedBuffer) String() string { return c.b.String() }

@@ -8,18 +8,19 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file reads the files that the config names as key_file, which hold the keys of external services. The cluster
-// key has its own rules: see package gossip.
+// This file reads the key_file settings of the config, which hold the keys of external services. The cluster key has
+// its own rules; see package gossip.
 
-const maxSize = 4096
+const maxKeyFileSize = 4096
 
-// ReadKeyFile returns the first line of a file, without the blanks around it. No error repeats what stands there.
+// ReadKeyFile returns the first line of a file without surrounding whitespace. Its errors never include the file's
+// contents.
 func ReadKeyFile(path string) (string, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
 		return "", err
-	case !info.Mode().IsRegular() || info.Size() > maxSize:
+	case !info.Mode().IsRegular() || info.Size() > maxKeyFileSize:
 		return "", fmt.Errorf("%s is no file with a key", path)
 	case info.Mode().Perm()&0o007 != 0:
 		return "", hint.New("chmod 640 "+path, "%s can be read by everybody", path)

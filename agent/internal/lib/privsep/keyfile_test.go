@@ -7,21 +7,21 @@ import (
 	"testing"
 )
 
-// TestRead: a key is the first line of a file that not everybody can read, and stands in no error.
-func TestRead(t *testing.T) {
+// A key is the first line of a file that is not world-readable, and it never appears in an error.
+func TestReadKeyFileValidatesModeAndContent(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
 	for text, c := range map[string]struct {
-		mode      os.FileMode
-		key, says string
+		mode         os.FileMode
+		key, wantErr string
 	}{
-		"s3cret\n":                            {0o640, "s3cret", ""},
-		" s3cret\r\n# from the web page\n":    {0o600, "s3cret", ""},
-		"s3cret":                              {0o644, "", "read by everybody"},
-		"":                                    {0o600, "", "no key"},
-		"\ns3cret\n":                          {0o600, "", "no key"},
-		"key: s3cret\n":                       {0o600, "", "no key"},
-		strings.Repeat("s3cret", maxSize/6+1): {0o600, "", "no file with a key"},
+		"s3cret\n":                         {0o640, "s3cret", ""},
+		" s3cret\r\n# from the web page\n": {0o600, "s3cret", ""},
+		"s3cret":                           {0o644, "", "read by everybody"},
+		"":                                 {0o600, "", "no key"},
+		"\ns3cret\n":                       {0o600, "", "no key"},
+		"key: s3cret\n":                    {0o600, "", "no key"},
+		strings.Repeat("s3cret", maxKeyFileSize/6+1): {0o600, "", "no file with a key"},
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -30,7 +30,7 @@ func TestRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		key, err := ReadKeyFile(path)
-		if key != c.key || (err == nil) != (c.says == "") || err != nil && (!strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "s3cret")) {
+		if key != c.key || (err == nil) != (c.wantErr == "") || err != nil && (!strings.Contains(err.Error(), c.wantErr) || strings.Contains(err.Error(), "s3cret")) {
 			t.Errorf("%.20q %o: %q, %v", text, c.mode, key, err)
 		}
 	}

@@ -9,37 +9,38 @@ import (
 	"time"
 )
 
-// Output returns the standard output, at most 64 KiB of it, of a command that is given 5 s.
+// Output runs a command with a 5 s timeout and returns the first 64 KiB of its standard output.
 func Output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	cmd := Command(ctx, name, args...)
-	var out firstBytes
+	var out headBuffer
 	var stderr LastBytes
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
 			err = ctx.Err()
 		}
-		if said := strings.TrimSpace(stderr.String()); said != "" {
-			return "", fmt.Errorf("%s: %w: %.200q", name, err, said)
+		if output := strings.TrimSpace(stderr.String()); output != "" {
+			return "", fmt.Errorf("%s: %w: %.200q", name, err, output)
 		}
 		return "", fmt.Errorf("%s: %w", name, err)
 	}
 	return out.String(), nil
 }
 
-// firstBytes keeps the first 64 KiB that are written to it. (The buffer is a field, lest ReadFrom go round the limit.)
-type firstBytes struct{ b bytes.Buffer }
+// headBuffer keeps the first 64 KiB written to it. The buffer is not embedded, because its ReadFrom method would bypass
+// the limit.
+type headBuffer struct{ b bytes.Buffer }
 
-func (f *firstBytes) Write(p []byte) (int, error) {
+func (f *headBuffer) Write(p []byte) (int, error) {
 	f.b.Write(p[:min(len(p), 64<<10-f.b.Len())])
 	return len(p), nil
 }
 
-func (f *firstBytes) String() string { return f.b.String() }
+func (f *headBuffer) String() string { return f.b.String() }
 
-// LastBytes keeps the last 2 KiB that were written to it. It is safe for concurrent use.
+// TailBuffer keeps the last 2 KiB written to it. It is safe for concurrent use.
 type LastBytes struct {
 	mu sync.Mutex
 	b  []byte

@@ -12,8 +12,8 @@ func TestOutputIsBounded(t *testing.T) {
 	if err != nil || len(out) != 64<<10 {
 		t.Errorf("%d bytes, %v", len(out), err)
 	}
-	began := time.Now()
-	if _, err := Output(t.Context(), "/bin/sh", "-c", "sleep 1000 & sleep 1000"); err == nil || time.Since(began) > time.Minute {
-		t.Errorf("after %v: %v", time.Since(began), err)
+	start := time.Now()
+	if _, err := Output(t.Context(), "/bin/sh", "-c", "sleep 1000 & sleep 1000"); err == nil || time.Since(start) > time.Minute {
+		t.Errorf("after %v: %v", time.Since(start), err)
 	}
 }

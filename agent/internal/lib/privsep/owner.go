@@ -11,18 +11,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the file operations that root performs on behalf of the agent's user. None of them follows a path that
-// another user controls.
+// This file implements the file operations that root performs on behalf of the agent's user. None of them follows a
+// path that another user controls.
 
-// Give changes the owner of a file, or of a directory and all its content. A missing file is not an error. The user may change the content
-// meanwhile, so Give follows no symbolic link below path, and skips files with several hard links, which may be another user's.
+// ChownTree changes the owner of a file, or of a directory and all of its contents. A missing file is not an error. The
+// user may modify the contents concurrently, so ChownTree follows no symbolic link below path. It also skips files with
+// several hard links, which may belong to another user.
 //
-// If only is not nil, it selects among the entries directly in the directory. A directory with other entries keeps its owner, because the
-// owner of a directory can replace every entry; that is an error.
+// If only is not nil, it selects among the direct entries of the directory. If there are other entries, the directory
+// keeps its owner and ChownTree returns an error, because the owner of a directory can replace every entry.
 func Give(path string, uid, gid int, only func(name string) bool) error {
-	resolved, err := resolve(path, 0)
+	resolved, err := resolvePath(path, 0)
 	if err == nil {
-		err = give(unix.AT_FDCWD, resolved, uid, gid, only)
+		err = chownAt(unix.AT_FDCWD, resolved, uid, gid, only)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -30,7 +31,7 @@ func Give(path string, uid, gid int, only func(name string) bool) error {
 	return err
 }
 
-func give(parent int, name string, uid, gid int, only func(string) bool) error {
+func chownAt(parent int, name string, uid, gid int, only func(string) bool) error {
 	fail := func(err error) error { return &os.PathError{Op: "give", Path: name, Err: err} }
 	f, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -44,7 +45,7 @@ func give(parent int, name string, uid, gid int, only func(string) bool) error {
 	foreign := ""
 	switch {
 	case st.Mode&unix.S_IFMT == unix.S_IFDIR:
-		foreign, err = giveEntries(f, name, uid, gid, only)
+		foreign, err = chownEntries(f, name, uid, gid, only)
 	case st.Nlink > 1:
 		return nil
 	}
@@ -60,8 +61,9 @@ func give(parent int, name string, uid, gid int, only func(string) bool) error {
 	return err
 }
 
-// giveEntries gives the entries of a directory that only selects, and returns the name of one that it does not select.
-func giveEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
+// chownEntries changes the owner of the directory entries that the only function selects. It returns the name of an
+// unselected entry, if there is one.
+func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
 	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return "unreadable entries", &os.PathError{Op: "give", Path: name, Err: err}
@@ -72,7 +74,7 @@ func giveEntries(dir int, name string, uid, gid int, only func(string) bool) (fo
 	slices.Sort(names)
 	for _, n := range names {
 		if only == nil || only(n) {
-			if gerr := give(fd, n, uid, gid, nil); !errors.Is(gerr, fs.ErrNotExist) {
+			if gerr := chownAt(fd, n, uid, gid, nil); !errors.Is(gerr, fs.ErrNotExist) {
 				err = errors.Join(err, gerr)
 			}
 		} else if foreign == "" && n != "lost+found" {
@@ -89,7 +91,7 @@ func MkdirAll(path string, perm fs.FileMode) error {
 }
 
 func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
-	if resolved, err = resolve(path, 0); !errors.Is(err, fs.ErrNotExist) {
+	if resolved, err = resolvePath(path, 0); !errors.Is(err, fs.ErrNotExist) {
 		return resolved, err
 	}
 	parent, err := mkdirAll(filepath.Dir(path), 0o755)
@@ -103,9 +105,9 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 	return resolved, os.Mkdir(resolved, perm)
 }
 
-// MakeGroupDir creates or updates a set-group-ID directory that belongs to uid and gid. Its parent may belong to that user.
+// MakeGroupDir creates or updates a set-group-ID directory owned by uid and gid. Its parent may belong to that user.
 func MakeGroupDir(path string, uid, gid int) error {
-	dir, err := resolve(filepath.Dir(path), 0)
+	dir, err := resolvePath(filepath.Dir(path), 0)
 	if err != nil {
 		return err
 	}

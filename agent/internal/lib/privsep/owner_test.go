@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-const somebody = 65534
+const unprivilegedID = 65534
 
-// ownerOf is -1 for a file that is not there.
+// ownerOf returns the UID of a file's owner, or -1 if the file does not exist.
 func ownerOf(path string) int {
 	fi, err := os.Lstat(path)
 	if err != nil {
@@ -20,11 +20,11 @@ func ownerOf(path string) int {
 	return int(fi.Sys().(*syscall.Stat_t).Uid)
 }
 
-// rootFolder is one that only root can change. t.TempDir lies below /tmp.
-func rootFolder(t *testing.T) string {
+// rootOnlyDir returns a directory that only root can modify. t.TempDir is unsuitable because it is under /tmp.
+func rootOnlyDir(t *testing.T) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("skipped: only root gives files away")
+		t.Skip("skipped: changing file owners requires root")
 	}
 	dir, err := os.MkdirTemp("/var/lib", "mxshield-test-")
 	if err != nil {
@@ -34,9 +34,9 @@ func rootFolder(t *testing.T) string {
 	return dir
 }
 
-// TestGive: the user gets all that is in his folder, and nothing that he has put links to.
-func TestGive(t *testing.T) {
-	dir := rootFolder(t)
+// The user gets everything in the directory, but not the targets of symbolic or hard links in it.
+func TestChownTreeSkipsLinkTargets(t *testing.T) {
+	dir := rootOnlyDir(t)
 	at := func(name string) string { return filepath.Join(dir, name) }
 	for _, err := range []error{
 		os.MkdirAll(at("his/deep"), 0o700), os.MkdirAll(at("roots"), 0o700),
@@ -47,32 +47,32 @@ func TestGive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := Give(at("his"), somebody, somebody, nil); err != nil {
+	if err := Give(at("his"), unprivilegedID, unprivilegedID, nil); err != nil {
 		t.Error(err)
 	}
 	for name, want := range map[string]int{
-		"his": somebody, "his/deep": somebody, "his/deep/state": somebody, "his/link": somebody,
+		"his": unprivilegedID, "his/deep": unprivilegedID, "his/deep/state": unprivilegedID, "his/link": unprivilegedID,
 		"roots": 0, "roots/shadow": 0, "roots/passwd": 0,
 	} {
 		if got := ownerOf(at(name)); got != want {
-			t.Errorf("%s belongs to %d, not %d", name, got, want)
+			t.Errorf("%s belongs to %d, want %d", name, got, want)
 		}
 	}
-	if err := Give(at("none"), somebody, somebody, nil); err != nil {
-		t.Error("what is not there: ", err)
+	if err := Give(at("none"), unprivilegedID, unprivilegedID, nil); err != nil {
+		t.Error("missing path: ", err)
 	}
-	// Below his own folder he could have put a link in the way.
+	// The user could have planted a symbolic link inside the user's own directory.
 	if err := os.Symlink(at("roots"), at("his/deep/way")); err != nil {
 		t.Fatal(err)
 	}
-	if err := Give(at("his/deep/way/shadow"), somebody, somebody, nil); err == nil || ownerOf(at("roots/shadow")) != 0 {
-		t.Errorf("it went over a link of the user: %v", err)
+	if err := Give(at("his/deep/way/shadow"), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("roots/shadow")) != 0 {
+		t.Errorf("a symbolic link controlled by the user was followed: %v", err)
 	}
 }
 
-// TestOnlyOf: others may change neither the file nor a folder above it.
-func TestOnlyOf(t *testing.T) {
-	dir := rootFolder(t)
+// Other users must not be able to modify the file or any directory above it.
+func TestResolveTrustedChecksOwnerAndMode(t *testing.T) {
+	dir := rootOnlyDir(t)
 	path := filepath.Join(dir, "a/file")
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		t.Fatal(err)
@@ -84,8 +84,8 @@ func TestOnlyOf(t *testing.T) {
 		wrong       string
 	}{
 		{"root's", 0o755, 0o644, 0, 0, ""},
-		{"his own", 0o755, 0o644, somebody, somebody, ""},
-		{"somebody's", 0o755, 0o644, somebody, 0, "belongs to user 65534"},
+		{"his own", 0o755, 0o644, unprivilegedID, unprivilegedID, ""},
+		{"somebody's", 0o755, 0o644, unprivilegedID, 0, "belongs to user 65534"},
 		{"open to everybody", 0o755, 0o646, 0, 0, "can write"},
 		{"open to the group of root", 0o755, 0o664, 0, 0, ""},
 		{"in an open folder", 0o777, 0o644, 0, 0, "can write"},
@@ -104,16 +104,17 @@ func TestOnlyOf(t *testing.T) {
 	}
 }
 
-// A link is not followed if another user could have made it, wherever in the chain it is and whatever it points to.
-func TestLinksOfOtherUsers(t *testing.T) {
-	dir := rootFolder(t)
+// A symbolic link that another user could have created is not followed, regardless of its position in the chain and its
+// target.
+func TestSymlinksOfOtherUsersAreNotFollowed(t *testing.T) {
+	dir := rootOnlyDir(t)
 	at := func(name string) string { return filepath.Join(dir, name) }
 	if err := errors.Join(
 		os.Mkdir(at("root"), 0o755), os.WriteFile(at("root/program"), nil, 0o755),
-		os.Mkdir(at("user"), 0o755), os.Chown(at("user"), somebody, somebody),
+		os.Mkdir(at("user"), 0o755), os.Chown(at("user"), unprivilegedID, unprivilegedID),
 		os.Mkdir(at("tmp"), 0o755), os.Chmod(at("tmp"), os.ModeSticky|0o777),
 		os.Symlink("../root/program", at("user/link")), os.Symlink("../root", at("user/dir")),
-		os.Symlink("../root/program", at("tmp/link")), os.Lchown(at("tmp/link"), somebody, somebody),
+		os.Symlink("../root/program", at("tmp/link")), os.Lchown(at("tmp/link"), unprivilegedID, unprivilegedID),
 		os.Symlink(at("user/link"), at("root/indirect")), os.Symlink("../root/./program", at("root/good")), os.Symlink("loop", at("root/loop")),
 	); err != nil {
 		t.Fatal(err)
@@ -123,38 +124,38 @@ func TestLinksOfOtherUsers(t *testing.T) {
 	}
 	for _, name := range []string{"user/link", "user/dir/program", "tmp/link", "root/indirect", "root/loop"} {
 		if got, err := OnlyOf(at(name), 0); err == nil {
-			t.Errorf("OnlyOf follows %s to %s", name, got)
+			t.Errorf("ResolveTrusted follows %s to %s", name, got)
 		}
-		if err := Give(at(name), somebody, somebody, nil); err == nil || ownerOf(at("root/program")) != 0 {
-			t.Errorf("Give follows %s", name)
+		if err := Give(at(name), unprivilegedID, unprivilegedID, nil); err == nil || ownerOf(at("root/program")) != 0 {
+			t.Errorf("ChownTree follows %s", name)
 		}
 	}
 	if err := MkdirAll(at("user/dir/new/pins"), 0o700); err == nil || ownerOf(at("root/new")) != -1 {
 		t.Error("MkdirAll follows a link")
 	}
-	if err := MakeGroupDir(at("user/dir"), somebody, somebody); err == nil || ownerOf(at("root")) != 0 {
+	if err := MakeGroupDir(at("user/dir"), unprivilegedID, unprivilegedID); err == nil || ownerOf(at("root")) != 0 {
 		t.Error("MakeGroupDir follows a link")
 	}
-	if err := errors.Join(MkdirAll(at("root/new/pins"), 0o700), MakeGroupDir(at("user/group"), somebody, somebody)); err != nil {
+	if err := errors.Join(MkdirAll(at("root/new/pins"), 0o700), MakeGroupDir(at("user/group"), unprivilegedID, unprivilegedID)); err != nil {
 		t.Error(err)
 	}
-	if fi, err := os.Stat(at("user/group")); err != nil || fi.Mode() != os.ModeDir|os.ModeSetgid|0o700 || ownerOf(at("user/group")) != somebody {
+	if fi, err := os.Stat(at("user/group")); err != nil || fi.Mode() != os.ModeDir|os.ModeSetgid|0o700 || ownerOf(at("user/group")) != unprivilegedID {
 		t.Errorf("the group directory: %v, %v", fi, err)
 	}
 }
 
-// The owner of a directory can replace its entries, so a directory with programs in it is not given away.
-func TestGiveKeepsSharedDirectory(t *testing.T) {
-	dir := rootFolder(t)
+// The owner of a directory can replace its entries, so a directory that contains programs keeps its owner.
+func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
+	dir := rootOnlyDir(t)
 	state, programs := filepath.Join(dir, "state.db"), filepath.Join(dir, "sbin")
 	if err := errors.Join(os.WriteFile(state, nil, 0o600), os.Mkdir(programs, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	only := func(name string) bool { return name == "state.db" }
-	if err := Give(dir, somebody, somebody, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != somebody {
+	if err := Give(dir, unprivilegedID, unprivilegedID, only); err == nil || ownerOf(dir) != 0 || ownerOf(programs) != 0 || ownerOf(state) != unprivilegedID {
 		t.Errorf("with programs: %v, owners %d, %d, %d", err, ownerOf(dir), ownerOf(programs), ownerOf(state))
 	}
-	if err := errors.Join(os.Remove(programs), Give(dir, somebody, somebody, only)); err != nil || ownerOf(dir) != somebody {
+	if err := errors.Join(os.Remove(programs), Give(dir, unprivilegedID, unprivilegedID, only)); err != nil || ownerOf(dir) != unprivilegedID {
 		t.Errorf("without programs: %v, owner %d", err, ownerOf(dir))
 	}
 }

@@ -7,14 +7,14 @@ import (
 	"github.com/miekg/dns"
 )
 
-// cache keeps answers and failures, least recently used ones go first. Its user holds the lock.
+// cache is an LRU cache of answers and failures. The caller must hold the resolver's lock.
 type cache struct {
-	max, bytes int
-	m          map[question]*list.Element
-	lru        *list.List // of *cached, the newest in front
+	maxBytes, bytes int
+	entries         map[question]*list.Element
+	lru             *list.List // holds *cacheEntry values, most recently used first
 }
 
-type cached struct {
+type cacheEntry struct {
 	q       question
 	ans     Answer
 	err     *Error
@@ -23,22 +23,22 @@ type cached struct {
 	bytes   int
 }
 
-const entryBytes = 400 // of an entry without its records: structs, map cell, list element
+const entryOverhead = 400 // bytes per entry without its records: structs, map cell and list element
 
 func newCache(max int) cache {
-	return cache{max: max, m: map[question]*list.Element{}, lru: list.New()}
+	return cache{maxBytes: max, entries: map[question]*list.Element{}, lru: list.New()}
 }
 
 // get returns the cached answer for a question if it is still valid, or nil.
-func (c *cache) get(q question, now time.Time) *cached {
-	el := c.m[q]
+func (c *cache) get(q question, now time.Time) *cacheEntry {
+	el := c.entries[q]
 	if el == nil {
 		return nil
 	}
-	e := el.Value.(*cached)
+	e := el.Value.(*cacheEntry)
 	left := e.expires.Sub(now)
-	if left <= 0 || left > e.ttl { // more than the whole: the clock was set back
-		c.drop(el)
+	if left <= 0 || left > e.ttl { // more than the full TTL remains if the clock was set back
+		c.remove(el)
 		return nil
 	}
 	c.lru.MoveToFront(el)
@@ -46,25 +46,25 @@ func (c *cache) get(q question, now time.Time) *cached {
 }
 
 func (c *cache) put(q question, a Answer, err *Error, now time.Time, ttl time.Duration) {
-	if el := c.m[q]; el != nil {
-		c.drop(el)
+	if el := c.entries[q]; el != nil {
+		c.remove(el)
 	}
-	e := &cached{q: q, ans: a, err: err, expires: now.Add(ttl), ttl: ttl, bytes: entryBytes + len(q.name)}
+	e := &cacheEntry{q: q, ans: a, err: err, expires: now.Add(ttl), ttl: ttl, bytes: entryOverhead + len(q.name)}
 	for _, rr := range a.Records {
 		e.bytes += 2*dns.Len(rr) + 64
 	}
-	if e.bytes > c.max {
+	if e.bytes > c.maxBytes {
 		return
 	}
 	c.bytes += e.bytes
-	c.m[q] = c.lru.PushFront(e)
-	for c.bytes > c.max {
-		c.drop(c.lru.Back())
+	c.entries[q] = c.lru.PushFront(e)
+	for c.bytes > c.maxBytes {
+		c.remove(c.lru.Back())
 	}
 }
 
-func (c *cache) drop(el *list.Element) {
-	e := c.lru.Remove(el).(*cached)
-	delete(c.m, e.q)
+func (c *cache) remove(el *list.Element) {
+	e := c.lru.Remove(el).(*cacheEntry)
+	delete(c.entries, e.q)
 	c.bytes -= e.bytes
 }

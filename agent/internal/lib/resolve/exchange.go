@@ -17,30 +17,31 @@ import (
 	"github.com/miekg/dns"
 )
 
-// ask tries the servers in order until one gives an answer. If none does, it tries each of them once more.
-func (r *Resolver) ask(ctx context.Context, q question, order []*server) (Answer, error) {
+// queryServers tries the servers in order until one answers. If none does, and one of them timed out or sent an invalid
+// response, it tries each once more.
+func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, error) {
 	last := &Error{Kind: NoServer, Name: q.name, Type: q.qtype}
 	if len(order) > 0 {
-		last.Kind = Timeout // if the time is over before the first one
+		last.Kind = Timeout // reported if ctx is done before the first attempt
 	}
 	for round := range 2 {
 		again := false
 		for _, s := range order {
 			if ctx.Err() != nil {
-				return Answer{}, r.ended(q, last)
+				return Answer{}, r.finalError(q, last)
 			}
-			began := r.o.Now()
-			ans, err := r.try(ctx, q, s.addr)
+			start := r.opts.Now()
+			ans, err := r.queryServer(ctx, q, s.addr)
 			if err == nil {
-				ans.Took = r.o.Now().Sub(began)
-				r.note(s, nil, ans.Took)
+				ans.Took = r.opts.Now().Sub(start)
+				r.recordResult(s, nil, ans.Took)
 				return ans, nil
 			}
 			err.Name, err.Type, err.Server = q.name, q.qtype, s.addr
 			if ctx.Err() == nil {
-				r.note(s, err, 0)
+				r.recordResult(s, err, 0)
 			}
-			if err.Kind != Timeout || !telling(last.Kind) { // silence tells least
+			if err.Kind != Timeout || !isInformative(last.Kind) { // a timeout is the least informative error
 				last = err
 			}
 			again = again || err.Kind == Timeout || err.Kind == Mismatch || err.Kind == Malformed
@@ -49,31 +50,32 @@ func (r *Resolver) ask(ctx context.Context, q question, order []*server) (Answer
 			break
 		}
 	}
-	return Answer{}, r.ended(q, last)
+	return Answer{}, r.finalError(q, last)
 }
 
-// telling reports whether an error of this kind says what a server did wrong.
-func telling(k Kind) bool { return k != NoServer && k != Timeout }
+// isInformative reports whether an error of kind k describes what a server did wrong.
+func isInformative(k Kind) bool { return k != NoServer && k != Timeout }
 
-// ended returns the error of a lookup: the last one, or Stopped if the resolver was closed.
-func (r *Resolver) ended(q question, last *Error) error {
+// finalError returns the error of a failed lookup: the last error, or Stopped if the resolver was closed.
+func (r *Resolver) finalError(q question, last *Error) error {
 	if r.ctx.Err() != nil {
 		return &Error{Kind: Stopped, Name: q.name, Type: q.qtype}
 	}
 	return last
 }
 
-// try asks one server. It uses EDNS if the server knows it, and TCP if the answer was truncated.
-func (r *Resolver) try(total context.Context, q question, s netip.AddrPort) (Answer, *Error) {
-	ctx, cancel := context.WithTimeout(total, r.o.Timeout)
+// queryServer queries one server. It uses EDNS if the server supports it, and retries over TCP if the answer was
+// truncated.
+func (r *Resolver) queryServer(total context.Context, q question, s netip.AddrPort) (Answer, *Error) {
+	ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
 	defer cancel()
 	m, e := r.exchange(ctx, q, s, "udp", true)
 	if e == nil && (m.Rcode == dns.RcodeFormatError || m.Rcode == dns.RcodeNotImplemented) {
 		m, e = r.exchange(ctx, q, s, "udp", false)
 	}
 	if e == nil && m.Truncated {
-		// Its own time: the datagram may have taken most of it.
-		ctx, cancel := context.WithTimeout(total, r.o.Timeout)
+		// The TCP query gets its own timeout, because the UDP query may have used most of the first.
+		ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
 		m, e = r.exchange(ctx, q, s, "tcp", true)
 		cancel()
 		switch {
@@ -86,10 +88,10 @@ func (r *Resolver) try(total context.Context, q question, s netip.AddrPort) (Ans
 	if e != nil {
 		return Answer{}, e
 	}
-	return r.read(q, m)
+	return r.parseResponse(q, m)
 }
 
-// exchange sends one question and waits for its answer.
+// exchange sends one query and waits for the response.
 func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, network string, edns bool) (*dns.Msg, *Error) {
 	r.mu.Lock()
 	r.queries++
@@ -102,7 +104,7 @@ func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, n
 	m.Id = binary.BigEndian.Uint16(id[:])
 	m.RecursionDesired = true
 	name := q.name
-	if r.o.MixCase {
+	if r.opts.MixCase {
 		name = mixCase(name)
 	}
 	m.Question = []dns.Question{{Name: name, Qtype: q.qtype, Qclass: dns.ClassINET}}
@@ -113,8 +115,8 @@ func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, n
 	if err != nil {
 		return nil, &Error{Kind: BadName}
 	}
-	// A connected socket: the kernel lets in only what comes from the server's address and port.
-	conn, err := r.o.Dial(ctx, network, s.String())
+	// The socket is connected, so the kernel delivers only datagrams from the server's address and port.
+	conn, err := r.opts.Dial(ctx, network, s.String())
 	if err != nil {
 		return nil, netError(err)
 	}
@@ -127,12 +129,12 @@ func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, n
 		return nil, netError(err)
 	}
 	buf := make([]byte, 4096)
-	var strange *Error
-	for range maxStrange {
+	var strayErr *Error
+	for range maxStrayDatagrams {
 		n, err := conn.Read(buf)
 		if err != nil {
-			if strange != nil {
-				return nil, strange
+			if strayErr != nil {
+				return nil, strayErr
 			}
 			return nil, netError(err)
 		}
@@ -140,9 +142,9 @@ func (r *Resolver) exchange(ctx context.Context, q question, s netip.AddrPort, n
 		if e == nil || e.Kind == Huge {
 			return in, e
 		}
-		strange = e
+		strayErr = e
 	}
-	return nil, strange
+	return nil, strayErr
 }
 
 func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
@@ -154,7 +156,7 @@ func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
 		return nil, netError(err)
 	}
 	n := int(binary.BigEndian.Uint16(size[:]))
-	if n > maxTCP {
+	if n > maxTCPSize {
 		return nil, &Error{Kind: Huge, Err: fmt.Errorf("%d octets", n)}
 	}
 	buf := make([]byte, n)
@@ -164,35 +166,36 @@ func exchangeTCP(conn net.Conn, out []byte, m *dns.Msg) (*dns.Msg, *Error) {
 	return decode(buf, m)
 }
 
-// decode reads a message and checks that it answers asked. It checks the header before it unpacks the rest.
-func decode(b []byte, asked *dns.Msg) (*dns.Msg, *Error) {
+// decode parses a message and checks that it is a response to query. It checks the header before it unpacks the rest.
+func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 	if len(b) < 12 {
 		return nil, &Error{Kind: Malformed, Err: fmt.Errorf("%d octets", len(b))}
 	}
 	be := binary.BigEndian
 	const response, opcode = 1 << 15, 0xf << 11
-	if be.Uint16(b) != asked.Id || be.Uint16(b[2:])&response == 0 || be.Uint16(b[2:])&opcode != 0 || be.Uint16(b[4:]) > 1 {
+	if be.Uint16(b) != query.Id || be.Uint16(b[2:])&response == 0 || be.Uint16(b[2:])&opcode != 0 || be.Uint16(b[4:]) > 1 {
 		return nil, &Error{Kind: Mismatch}
 	}
 	if be.Uint16(b[6:]) > maxRecords || be.Uint16(b[8:]) > maxRecords || be.Uint16(b[10:]) > maxRecords {
-		if !questionIs(b, asked) {
+		if !echoesQuestion(b, query) {
 			return nil, &Error{Kind: Mismatch}
 		}
 		return nil, &Error{Kind: Huge, Err: fmt.Errorf("%d records", be.Uint16(b[6:]))}
 	}
-	// Errors may come without the question (RFC 1035 does not ask for it, and old servers leave it out), answers may not.
+	// An error response may omit the question, because RFC 1035 does not require it and old servers leave it out. An
+	// answer must include it.
 	rcode := int(be.Uint16(b[2:]) & 0xf)
 	if be.Uint16(b[4:]) == 0 {
 		if rcode != dns.RcodeFormatError && rcode != dns.RcodeNotImplemented {
 			return nil, &Error{Kind: Mismatch}
 		}
-	} else if !questionIs(b, asked) {
+	} else if !echoesQuestion(b, query) {
 		return nil, &Error{Kind: Mismatch}
 	}
 	m := new(dns.Msg)
 	if err := m.Unpack(b); err != nil {
-		// A cut answer may end in the middle of a record: TCP will bring the whole.
-		if m.Truncated && m.Id == asked.Id {
+		// A truncated response may end in the middle of a record. The retry over TCP fetches all of it.
+		if m.Truncated && m.Id == query.Id {
 			return m, nil
 		}
 		return nil, &Error{Kind: Malformed, Err: fmt.Errorf("%.100q", err.Error())}
@@ -200,14 +203,14 @@ func decode(b []byte, asked *dns.Msg) (*dns.Msg, *Error) {
 	return m, nil
 }
 
-// questionIs reports whether a message repeats the question that was asked. With 0x20 upper and lower case must match, because
-// servers copy the question. Without 0x20 they do not matter.
-func questionIs(b []byte, asked *dns.Msg) bool {
+// echoesQuestion reports whether a message repeats the question of query. With 0x20 encoding the case must match too,
+// because servers copy the question. Otherwise the comparison ignores case.
+func echoesQuestion(b []byte, query *dns.Msg) bool {
 	name, off, err := dns.UnpackDomainName(b, 12)
 	if err != nil || len(b) < off+4 {
 		return false
 	}
-	q, be := asked.Question[0], binary.BigEndian
+	q, be := query.Question[0], binary.BigEndian
 	if be.Uint16(b[off:]) != q.Qtype || be.Uint16(b[off+2:]) != q.Qclass {
 		return false
 	}
@@ -217,13 +220,14 @@ func questionIs(b []byte, asked *dns.Msg) bool {
 	return name == q.Name
 }
 
-// mixCase gives every letter a random case (draft-vixie-dnsext-dns0x20). Escapes (\065) are left alone: they hold no letters.
+// mixCase randomizes the case of each letter (draft-vixie-dnsext-dns0x20). Escapes such as \065 contain no letters and
+// are unchanged.
 func mixCase(name string) string {
 	b := []byte(name)
-	coins := make([]byte, len(b))
-	_, _ = rand.Read(coins) // never fails (crypto/rand)
+	randomBits := make([]byte, len(b))
+	_, _ = rand.Read(randomBits) // crypto/rand.Read never fails
 	for i, c := range b {
-		if c >= 'a' && c <= 'z' && coins[i]&1 == 1 {
+		if c >= 'a' && c <= 'z' && randomBits[i]&1 == 1 {
 			b[i] = c - 'a' + 'A'
 		}
 	}
@@ -242,18 +246,18 @@ func netError(err error) *Error {
 	return &Error{Kind: Network, Err: err}
 }
 
-// read makes an Answer of a message that answers q.
-func (r *Resolver) read(q question, m *dns.Msg) (Answer, *Error) {
-	if err := refusal(m.Rcode); err != nil {
+// parseResponse converts a response to q into an Answer.
+func (r *Resolver) parseResponse(q question, m *dns.Msg) (Answer, *Error) {
+	if err := rcodeError(m.Rcode); err != nil {
 		return Answer{}, err
 	}
-	name, ttl, err := followAliases(q, m.Answer)
+	name, ttl, err := followCNAMEs(q, m.Answer)
 	if err != nil {
 		return Answer{}, err
 	}
-	if m.Rcode == dns.RcodeNameError { // RFC 6604: of the end of the chain
+	if m.Rcode == dns.RcodeNameError { // RFC 6604: the code refers to the end of the CNAME chain
 		negative, _ := negativeTTL(name, m.Ns)
-		return Answer{NXDomain: true, TTL: r.clamp(min(negative, ttl), true)}, nil
+		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl), true)}, nil
 	}
 	var a Answer
 	for _, rr := range m.Answer {
@@ -264,18 +268,18 @@ func (r *Resolver) read(q question, m *dns.Msg) (Answer, *Error) {
 		}
 	}
 	if len(a.Records) > 0 {
-		a.TTL = r.clamp(ttl, false)
+		a.TTL = r.clampTTL(ttl, false)
 		return a, nil
 	}
 	negative, referral := negativeTTL(name, m.Ns)
 	if referral && !m.Authoritative && len(m.Answer) == 0 {
 		return Answer{}, &Error{Kind: Lame}
 	}
-	return Answer{NoData: true, TTL: r.clamp(min(negative, ttl), true)}, nil
+	return Answer{NoData: true, TTL: r.clampTTL(min(negative, ttl), true)}, nil
 }
 
-// refusal is the error that a response code stands for, nil if the server knows the answer.
-func refusal(rcode int) *Error {
+// rcodeError returns the error for a response code, or nil for NOERROR and NXDOMAIN.
+func rcodeError(rcode int) *Error {
 	switch rcode {
 	case dns.RcodeSuccess, dns.RcodeNameError:
 		return nil
@@ -291,13 +295,13 @@ func refusal(rcode int) *Error {
 	return &Error{Kind: Rcode, Err: errors.New(word)}
 }
 
-// followAliases returns the name at the end of the chain of CNAMEs, and their lowest TTL.
-func followAliases(q question, answer []dns.RR) (name string, ttl uint32, err *Error) {
+// followCNAMEs returns the name at the end of the CNAME chain and the lowest TTL in the chain.
+func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Error) {
 	name, ttl = q.name, 1<<31-1
 	if q.qtype == dns.TypeCNAME {
 		return name, ttl, nil
 	}
-	for range maxChain + 1 {
+	for range maxCNAMEChain + 1 {
 		i := slices.IndexFunc(answer, func(rr dns.RR) bool {
 			c, ok := rr.(*dns.CNAME)
 			return ok && strings.EqualFold(c.Hdr.Name, name)
@@ -314,8 +318,8 @@ func followAliases(q question, answer []dns.RR) (name string, ttl uint32, err *E
 	return "", 0, &Error{Kind: Chain}
 }
 
-// negativeTTL returns how long it holds that a name has no records: the SOA record of a zone around it says so (RFC 2308 5). It is a
-// referral if there are NS records instead.
+// negativeTTL returns the TTL of a negative answer, which comes from the SOA record of an enclosing zone (RFC 2308
+// section 5). referral is true if the authority section has NS records instead.
 func negativeTTL(name string, authority []dns.RR) (ttl uint32, referral bool) {
 	soa := false
 	for _, rr := range authority {

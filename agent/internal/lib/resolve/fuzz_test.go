@@ -8,17 +8,17 @@ import (
 	"github.com/miekg/dns"
 )
 
-// FuzzDecode feeds what a network may deliver to the path from packet to Answer: nothing panics, and no record is taken
-// but of the asked type, in an answer to this very question.
+// FuzzDecode converts arbitrary packets to an Answer. It checks that nothing panics, and that only records of the
+// requested type in a response to the same question are accepted.
 func FuzzDecode(f *testing.F) {
-	asked := new(dns.Msg).SetQuestion("2.0.0.127.test.", dns.TypeA)
-	asked.Id = 0x1234
+	query := new(dns.Msg).SetQuestion("2.0.0.127.test.", dns.TypeA)
+	query.Id = 0x1234
 	for _, text := range [][]string{{"2.0.0.127.test. 300 IN A 127.0.0.2"}, {"2.0.0.127.test. 300 IN CNAME b.test.", "b.test. 1 IN A 127.0.0.2"}, {"b.test. 1 IN A 127.0.0.2"}, nil} {
-		m := new(dns.Msg).SetReply(asked)
+		m := new(dns.Msg).SetReply(query)
 		for _, s := range text {
-			m.Answer = append(m.Answer, rr(f, s))
+			m.Answer = append(m.Answer, mustRR(f, s))
 		}
-		m.Ns = []dns.RR{rr(f, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
+		m.Ns = []dns.RR{mustRR(f, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
 		m.Compress = true
 		b, err := m.Pack()
 		if err != nil {
@@ -34,25 +34,25 @@ func FuzzDecode(f *testing.F) {
 	}
 	q := question{"2.0.0.127.test.", dns.TypeA}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, e := decode(b, asked)
+		m, e := decode(b, query)
 		if e != nil {
 			if m != nil && e.Kind != Huge {
-				t.Fatal("a message and an error")
+				t.Fatal("decode returned both a message and an error")
 			}
 			return
 		}
 		if m.Truncated {
-			return // only its header is used
+			return // only the header of a truncated response is used
 		}
-		if m.Id != asked.Id || !m.Response {
-			t.Fatal("not an answer to the question")
+		if m.Id != query.Id || !m.Response {
+			t.Fatal("accepted a message that is not a response to the query")
 		}
-		a, e := r.read(q, m)
+		a, e := r.parseResponse(q, m)
 		if e != nil {
 			return
 		}
 		if (len(a.Records) > 0) == (a.NXDomain || a.NoData) || a.NXDomain && a.NoData {
-			t.Fatalf("%+v says two things", a)
+			t.Fatalf("%+v is inconsistent", a)
 		}
 		if len(m.Question) != 1 || !strings.EqualFold(m.Question[0].Name, q.name) {
 			t.Fatalf("an answer to %v", m.Question)

@@ -30,6 +30,6 @@ func HostName(s string) (string, bool) {
 			return "", false
 		}
 	}
-	top := labels[len(labels)-1] // digits only: half an address
+	top := labels[len(labels)-1] // an all-numeric last label indicates a partial IP address
 	return s, strings.Trim(top, "0123456789") != ""
 }

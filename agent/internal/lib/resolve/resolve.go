@@ -1,25 +1,25 @@
-// Package resolve is the agent's DNS client. It asks recursive servers for the records of a name and caches the answers. It has no
-// search lists and does not validate DNSSEC.
+// Package resolve is the agent's DNS stub resolver. It queries recursive servers and caches the answers. It does not
+// use search lists or validate DNSSEC.
 //
 //	r, err := resolve.New(resolve.Options{})
 //	defer r.Close()
 //	ans, err := r.Lookup(ctx, "2.0.0.127.bl.example.net", dns.TypeA)
 //
-// An Answer has the records, or says that the name (NXDOMAIN) or the type does not exist. Every other outcome is an *Error. All
-// errors but BadName are temporary and say nothing about the name.
+// An Answer holds the records, or reports that the name (NXDOMAIN) or the type does not exist. Every other outcome is
+// an *Error. All errors except BadName are temporary and imply nothing about the name.
 //
-//   - The servers come from the config or from resolv.conf(5), which is read again when it changes. A server that does not
-//     answer or refuses to is asked last for a while: 1 s at first, doubling up to 1 min.
-//   - Forged answers: each query has its own socket with a random port, a random id, and optionally random upper and lower case
-//     in the name (0x20). Datagrams that do not match the query are ignored, and so are unreadable ones. The query goes on
-//     waiting for the right answer.
-//   - EDNS0 is used with 1232 bytes (DNS flag day 2020), or not at all where a server does not know it (RFC 6891, section 7).
+//   - The servers come from the config or from resolv.conf(5), which is reloaded when it changes. A server that times
+//     out or refuses queries is tried last for 1 s, doubling up to 1 min.
+//   - To resist spoofing, each query uses its own socket with a random port, a random ID and optionally random case in
+//     the name (0x20). Mismatched and malformed datagrams are ignored while the query waits for the real response.
+//   - EDNS0 is used with 1232 bytes (DNS flag day 2020), unless the server does not support it (RFC 6891, section 7).
 //     Truncated answers are fetched again over TCP, up to 16 KiB.
-//   - Callers who ask the same question at the same time share one query. At most Concurrency queries are in flight.
-//   - The cache keeps answers for their TTL, within MinTTL and MaxTTL. Negative answers are kept as RFC 2308 says, up to
-//     NegativeTTL, and failures for 5 s (RFC 9520). The size of the cache is limited in bytes.
+//   - Concurrent lookups of the same name and type share one query. At most Concurrency queries are in flight.
+//   - Answers are cached for their TTL, clamped to MinTTL and MaxTTL. Negative answers are cached according to RFC
+//     2308, up to NegativeTTL, and failures for 5 s (RFC 9520). The cache size is limited in bytes.
 //
-// New starts no goroutine. Lookup starts one for each query, and Close waits for them. All methods may be called at the same time.
+// New starts no goroutine. Lookup starts one for each query, and Close waits for them. All methods are safe for
+// concurrent use.
 package resolve
 
 import (
@@ -37,69 +37,70 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Options is what New needs. Zero values mean the defaults named here.
+// Options configures a Resolver. Zero values select the defaults.
 type Options struct {
-	Servers     []netip.AddrPort // none: those of ResolvConf
-	ResolvConf  string           // /etc/resolv.conf
-	Timeout     time.Duration    // of one attempt: 2 s
-	Total       time.Duration    // of a lookup with all its attempts: 8 s
-	Concurrency int              // queries in flight: 128
-	CacheBytes  int              // about: 16 MiB
-	MinTTL      time.Duration    // 1 min
-	MaxTTL      time.Duration    // 1 h
-	NegativeTTL time.Duration    // the longest for a negative answer: 1 h
-	MixCase     bool             // 0x20: vary the case of the question and want it back
-	Now         func() time.Time // time.Now
-	// Mishap is told of a fault of this package, or of what it uses, over one answer: that answer cannot be read then. nil: it panics.
+	Servers     []netip.AddrPort // default: the servers in ResolvConf
+	ResolvConf  string           // default /etc/resolv.conf
+	Timeout     time.Duration    // limit for one attempt; default 2 s
+	Total       time.Duration    // limit for a lookup with all its attempts; default 8 s
+	Concurrency int              // maximum queries in flight; default 128
+	CacheBytes  int              // approximate cache size; default 16 MiB
+	MinTTL      time.Duration    // default 1 min
+	MaxTTL      time.Duration    // default 1 h
+	NegativeTTL time.Duration    // maximum TTL of a negative answer; default 1 h
+	MixCase     bool             // randomize the case of the query name and require it in the response (0x20)
+	Now         func() time.Time // default time.Now
+	// OnPanic is called if a query panics in this package or a dependency. The lookup then fails as Malformed. If
+	// OnPanic is nil, the panic is not recovered.
 	Mishap func(value any, stack []byte)
-	// Dial opens a connected socket, udp or tcp; default: net.Dialer. For other network namespaces.
+	// Dial opens a connected UDP or TCP socket, for example in another network namespace. The default is a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// What is believed of one answer.
+// Limits for responses and for the resolver's configuration.
 const (
-	ednsSize   = 1232
-	maxTCP     = 16 << 10 // octets
-	maxRecords = 256      // in the answer section
-	maxChain   = 8        // CNAMEs
-	maxStrange = 64       // datagrams that are not the answer, per attempt
-	maxServers = 8
-	failureTTL = 5 * time.Second
-	confEvery  = 5 * time.Second // how often resolv.conf is looked at
+	ednsSize          = 1232
+	maxTCPSize        = 16 << 10 // size of a TCP response in bytes
+	maxRecords        = 256      // records per section of a response
+	maxCNAMEChain     = 8        // CNAMEs in one chain
+	maxStrayDatagrams = 64       // mismatched or malformed datagrams per attempt
+	maxServers        = 8
+	failureTTL        = 5 * time.Second
+	confCheckInterval = 5 * time.Second // how often resolv.conf is checked for changes
 )
 
-// Answer is what a name has. Records are shared with the cache: read only.
+// Answer is the result of a lookup. Records is shared with the cache and must not be modified.
 type Answer struct {
-	Records  []dns.RR      // of the asked type, at the end of the CNAME chain if there is one
+	Records  []dns.RR      // records of the requested type, after following CNAMEs
 	NXDomain bool          // the name (or the end of the chain) does not exist
-	NoData   bool          // it exists, without a record of this type
-	TTL      time.Duration // what is left of it, by this cache's clock
+	NoData   bool          // the name exists but has no record of this type
+	TTL      time.Duration // remaining time in the cache
 	Cached   bool
-	Took     time.Duration // of the query, 0 if cached
+	Took     time.Duration // duration of the query; 0 if cached
 }
 
-// Kind says why there is no answer.
+// Kind classifies the failure of a lookup.
 type Kind uint8
 
-// The kinds of errors. All but BadName are temporary.
+// Values of Kind. All except BadName are temporary.
 const (
-	Timeout   Kind = iota + 1 // nothing came
-	Network                   // the question could not be sent, or the connection broke
+	Timeout   Kind = iota + 1 // no response arrived in time
+	Network                   // the query could not be sent, or the connection broke
 	ServFail                  // RFC 1035 rcode 2
 	Refused                   // rcode 5
 	Rcode                     // any other rcode
-	Truncated                 // cut over UDP, and TCP failed
-	Mismatch                  // only answers with another id or question came: somebody forges, or a broken server
-	Malformed                 // it cannot be read, or contradicts itself
-	Huge                      // more than 16 KiB or 256 records
-	Chain                     // CNAMEs in a circle, or more than 8
-	Lame                      // a referral: the server does not recurse
-	BadName                   // no domain name
-	Stopped                   // the caller gave up, or the resolver was closed
-	NoServer                  // there is none to ask
+	Truncated                 // the UDP response was truncated and the TCP retry failed
+	Mismatch                  // all responses had the wrong ID or question: spoofing or a broken server
+	Malformed                 // the response is unparsable or inconsistent
+	Huge                      // the response exceeds 16 KiB or 256 records
+	Chain                     // the CNAME chain loops or has more than 8 links
+	Lame                      // the server returned a referral instead of recursing
+	BadName                   // the name is not a valid domain name
+	Stopped                   // the caller canceled the lookup, or the resolver was closed
+	NoServer                  // no server is configured
 )
 
-var kindWords = [...]string{
+var kindMessages = [...]string{
 	Timeout: "no answer in time", Network: "the server cannot be reached", ServFail: "SERVFAIL", Refused: "REFUSED", Rcode: "the server reports an error",
 	Truncated: "the answer was cut and TCP failed", Mismatch: "only answers to another question came (forged?)", Malformed: "the answer cannot be read",
 	Huge: "the answer is too large", Chain: "CNAME chain without end", Lame: "the server does not recurse (it gave a referral)",
@@ -107,22 +108,22 @@ var kindWords = [...]string{
 }
 
 func (k Kind) String() string {
-	if int(k) < len(kindWords) && k > 0 {
-		return kindWords[k]
+	if int(k) < len(kindMessages) && k > 0 {
+		return kindMessages[k]
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// Error is why there is no answer.
+// Error describes a failed lookup.
 type Error struct {
 	Kind   Kind
-	Name   string // as asked; may hold a secret (a list's key): log Words instead where that may be
+	Name   string // query name; if it may contain a DNSBL access key, log Redacted instead
 	Type   uint16
-	Server netip.AddrPort // the one asked last, invalid if none was
-	Err    error          // more about it, nil or without the name
+	Server netip.AddrPort // last server queried; invalid if there was none
+	Err    error          // underlying error or nil; never contains the query name
 }
 
-// Words returns the error without the name that was looked up.
+// Redacted returns the error message without the query name.
 func (e *Error) Words() string {
 	s := e.Kind.String()
 	if e.Server.IsValid() {
@@ -140,10 +141,10 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// Temporary reports whether a later lookup may succeed. A temporary error says nothing about the name.
+// Temporary reports whether a later lookup may succeed. A temporary error implies nothing about the name.
 func (e *Error) Temporary() bool { return e.Kind != BadName }
 
-// HintText returns what to check.
+// HintText returns troubleshooting advice for the operator, or "".
 func (e *Error) HintText() string {
 	switch e.Kind {
 	case Timeout, Network, NoServer:
@@ -156,48 +157,48 @@ func (e *Error) HintText() string {
 	return ""
 }
 
-// ErrBusy stands in a Stopped error when too many queries were in flight: the question was never sent.
+// ErrBusy is wrapped in a Stopped error if the query was never sent because too many were in flight.
 var ErrBusy = errors.New("too many queries in flight")
 
-// Temporary reports whether err is a temporary error of a lookup.
+// Temporary reports whether err is a temporary lookup error.
 func Temporary(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Temporary()
 }
 
-// Resolver asks DNS servers. Make it with New.
+// Resolver is a caching DNS stub resolver. Create it with New.
 type Resolver struct {
-	o      Options
-	ctx    context.Context // ends what is in flight at Close, whoever asked for it
+	opts   Options
+	ctx    context.Context // canceled by Close, which aborts all queries in flight
 	cancel context.CancelFunc
 	slots  chan struct{}
-	all    sync.WaitGroup
+	wg     sync.WaitGroup
 
-	mu       sync.Mutex
-	closed   bool
-	servers  []*server
-	heard    time.Time // when a server last answered, or when all began
-	conf     confState
-	flights  map[question]*flight
-	cache    cache
-	hits     uint64
-	queries  uint64
-	failures [NoServer + 1]uint64
+	mu           sync.Mutex
+	closed       bool
+	servers      []*server
+	lastResponse time.Time // time of the last response from any server, initially the creation time
+	conf         confState
+	inflight     map[question]*inflightQuery
+	cache        cache
+	cacheHits    uint64
+	queries      uint64
+	failures     [NoServer + 1]uint64
 }
 
 type question struct {
-	name  string // lower case, with the final dot
+	name  string // lower case, with the trailing dot
 	qtype uint16
 }
 
-type flight struct {
+type inflightQuery struct {
 	done chan struct{}
 	ans  Answer
 	err  error
 }
 
-// New returns a Resolver. Without servers in o it uses those in resolv.conf. If that file does not exist, the server is
-// 127.0.0.1, as in resolv.conf(5).
+// New returns a Resolver. If o has no servers, it uses those in resolv.conf. If that file does not exist, it uses
+// 127.0.0.1, as resolv.conf(5) specifies.
 func New(o Options) (*Resolver, error) {
 	def := func(d *time.Duration, v time.Duration) {
 		if *d <= 0 {
@@ -232,29 +233,29 @@ func New(o Options) (*Resolver, error) {
 			return nil, fmt.Errorf("DNS server %s: not an address with a port", s)
 		}
 	}
-	r := &Resolver{o: o, slots: make(chan struct{}, o.Concurrency), flights: map[question]*flight{}, cache: newCache(o.CacheBytes), heard: o.Now()}
+	r := &Resolver{opts: o, slots: make(chan struct{}, o.Concurrency), inflight: map[question]*inflightQuery{}, cache: newCache(o.CacheBytes), lastResponse: o.Now()}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.setServersLocked(o.Servers)
-	r.followLocked(o.Now())
+	r.reloadConfLocked(o.Now())
 	return r, nil
 }
 
-// Close ends all queries and waits for them. Later lookups fail with Stopped.
+// Close cancels all queries and waits for them to finish. Later lookups fail with Stopped.
 func (r *Resolver) Close() {
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
 	r.cancel()
-	r.all.Wait()
+	r.wg.Wait()
 }
 
-// Lookup asks for the records of a type. The name may lack its final dot; it is never completed with a search list.
-// It returns at the latest when ctx ends; the query itself goes on and its answer is cached.
+// Lookup returns the records of the given name and type. The trailing dot is optional, and no search list is applied.
+// If ctx is done first, Lookup returns, but the query continues and its answer is cached.
 func (r *Resolver) Lookup(ctx context.Context, name string, qtype uint16) (Answer, error) {
 	return r.lookup(ctx, name, qtype, false)
 }
 
-// Fresh is Lookup without the cache. The new answer is cached.
+// Fresh is like Lookup but ignores cached answers. It caches the new answer.
 func (r *Resolver) Fresh(ctx context.Context, name string, qtype uint16) (Answer, error) {
 	return r.lookup(ctx, name, qtype, true)
 }
@@ -262,14 +263,15 @@ func (r *Resolver) Fresh(ctx context.Context, name string, qtype uint16) (Answer
 func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh bool) (Answer, error) {
 	q := question{strings.ToLower(dns.Fqdn(name)), qtype}
 	if _, ok := dns.IsDomainName(q.name); !ok || len(name) == 0 || len(q.name) > 1000 || q.name == "." {
-		return Answer{}, &Error{Kind: BadName, Name: clip(name), Type: qtype}
+		return Answer{}, &Error{Kind: BadName, Name: truncateName(name), Type: qtype}
 	}
-	// More than 253 octets on the wire do not pack; escapes make the text longer than that.
+	// Check the length in wire format, where names over 253 octets cannot be packed. Escapes can make the text form
+	// longer.
 	if n, err := dns.PackDomainName(q.name, make([]byte, 256), 0, nil, false); err != nil || n > 255 {
-		return Answer{}, &Error{Kind: BadName, Name: clip(name), Type: qtype}
+		return Answer{}, &Error{Kind: BadName, Name: truncateName(name), Type: qtype}
 	}
 	stopped := func(err error) error { return &Error{Kind: Stopped, Name: name, Type: qtype, Err: err} }
-	f, ans, err := r.join(q, fresh, false)
+	f, ans, err := r.joinOrStartQuery(q, fresh, false)
 	if f == nil && (err != nil || ans != nil) {
 		return deref(ans), err
 	}
@@ -281,8 +283,8 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 		case <-r.ctx.Done():
 			return Answer{}, stopped(nil)
 		}
-		// While this waited for its turn another one may have asked.
-		if f, ans, err = r.join(q, fresh, true); f == nil {
+		// Another caller may have started the same query while this one waited for a slot.
+		if f, ans, err = r.joinOrStartQuery(q, fresh, true); f == nil {
 			if ans == nil && err == nil {
 				err = stopped(nil)
 			}
@@ -304,31 +306,31 @@ func deref(a *Answer) Answer {
 	return *a
 }
 
-func clip(s string) string { return s[:min(len(s), 300)] }
+func truncateName(s string) string { return s[:min(len(s), 300)] }
 
-// join answers from the cache or returns the flight to wait for. With slot, the caller holds a slot: it starts the
-// flight if there is none, and the slot is given back if not.
-func (r *Resolver) join(q question, fresh, slot bool) (*flight, *Answer, error) {
+// joinOrStartQuery returns a cached result or the in-flight query to wait for. If hasSlot is true, the caller holds a
+// concurrency slot, which is used to start the query if necessary and is released otherwise.
+func (r *Resolver) joinOrStartQuery(q question, fresh, hasSlot bool) (*inflightQuery, *Answer, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := r.o.Now()
-	give := func() {
-		if slot {
+	now := r.opts.Now()
+	releaseSlot := func() {
+		if hasSlot {
 			<-r.slots
 		}
 	}
 	if r.closed {
-		give()
+		releaseSlot()
 		return nil, nil, &Error{Kind: Stopped, Name: q.name, Type: q.qtype}
 	}
-	if f := r.flights[q]; f != nil {
-		give()
+	if f := r.inflight[q]; f != nil {
+		releaseSlot()
 		return f, nil, nil
 	}
 	if !fresh {
 		if e := r.cache.get(q, now); e != nil {
-			r.hits++
-			give()
+			r.cacheHits++
+			releaseSlot()
 			if e.err != nil {
 				return nil, nil, e.err
 			}
@@ -337,44 +339,44 @@ func (r *Resolver) join(q question, fresh, slot bool) (*flight, *Answer, error) 
 			return nil, &a, nil
 		}
 	}
-	if !slot {
+	if !hasSlot {
 		return nil, nil, nil
 	}
-	r.followLocked(now)
-	f := &flight{done: make(chan struct{})}
-	r.flights[q] = f
-	order := r.orderLocked(now)
-	r.all.Add(1)
+	r.reloadConfLocked(now)
+	f := &inflightQuery{done: make(chan struct{})}
+	r.inflight[q] = f
+	order := r.serverOrderLocked(now)
+	r.wg.Add(1)
 	go func() {
-		defer r.all.Done()
-		ctx, cancel := context.WithTimeout(r.ctx, r.o.Total)
-		f.ans, f.err = r.survive(ctx, q, order)
+		defer r.wg.Done()
+		ctx, cancel := context.WithTimeout(r.ctx, r.opts.Total)
+		f.ans, f.err = r.queryWithRecover(ctx, q, order)
 		cancel()
 		<-r.slots
-		r.land(q, f)
+		r.finishQuery(q, f)
 	}()
 	return f, nil, nil
 }
 
-// survive calls ask, and turns a panic into an error.
-func (r *Resolver) survive(ctx context.Context, q question, order []*server) (ans Answer, err error) {
-	if r.o.Mishap != nil {
+// queryWithRecover calls queryServers and converts a panic to an error.
+func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*server) (ans Answer, err error) {
+	if r.opts.Mishap != nil {
 		defer func() {
 			if v := recover(); v != nil {
-				r.o.Mishap(v, debug.Stack())
+				r.opts.Mishap(v, debug.Stack())
 				ans, err = Answer{}, &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
 			}
 		}()
 	}
-	return r.ask(ctx, q, order)
+	return r.queryServers(ctx, q, order)
 }
 
-// land puts the answer of a query into the cache, and passes it to all who wait for it.
-func (r *Resolver) land(q question, f *flight) {
+// finishQuery caches the result of a query and wakes the callers that wait for it.
+func (r *Resolver) finishQuery(q question, f *inflightQuery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.flights, q)
-	now := r.o.Now()
+	delete(r.inflight, q)
+	now := r.opts.Now()
 	var e *Error
 	switch {
 	case f.err == nil:
@@ -388,85 +390,86 @@ func (r *Resolver) land(q question, f *flight) {
 	close(f.done)
 }
 
-// clamp bounds the TTL of an answer, in seconds.
-func (r *Resolver) clamp(seconds uint32, negative bool) time.Duration {
-	most := r.o.MaxTTL
+// clampTTL converts a TTL in seconds to a duration within the configured limits.
+func (r *Resolver) clampTTL(seconds uint32, negative bool) time.Duration {
+	limit := r.opts.MaxTTL
 	if negative {
-		most = r.o.NegativeTTL
+		limit = r.opts.NegativeTTL
 	}
-	if seconds > math.MaxInt32 { // RFC 2181 8: as if it were zero
+	if seconds > math.MaxInt32 { // RFC 2181 section 8: treat such a TTL as zero
 		seconds = 0
 	}
-	return max(r.o.MinTTL, min(most, time.Duration(seconds)*time.Second))
+	return max(r.opts.MinTTL, min(limit, time.Duration(seconds)*time.Second))
 }
 
-// Status is what the resolver does, for people.
+// Status holds the resolver's statistics for display.
 type Status struct {
 	Servers    []ServerStatus    `json:"servers"`
-	Queries    uint64            `json:"queries"` // sent, retries included
-	Hits       uint64            `json:"hits"`    // answered by the cache
+	Queries    uint64            `json:"queries"` // queries sent, including retries
+	Hits       uint64            `json:"hits"`    // lookups answered from the cache
 	InFlight   int               `json:"in_flight"`
-	Cached     int               `json:"cached"` // names
+	Cached     int               `json:"cached"` // number of cache entries
 	CacheBytes int               `json:"cache_bytes"`
-	Failures   map[string]uint64 `json:"failures"` // by kind in words
+	Failures   map[string]uint64 `json:"failures"` // failed lookups, indexed by Kind.String
 	Problem    string            `json:"problem,omitempty"`
 }
 
-// ServerStatus is one server's share.
+// ServerStatus holds the statistics of one DNS server.
 type ServerStatus struct {
 	Server   netip.AddrPort `json:"server"`
 	Queries  uint64         `json:"queries"`
 	Failures uint64         `json:"failures"`
-	Down     bool           `json:"down"`            // asked last for now
-	Why      string         `json:"why,omitempty"`   // of the last failure
-	Millis   float64        `json:"ms"`              // how long answers take, smoothed
-	Since    time.Time      `json:"since,omitempty"` // of the last failure
+	Down     bool           `json:"down"`            // the server is currently tried last
+	Why      string         `json:"why,omitempty"`   // reason for the last failure
+	Millis   float64        `json:"ms"`              // smoothed response time
+	Since    time.Time      `json:"since,omitempty"` // time of the last failure
 }
 
-// Status returns how the servers and the cache are doing.
+// Status returns the statistics of the servers and the cache.
 func (r *Resolver) Status() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := r.o.Now()
-	s := Status{Queries: r.queries, Hits: r.hits, InFlight: len(r.flights), Cached: len(r.cache.m), CacheBytes: r.cache.bytes, Failures: map[string]uint64{}, Problem: r.conf.problem}
+	now := r.opts.Now()
+	s := Status{Queries: r.queries, Hits: r.cacheHits, InFlight: len(r.inflight), Cached: len(r.cache.entries), CacheBytes: r.cache.bytes, Failures: map[string]uint64{}, Problem: r.conf.problem}
 	for k, n := range r.failures {
 		if n > 0 {
 			s.Failures[Kind(k).String()] = n
 		}
 	}
 	for _, v := range r.servers {
-		s.Servers = append(s.Servers, ServerStatus{Server: v.addr, Queries: v.queries, Failures: v.failures, Down: v.down(now), Why: v.why, Since: v.failed, Millis: v.rtt})
+		s.Servers = append(s.Servers, ServerStatus{Server: v.addr, Queries: v.queries, Failures: v.failures, Down: v.isDown(now), Why: v.failureReason, Since: v.lastFailure, Millis: v.rtt})
 	}
 	return s
 }
 
-// Deaf reports whether no server has answered lately. Callers who can do without an answer should not wait for one then.
+// Unreachable reports whether every server has failed its last three queries. If so, callers that can do without an
+// answer should not wait for one.
 func (r *Resolver) Deaf() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.servers {
-		if s.streak < deafAfter {
+		if s.consecutiveFailures < unreachableFailures {
 			return false
 		}
 	}
 	return true
 }
 
-// DeafFor returns for how long no server has answered; 0 if one did lately.
+// UnreachableFor returns the time since any server last responded, or 0 if Unreachable is false.
 func (r *Resolver) DeafFor() time.Duration {
 	if !r.Deaf() {
 		return 0
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.o.Now().Sub(r.heard)
+	return r.opts.Now().Sub(r.lastResponse)
 }
 
 // Servers returns the addresses of the servers in use.
 func (r *Resolver) Servers() []netip.AddrPort {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.followLocked(r.o.Now())
+	r.reloadConfLocked(r.opts.Now())
 	var list []netip.AddrPort
 	for _, s := range r.servers {
 		list = append(list, s.addr)

@@ -17,21 +17,21 @@ import (
 	"github.com/miekg/dns"
 )
 
-// fake is a DNS server of ours that does what a test says, over UDP and TCP on one port.
-type fake struct {
-	addr netip.AddrPort
-	udp  atomic.Int64
-	tcp  atomic.Int64
+// fakeServer is a scripted DNS server that listens on one port over UDP and TCP.
+type fakeServer struct {
+	addr       netip.AddrPort
+	udpQueries atomic.Int64
+	tcpQueries atomic.Int64
 }
 
-// serve starts a fake. h gets the raw question, and sends what it likes.
-func serve(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fake {
+// startServer starts a fakeServer that passes each query to h.
+func startServer(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fakeServer {
 	t.Helper()
-	f := &fake{}
+	f := &fakeServer{}
 	var pc net.PacketConn
 	var l net.Listener
 	var err error
-	for range 20 { // until a port is free for both
+	for range 20 { // retry until a port is free for both UDP and TCP
 		if pc, err = net.ListenPacket("udp", "127.0.0.1:0"); err != nil {
 			t.Fatal(err)
 		}
@@ -46,9 +46,9 @@ func serve(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fake {
 	f.addr = pc.LocalAddr().(*net.UDPAddr).AddrPort()
 	mux := dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
 		if w.LocalAddr().Network() == "tcp" {
-			f.tcp.Add(1)
+			f.tcpQueries.Add(1)
 		} else {
-			f.udp.Add(1)
+			f.udpQueries.Add(1)
 		}
 		h(w, m)
 	})
@@ -63,7 +63,7 @@ func serve(t testing.TB, h func(w dns.ResponseWriter, m *dns.Msg)) *fake {
 	return f
 }
 
-func rr(t testing.TB, s string) dns.RR {
+func mustRR(t testing.TB, s string) dns.RR {
 	t.Helper()
 	r, err := dns.NewRR(s)
 	if err != nil {
@@ -72,11 +72,11 @@ func rr(t testing.TB, s string) dns.RR {
 	return r
 }
 
-// zone answers from a list of records and NXDOMAIN otherwise.
-func zone(t testing.TB, text ...string) func(dns.ResponseWriter, *dns.Msg) {
+// zoneHandler returns a handler that serves the given records and returns NXDOMAIN for other names.
+func zoneHandler(t testing.TB, text ...string) func(dns.ResponseWriter, *dns.Msg) {
 	var all []dns.RR
 	for _, s := range text {
-		all = append(all, rr(t, s))
+		all = append(all, mustRR(t, s))
 	}
 	return func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
@@ -93,30 +93,30 @@ func zone(t testing.TB, text ...string) func(dns.ResponseWriter, *dns.Msg) {
 			m.Rcode = dns.RcodeNameError
 		}
 		if len(m.Answer) == 0 {
-			m.Ns = []dns.RR{rr(t, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
+			m.Ns = []dns.RR{mustRR(t, "test. 900 IN SOA ns.test. root.test. 1 2 3 4 300")}
 		}
 		_ = w.WriteMsg(m)
 	}
 }
 
-type clock struct {
+type fakeClock struct {
 	mu sync.Mutex
 	t  time.Time
 }
 
-func (c *clock) now() time.Time { c.mu.Lock(); defer c.mu.Unlock(); return c.t }
+func (c *fakeClock) now() time.Time { c.mu.Lock(); defer c.mu.Unlock(); return c.t }
 
-func (c *clock) add(d time.Duration) { c.mu.Lock(); c.t = c.t.Add(d); c.mu.Unlock() }
+func (c *fakeClock) add(d time.Duration) { c.mu.Lock(); c.t = c.t.Add(d); c.mu.Unlock() }
 
-func newClock() *clock { return &clock{t: time.Unix(1_800_000_000, 0)} }
+func newFakeClock() *fakeClock { return &fakeClock{t: time.Unix(1_800_000_000, 0)} }
 
-func resolver(t testing.TB, o Options, servers ...*fake) *Resolver {
+func newTestResolver(t testing.TB, o Options, servers ...*fakeServer) *Resolver {
 	t.Helper()
 	for _, f := range servers {
 		o.Servers = append(o.Servers, f.addr)
 	}
 	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Second // nobody waits for it where an answer comes
+		o.Timeout = 10 * time.Second // generous, because it elapses only if no response arrives
 	}
 	if o.Total == 0 {
 		o.Total = 30 * time.Second
@@ -129,7 +129,7 @@ func resolver(t testing.TB, o Options, servers ...*fake) *Resolver {
 	return r
 }
 
-func kind(err error) Kind {
+func errorKind(err error) Kind {
 	var e *Error
 	if errors.As(err, &e) {
 		return e.Kind
@@ -137,8 +137,8 @@ func kind(err error) Kind {
 	return 0
 }
 
-func TestAnswers(t *testing.T) {
-	r := resolver(t, Options{}, serve(t, zone(t,
+func TestLookupReturnsRecordsAndClampsTTL(t *testing.T) {
+	r := newTestResolver(t, Options{}, startServer(t, zoneHandler(t,
 		"a.test. 300 IN A 127.0.0.2", "a.test. 200 IN A 127.0.0.4", "short.test. 1 IN A 127.0.0.2", "long.test. 999999 IN A 127.0.0.2", "t.test. 300 IN TXT \"x\"")))
 	ctx := t.Context()
 	for _, c := range []struct {
@@ -153,7 +153,7 @@ func TestAnswers(t *testing.T) {
 		{"long.test", 1, false, false, time.Hour},
 		{"t.test", 0, false, true, 300 * time.Second},
 		{"nothing.test", 0, true, false, 300 * time.Second},
-		{"nothing.else", 0, true, false, time.Minute}, // the SOA is of another zone
+		{"nothing.else", 0, true, false, time.Minute}, // the SOA record belongs to another zone
 	} {
 		a, err := r.Fresh(ctx, c.name, dns.TypeA)
 		if err != nil || len(a.Records) != c.n || a.NXDomain != c.nx || a.NoData != c.none || a.TTL != c.ttl {
@@ -161,18 +161,18 @@ func TestAnswers(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"", ".", strings.Repeat("a", 64) + ".test", strings.Repeat("a.", 130) + "test", "a..b"} {
-		if _, err := r.Lookup(ctx, name, dns.TypeA); kind(err) != BadName || Temporary(err) {
+		if _, err := r.Lookup(ctx, name, dns.TypeA); errorKind(err) != BadName || Temporary(err) {
 			t.Errorf("%q: %v, want BadName", name, err)
 		}
 	}
 }
 
-// What a server may do wrong, and what is made of it. None of it is an answer.
-func TestErrors(t *testing.T) {
+// Each kind of faulty response must produce the matching error kind and never an answer.
+func TestFaultyResponsesMapToErrorKinds(t *testing.T) {
 	reply := func(f func(w dns.ResponseWriter, m *dns.Msg)) func(dns.ResponseWriter, *dns.Msg) {
 		return func(w dns.ResponseWriter, q *dns.Msg) {
 			m := new(dns.Msg).SetReply(q)
-			m.Answer = []dns.RR{rr(t, q.Question[0].Name+" 300 IN A 127.0.0.2")}
+			m.Answer = []dns.RR{mustRR(t, q.Question[0].Name+" 300 IN A 127.0.0.2")}
 			f(w, m)
 		}
 	}
@@ -224,7 +224,7 @@ func TestErrors(t *testing.T) {
 			if w.LocalAddr().Network() == "tcp" {
 				m.Truncated = false
 				for i := range 900 {
-					m.Answer = append(m.Answer, rr(t, fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)))
+					m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN A 127.0.%d.%d", m.Question[0].Name, i/250, i%250)))
 				}
 			}
 			send(w, m)
@@ -233,22 +233,22 @@ func TestErrors(t *testing.T) {
 			m.Truncated = w.LocalAddr().Network() == "udp"
 			if !m.Truncated {
 				for range 200 {
-					m.Answer = append(m.Answer, rr(t, fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))))
+					m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN TXT %q", m.Question[0].Name, strings.Repeat("x", 250))))
 				}
 			}
 			send(w, m)
 		}), Huge, false},
 		{"CNAMEs in a circle", reply(func(w dns.ResponseWriter, m *dns.Msg) {
 			n := m.Question[0].Name
-			m.Answer = []dns.RR{rr(t, n+" 300 IN CNAME b.test."), rr(t, "b.test. 300 IN CNAME "+n)}
+			m.Answer = []dns.RR{mustRR(t, n+" 300 IN CNAME b.test."), mustRR(t, "b.test. 300 IN CNAME "+n)}
 			send(w, m)
 		}), Chain, false},
 		{"nine CNAMEs", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Answer = chain(t, m.Question[0].Name, 9)
+			m.Answer = cnameChain(t, m.Question[0].Name, 9)
 			send(w, m)
 		}), Chain, false},
 		{"a referral", reply(func(w dns.ResponseWriter, m *dns.Msg) {
-			m.Answer, m.Ns = nil, []dns.RR{rr(t, "test. 300 IN NS ns.test.")}
+			m.Answer, m.Ns = nil, []dns.RR{mustRR(t, "test. 300 IN NS ns.test.")}
 			send(w, m)
 		}), Lame, false},
 	} {
@@ -258,31 +258,31 @@ func TestErrors(t *testing.T) {
 			if c.waits {
 				o.Timeout, o.Total = 300*time.Millisecond, time.Minute
 			}
-			a, err := resolver(t, o, serve(t, c.h)).Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
-			if kind(err) != c.want || !Temporary(err) {
+			a, err := newTestResolver(t, o, startServer(t, c.h)).Lookup(t.Context(), "2.0.0.127.test", dns.TypeA)
+			if errorKind(err) != c.want || !Temporary(err) {
 				t.Fatalf("got %+v, %v; want %s", a, err, c.want)
 			}
 			if e := (*Error)(nil); errors.As(err, &e) && strings.Contains(e.Words(), "127.test") {
-				t.Errorf("Words has the name: %s", e.Words())
+				t.Errorf("the redacted error contains the query name: %s", e.Words())
 			}
 		})
 	}
 }
 
-func chain(t testing.TB, name string, n int) (list []dns.RR) {
+func cnameChain(t testing.TB, name string, n int) (list []dns.RR) {
 	for i := range n {
 		next := fmt.Sprintf("c%d.test.", i)
-		list = append(list, rr(t, name+" 300 IN CNAME "+next))
+		list = append(list, mustRR(t, name+" 300 IN CNAME "+next))
 		name = next
 	}
-	return append(list, rr(t, name+" 120 IN A 127.0.0.2"), rr(t, "other.test. 300 IN A 127.0.0.9"))
+	return append(list, mustRR(t, name+" 120 IN A 127.0.0.2"), mustRR(t, "other.test. 300 IN A 127.0.0.9"))
 }
 
-// Eight CNAMEs are followed, and records of names beside the chain are not taken.
-func TestChain(t *testing.T) {
-	r := resolver(t, Options{MixCase: true}, serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+// A chain of eight CNAMEs is followed, and records for names outside the chain are ignored.
+func TestLookupFollowsCNAMEChain(t *testing.T) {
+	r := newTestResolver(t, Options{MixCase: true}, startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
-		m.Answer = chain(t, q.Question[0].Name, 8)
+		m.Answer = cnameChain(t, q.Question[0].Name, 8)
 		_ = w.WriteMsg(m)
 	}))
 	a, err := r.Lookup(t.Context(), "deep.test", dns.TypeA)
@@ -291,17 +291,17 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// Whoever guesses can send any number of wrong answers; the right one still counts.
-func TestForgedBeforeRight(t *testing.T) {
-	r := resolver(t, Options{}, serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+// Spoofed responses with wrong IDs must not prevent the real response from being accepted.
+func TestSpoofedResponsesAreIgnored(t *testing.T) {
+	r := newTestResolver(t, Options{}, startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		for i := range 20 {
 			m := new(dns.Msg).SetReply(q)
 			m.Id += uint16(i + 1)
-			m.Answer = []dns.RR{rr(t, q.Question[0].Name+" 300 IN A 127.0.0.66")}
+			m.Answer = []dns.RR{mustRR(t, q.Question[0].Name+" 300 IN A 127.0.0.66")}
 			_ = w.WriteMsg(m)
 		}
 		_, _ = w.Write([]byte{1, 2, 3})
-		zone(t, "a.test. 300 IN A 127.0.0.2")(w, q)
+		zoneHandler(t, "a.test. 300 IN A 127.0.0.2")(w, q)
 	}))
 	a, err := r.Lookup(t.Context(), "a.test", dns.TypeA)
 	if err != nil || len(a.Records) != 1 || a.Records[0].(*dns.A).A.String() != "127.0.0.2" {
@@ -309,29 +309,29 @@ func TestForgedBeforeRight(t *testing.T) {
 	}
 }
 
-// With 0x20 an answer whose question has another case is not ours.
-func TestMixCase(t *testing.T) {
+// With 0x20 encoding, a response whose question differs in case is rejected.
+func TestMixCaseRejectsCaseMismatch(t *testing.T) {
 	lower := func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		m.Question[0].Name = strings.ToLower(m.Question[0].Name)
-		m.Answer = []dns.RR{rr(t, m.Question[0].Name+" 300 IN A 127.0.0.2")}
+		m.Answer = []dns.RR{mustRR(t, m.Question[0].Name+" 300 IN A 127.0.0.2")}
 		_ = w.WriteMsg(m)
 	}
-	const name = "abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyz.test" // 56 coins
-	r := resolver(t, Options{MixCase: true, Timeout: 300 * time.Millisecond}, serve(t, lower))
-	if _, err := r.Lookup(t.Context(), name, dns.TypeA); kind(err) != Mismatch {
+	const name = "abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyz.test" // 56 letters, each with a random case
+	r := newTestResolver(t, Options{MixCase: true, Timeout: 300 * time.Millisecond}, startServer(t, lower))
+	if _, err := r.Lookup(t.Context(), name, dns.TypeA); errorKind(err) != Mismatch {
 		t.Errorf("with 0x20: %v", err)
 	}
-	r = resolver(t, Options{}, serve(t, lower))
+	r = newTestResolver(t, Options{}, startServer(t, lower))
 	if _, err := r.Lookup(t.Context(), name, dns.TypeA); err != nil {
-		t.Errorf("without: %v", err)
+		t.Errorf("without 0x20: %v", err)
 	}
 }
 
-func TestNoEDNS(t *testing.T) {
-	good := zone(t, "a.test. 300 IN A 127.0.0.2")
+func TestLookupRetriesWithoutEDNS(t *testing.T) {
+	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
 	for _, question := range []bool{true, false} {
-		f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 			if q.IsEdns0() != nil {
 				m := new(dns.Msg).SetRcode(q, dns.RcodeFormatError)
 				if !question {
@@ -342,80 +342,80 @@ func TestNoEDNS(t *testing.T) {
 			}
 			good(w, q)
 		})
-		if a, err := resolver(t, Options{}, f).Lookup(t.Context(), "a.test", dns.TypeA); err != nil || len(a.Records) != 1 {
+		if a, err := newTestResolver(t, Options{}, f).Lookup(t.Context(), "a.test", dns.TypeA); err != nil || len(a.Records) != 1 {
 			t.Errorf("question sent back: %t: %+v, %v", question, a, err)
 		}
 	}
 }
 
-func TestTCP(t *testing.T) {
-	f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+func TestTruncatedResponseIsRetriedOverTCP(t *testing.T) {
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		for i := range 200 {
-			m.Answer = append(m.Answer, rr(t, fmt.Sprintf("%s 300 IN A 127.0.0.%d", q.Question[0].Name, i)))
+			m.Answer = append(m.Answer, mustRR(t, fmt.Sprintf("%s 300 IN A 127.0.0.%d", q.Question[0].Name, i)))
 		}
 		if w.LocalAddr().Network() == "udp" {
 			m.Truncate(int(q.IsEdns0().UDPSize()))
 		}
 		_ = w.WriteMsg(m)
 	})
-	a, err := resolver(t, Options{}, f).Lookup(t.Context(), "big.test", dns.TypeA)
-	if err != nil || len(a.Records) != 200 || f.udp.Load() != 1 || f.tcp.Load() != 1 {
-		t.Fatalf("%d records, %v, %d over UDP, %d over TCP", len(a.Records), err, f.udp.Load(), f.tcp.Load())
+	a, err := newTestResolver(t, Options{}, f).Lookup(t.Context(), "big.test", dns.TypeA)
+	if err != nil || len(a.Records) != 200 || f.udpQueries.Load() != 1 || f.tcpQueries.Load() != 1 {
+		t.Fatalf("%d records, %v, %d over UDP, %d over TCP", len(a.Records), err, f.udpQueries.Load(), f.tcpQueries.Load())
 	}
 }
 
-// A dead first server costs one timeout, then it is asked last until its time is over.
-func TestFailover(t *testing.T) {
-	c := newClock()
+// A dead first server costs one timeout and is then tried last until its backoff ends.
+func TestFailoverToNextServer(t *testing.T) {
+	c := newFakeClock()
 	var alive atomic.Bool
-	good := zone(t, "a.test. 300 IN A 127.0.0.2")
-	first := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
+	first := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		if alive.Load() {
 			good(w, q)
 		}
 	})
-	second := serve(t, good)
-	r := resolver(t, Options{Now: c.now, Timeout: 200 * time.Millisecond}, first, second)
-	ask := func() {
+	second := startServer(t, good)
+	r := newTestResolver(t, Options{Now: c.now, Timeout: 200 * time.Millisecond}, first, second)
+	lookup := func() {
 		t.Helper()
 		if _, err := r.Fresh(t.Context(), "a.test", dns.TypeA); err != nil {
 			t.Fatal(err)
 		}
 	}
-	ask()
-	if first.udp.Load() != 1 || second.udp.Load() != 1 {
-		t.Fatalf("%d and %d queries", first.udp.Load(), second.udp.Load())
+	lookup()
+	if first.udpQueries.Load() != 1 || second.udpQueries.Load() != 1 {
+		t.Fatalf("%d and %d queries", first.udpQueries.Load(), second.udpQueries.Load())
 	}
 	for range 5 {
-		ask()
+		lookup()
 	}
-	if first.udp.Load() != 1 || !r.Status().Servers[0].Down {
-		t.Fatalf("the dead one was asked %d times: %+v", first.udp.Load(), r.Status())
+	if first.udpQueries.Load() != 1 || !r.Status().Servers[0].Down {
+		t.Fatalf("the dead server was queried %d times: %+v", first.udpQueries.Load(), r.Status())
 	}
 	alive.Store(true)
 	c.add(2 * time.Minute)
-	ask()
-	if first.udp.Load() != 2 || r.Status().Servers[0].Down {
-		t.Fatalf("the first one lives again, and was asked %d times", first.udp.Load())
+	lookup()
+	if first.udpQueries.Load() != 2 || r.Status().Servers[0].Down {
+		t.Fatalf("the recovered server was queried %d times", first.udpQueries.Load())
 	}
-	// SERVFAIL of one: the other one is asked; the first stays the first.
-	servfail := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	// After SERVFAIL, the next server is tried, but the order of the servers does not change.
+	servfail := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
 	})
-	r = resolver(t, Options{Now: c.now}, servfail, second)
-	ask()
-	ask()
-	if servfail.udp.Load() != 2 {
-		t.Errorf("%d queries to the first one", servfail.udp.Load())
+	r = newTestResolver(t, Options{Now: c.now}, servfail, second)
+	lookup()
+	lookup()
+	if servfail.udpQueries.Load() != 2 {
+		t.Errorf("%d queries to the first server", servfail.udpQueries.Load())
 	}
 }
 
-func TestSingleFlight(t *testing.T) {
+func TestConcurrentLookupsShareOneQuery(t *testing.T) {
 	hold := make(chan struct{})
-	good := zone(t, "a.test. 300 IN A 127.0.0.2")
-	f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) { <-hold; good(w, q) })
-	r := resolver(t, Options{}, f)
+	good := zoneHandler(t, "a.test. 300 IN A 127.0.0.2")
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) { <-hold; good(w, q) })
+	r := newTestResolver(t, Options{}, f)
 	var all sync.WaitGroup
 	for range 50 {
 		all.Go(func() {
@@ -424,28 +424,28 @@ func TestSingleFlight(t *testing.T) {
 			}
 		})
 	}
-	// A caller who gives up does not take the others' answer away.
+	// A caller that cancels does not abort the query for the others.
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := r.Lookup(ctx, "a.test", dns.TypeA); kind(err) != Stopped {
+	if _, err := r.Lookup(ctx, "a.test", dns.TypeA); errorKind(err) != Stopped {
 		t.Error(err)
 	}
 	close(hold)
 	all.Wait()
-	if n := f.udp.Load(); n != 1 {
+	if n := f.udpQueries.Load(); n != 1 {
 		t.Errorf("%d queries", n)
 	}
 }
 
-func TestConcurrency(t *testing.T) {
-	var now, most atomic.Int64
+func TestConcurrencyLimitIsEnforced(t *testing.T) {
+	var now, limit atomic.Int64
 	hold := make(chan struct{})
 	var full sync.Once
-	f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		n := now.Add(1)
 		for {
-			m := most.Load()
-			if n <= m || most.CompareAndSwap(m, n) {
+			m := limit.Load()
+			if n <= m || limit.CompareAndSwap(m, n) {
 				break
 			}
 		}
@@ -456,102 +456,101 @@ func TestConcurrency(t *testing.T) {
 		now.Add(-1)
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 	})
-	r := resolver(t, Options{Concurrency: 4}, f)
+	r := newTestResolver(t, Options{Concurrency: 4}, f)
 	var all sync.WaitGroup
 	for i := range 100 {
 		all.Go(func() { _, _ = r.Lookup(t.Context(), fmt.Sprintf("n%d.test", i), dns.TypeA) })
 	}
 	all.Wait()
-	if n := most.Load(); n > 4 {
-		t.Errorf("%d at once", n)
+	if n := limit.Load(); n > 4 {
+		t.Errorf("%d concurrent queries, want at most 4", n)
 	}
 }
 
-// Who finds no place is told so: the server is not to blame.
-func TestBusy(t *testing.T) {
-	asked, hold := make(chan struct{}, 1), make(chan struct{})
-	f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		asked <- struct{}{}
+// A lookup that gets no slot fails with ErrBusy, which does not count against the server.
+func TestLookupReturnsErrBusyWithoutFreeSlot(t *testing.T) {
+	query, hold := make(chan struct{}, 1), make(chan struct{})
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		query <- struct{}{}
 		<-hold
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError))
 	})
-	r := resolver(t, Options{Concurrency: 1}, f)
+	r := newTestResolver(t, Options{Concurrency: 1}, f)
 	var all sync.WaitGroup
 	all.Go(func() { _, _ = r.Lookup(t.Context(), "a.test", dns.TypeA) })
-	<-asked
+	<-query
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	if _, err := r.Lookup(ctx, "b.test", dns.TypeA); !errors.Is(err, ErrBusy) || kind(err) != Stopped {
+	if _, err := r.Lookup(ctx, "b.test", dns.TypeA); !errors.Is(err, ErrBusy) || errorKind(err) != Stopped {
 		t.Error(err)
 	}
 	close(hold)
 	all.Wait()
 }
 
-func TestCache(t *testing.T) {
-	c := newClock()
-	f := serve(t, zone(t, "a.test. 300 IN A 127.0.0.2"))
-	r := resolver(t, Options{Now: c.now}, f)
-	ask := func(name string, want int64) Answer {
+func TestCacheHonorsTTLs(t *testing.T) {
+	c := newFakeClock()
+	f := startServer(t, zoneHandler(t, "a.test. 300 IN A 127.0.0.2"))
+	r := newTestResolver(t, Options{Now: c.now}, f)
+	lookup := func(name string, want int64) Answer {
 		t.Helper()
 		a, err := r.Lookup(t.Context(), name, dns.TypeA)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := f.udp.Load(); n != want {
+		if n := f.udpQueries.Load(); n != want {
 			t.Fatalf("%d queries, want %d", n, want)
 		}
 		return a
 	}
-	ask("a.test", 1)
+	lookup("a.test", 1)
 	c.add(100 * time.Second)
-	if a := ask("a.test", 1); !a.Cached || a.TTL != 200*time.Second {
+	if a := lookup("a.test", 1); !a.Cached || a.TTL != 200*time.Second {
 		t.Fatalf("%+v", a)
 	}
 	c.add(200 * time.Second)
-	ask("a.test", 2)
-	ask("no.test", 3)
+	lookup("a.test", 2)
+	lookup("no.test", 3)
 	c.add(299 * time.Second)
-	ask("no.test", 3)
+	lookup("no.test", 3)
 	c.add(time.Second)
-	ask("no.test", 4)
-	c.add(-time.Hour) // the clock was set back: an old answer must not live longer for it
-	ask("no.test", 5)
+	lookup("no.test", 4)
+	c.add(-time.Hour) // setting the clock back must not extend a cached answer's lifetime
+	lookup("no.test", 5)
 
-	// Failures are kept for seconds.
-	g := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	// Failures are cached for a few seconds.
+	g := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
 	})
-	r = resolver(t, Options{Now: c.now}, g)
+	r = newTestResolver(t, Options{Now: c.now}, g)
 	for range 3 {
-		if _, err := r.Lookup(t.Context(), "a.test", dns.TypeA); kind(err) != ServFail {
+		if _, err := r.Lookup(t.Context(), "a.test", dns.TypeA); errorKind(err) != ServFail {
 			t.Fatal(err)
 		}
 	}
 	c.add(failureTTL)
 	_, _ = r.Lookup(t.Context(), "a.test", dns.TypeA)
-	if n := g.udp.Load(); n != 2 {
+	if n := g.udpQueries.Load(); n != 2 {
 		t.Errorf("%d queries of a failing name", n)
 	}
 }
 
-// However many names are asked, the cache stays in its bounds.
-func TestCacheBound(t *testing.T) {
-	const most = 100_000
-	r := resolver(t, Options{CacheBytes: most}, serve(t, zone(t)))
+func TestCacheSizeIsBounded(t *testing.T) {
+	const limit = 100_000
+	r := newTestResolver(t, Options{CacheBytes: limit}, startServer(t, zoneHandler(t)))
 	for i := range 1000 {
 		if _, err := r.Lookup(t.Context(), fmt.Sprintf("n%d.test", i), dns.TypeA); err != nil {
 			t.Fatal(err)
 		}
 	}
 	s := r.Status()
-	if s.CacheBytes > most || s.Cached < 100 || s.Cached > most/entryBytes {
+	if s.CacheBytes > limit || s.Cached < 100 || s.Cached > limit/entryOverhead {
 		t.Errorf("%d names, %d bytes", s.Cached, s.CacheBytes)
 	}
 }
 
-func TestResolvConf(t *testing.T) {
-	c := newClock()
+func TestResolvConfIsReloadedOnChange(t *testing.T) {
+	c := newFakeClock()
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	r, err := New(Options{ResolvConf: path, Now: c.now})
 	if err != nil {
@@ -560,14 +559,14 @@ func TestResolvConf(t *testing.T) {
 	defer r.Close()
 	want := func(list ...string) {
 		t.Helper()
-		c.add(confEvery)
+		c.add(confCheckInterval)
 		if got := fmt.Sprint(r.Servers()); got != fmt.Sprint(list) {
 			t.Errorf("%s, want %s", got, list)
 		}
 	}
 	write := func(s string) {
 		t.Helper()
-		// As network managers do it: a new file in its place.
+		// Replace the file by renaming a new one, as network managers do.
 		if err := os.WriteFile(path+".new", []byte(s), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -588,31 +587,31 @@ func TestResolvConf(t *testing.T) {
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	want("192.0.2.2:53", "[fe80::1%lo]:53") // gone for a moment: what was known stays
+	want("192.0.2.2:53", "[fe80::1%lo]:53") // the servers are kept while the file is missing
 	for _, bad := range []string{"0.0.0.0:53", "[::]:53", "192.0.2.1:0"} {
 		if _, err := New(Options{Servers: []netip.AddrPort{netip.MustParseAddrPort(bad)}}); err == nil {
-			t.Errorf("%s is taken", bad)
+			t.Errorf("%s was accepted", bad)
 		}
 	}
 }
 
-func TestClose(t *testing.T) {
-	asked := make(chan struct{}, 10)
-	f := serve(t, func(dns.ResponseWriter, *dns.Msg) { asked <- struct{}{} })
-	r := resolver(t, Options{}, f)
+func TestCloseCancelsLookups(t *testing.T) {
+	query := make(chan struct{}, 10)
+	f := startServer(t, func(dns.ResponseWriter, *dns.Msg) { query <- struct{}{} })
+	r := newTestResolver(t, Options{}, f)
 	failed := make(chan error)
 	go func() { _, err := r.Lookup(context.Background(), "a.test", dns.TypeA); failed <- err }()
-	<-asked
+	<-query
 	r.Close()
-	if err := <-failed; kind(err) != Stopped {
+	if err := <-failed; errorKind(err) != Stopped {
 		t.Error(err)
 	}
-	if _, err := r.Lookup(t.Context(), "b.test", dns.TypeA); kind(err) != Stopped {
+	if _, err := r.Lookup(t.Context(), "b.test", dns.TypeA); errorKind(err) != Stopped {
 		t.Error(err)
 	}
 }
 
-func TestFCrDNS(t *testing.T) {
+func TestFCrDNSVerifiesPTRNames(t *testing.T) {
 	many := []string{"7.2.0.192.in-addr.arpa. 300 IN PTR mail.Good.test.", "mail.good.test. 300 IN A 192.0.2.7", "mail.good.test. 300 IN A 192.0.2.8",
 		"8.2.0.192.in-addr.arpa. 300 IN PTR google.test.", "google.test. 300 IN A 192.0.2.1",
 		"9.2.0.192.in-addr.arpa. 300 IN PTR no.test.", "9.2.0.192.in-addr.arpa. 300 IN PTR mail9.test.", "mail9.test. 60 IN A 192.0.2.9",
@@ -621,15 +620,15 @@ func TestFCrDNS(t *testing.T) {
 	for i := range 20 {
 		many = append(many, fmt.Sprintf("12.2.0.192.in-addr.arpa. 300 IN PTR n%d.test.", i))
 	}
-	z := zone(t, many...)
-	f := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	z := zoneHandler(t, many...)
+	f := startServer(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		if n := q.Question[0].Name; n == "fail.test." || strings.HasPrefix(n, "14.") {
 			_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
 			return
 		}
 		z(w, q)
 	})
-	r := resolver(t, Options{}, f)
+	r := newTestResolver(t, Options{}, f)
 	for _, c := range []struct {
 		addr  string
 		state State
@@ -637,7 +636,7 @@ func TestFCrDNS(t *testing.T) {
 	}{
 		{"192.0.2.7", StateVerified, "[mail.good.test]"},
 		{"::ffff:192.0.2.7", StateVerified, "[mail.good.test]"},
-		{"192.0.2.8", StateMismatch, "[]"}, // claims to be Google
+		{"192.0.2.8", StateMismatch, "[]"}, // the PTR record falsely claims a Google name
 		{"192.0.2.9", StateVerified, "[mail9.test]"},
 		{"192.0.2.10", StateNone, "[]"},
 		{"192.0.2.11", StateTemporary, "[]"},
@@ -652,18 +651,18 @@ func TestFCrDNS(t *testing.T) {
 			t.Errorf("%s: %+v, want %s %s", c.addr, n, c.state, c.names)
 		}
 	}
-	if n := f.udp.Load(); n > 40 {
+	if n := f.udpQueries.Load(); n > 40 {
 		t.Errorf("%d queries: an address with 20 names must cost at most 9", n)
 	}
 }
 
-// TestFaultCostsOneAnswer: what a fault of ours makes of an answer is an error for who asked, and not the end of the process.
-func TestFaultCostsOneAnswer(t *testing.T) {
-	mishaps := 0
+// A panic during a query fails that lookup and does not crash the process.
+func TestPanicFailsOnlyOneLookup(t *testing.T) {
+	panics := 0
 	r, err := New(Options{
 		Servers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:9")},
 		Dial:    func(context.Context, string, string) (net.Conn, error) { panic("a fault") },
-		Mishap:  func(any, []byte) { mishaps++ },
+		Mishap:  func(any, []byte) { panics++ },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -671,7 +670,7 @@ func TestFaultCostsOneAnswer(t *testing.T) {
 	defer r.Close()
 	_, err = r.Lookup(t.Context(), "example.org.", dns.TypeA)
 	var e *Error
-	if !errors.As(err, &e) || e.Kind != Malformed || mishaps != 1 {
-		t.Errorf("%v, %d mishaps", err, mishaps)
+	if !errors.As(err, &e) || e.Kind != Malformed || panics != 1 {
+		t.Errorf("%v, %d recovered panics", err, panics)
 	}
 }

@@ -12,44 +12,44 @@ import (
 	"github.com/miekg/dns"
 )
 
-// State says what the reverse names of an address are worth.
+// State is the result of a forward-confirmed reverse DNS (FCrDNS) check.
 type State uint8
 
 // The states of forward-confirmed reverse DNS (RFC 8601 2.7.3: iprev).
 const (
-	StateUnknown   State = iota // not asked
-	StateVerified               // at least one name leads back to the address
-	StateNone                   // the address has no name (PTR: NXDOMAIN or no data)
-	StateMismatch               // it has names, none leads back
-	StateTemporary              // it could not be found out: says nothing
+	StateUnknown   State = iota // no lookup was made
+	StateVerified               // at least one PTR name resolves to the address
+	StateNone                   // the address has no PTR record (NXDOMAIN or no data)
+	StateMismatch               // none of the PTR names resolves to the address
+	StateTemporary              // the check failed temporarily and implies nothing
 )
 
-var stateWords = [...]string{"unknown", "verified", "none", "mismatch", "temporary"}
+var stateNames = [...]string{"unknown", "verified", "none", "mismatch", "temporary"}
 
 func (s State) String() string {
-	if int(s) < len(stateWords) {
-		return stateWords[s]
+	if int(s) < len(stateNames) {
+		return stateNames[s]
 	}
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// MarshalText gives the word.
+// MarshalText returns the name of the state.
 func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// maxNames bounds the PTR names that are verified. An address may claim any number of names.
-const maxNames = 8
+// maxPTRNames limits how many PTR names are verified, because an address may have any number of them.
+const maxPTRNames = 8
 
-// Names is what the reverse DNS of an address says.
+// Names is the result of a reverse DNS lookup for an address.
 type Names struct {
 	State    State
-	Verified []string // lower case, without the final dot; a name is proof only if it stands here
-	Claimed  []string // by the PTR records, at most 8; written by whoever owns the address
+	Verified []string // forward-confirmed names, in lower case without the trailing dot
+	Claimed  []string // at most 8 unverified PTR names, which the owner of the address controls
 	TTL      time.Duration
-	Err      error // why State is Temporary
+	Err      error // cause of StateTemporary
 }
 
-// PTR returns the names that an address claims (not verified; at most max, lower case, without the final dot), and how
-// many there are in all.
+// PTR returns up to max unverified PTR names of an address, in lower case without the trailing dot, and the total
+// number of names.
 func (r *Resolver) PTR(ctx context.Context, a netip.Addr, max int) (names []string, all int, ttl time.Duration, err error) {
 	rev, err := dns.ReverseAddr(a.Unmap().WithZone("").String())
 	if err != nil {
@@ -75,17 +75,18 @@ func (r *Resolver) PTR(ctx context.Context, a netip.Addr, max int) (names []stri
 	return names, all, ans.TTL, nil
 }
 
-// FCrDNS asks for the names of an address and which of them lead back to it. IPv4-mapped addresses are taken as IPv4.
+// FCrDNS looks up the PTR names of an address and checks which of them resolve to it. It treats IPv4-mapped addresses
+// as IPv4.
 func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	a = a.Unmap().WithZone("")
 	qtype := dns.TypeA
 	if a.Is6() {
 		qtype = dns.TypeAAAA
 	}
-	claimed, all, ttl, err := r.PTR(ctx, a, maxNames)
+	claimed, all, ttl, err := r.PTR(ctx, a, maxPTRNames)
 	n := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
-		n.State, n.Err, n.TTL = StateTemporary, err, r.o.MinTTL
+		n.State, n.Err, n.TTL = StateTemporary, err, r.opts.MinTTL
 		return n
 	}
 	if len(claimed) == 0 {
@@ -112,7 +113,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 	case len(n.Verified) > 0:
 		n.State, n.Err = StateVerified, nil
 	case n.Err != nil:
-		n.State, n.TTL = StateTemporary, r.o.MinTTL
+		n.State, n.TTL = StateTemporary, r.opts.MinTTL
 	case all > len(claimed):
 		n.State, n.Err = StateTemporary, errors.New("it claims more names than are looked at")
 	default:

@@ -13,35 +13,36 @@ import (
 	"github.com/miekg/dns"
 )
 
-// server is one DNS server and how it fared. Guarded by the resolver's lock.
+// server holds the address and health of one DNS server. The resolver's lock guards it.
 type server struct {
-	addr     netip.AddrPort
-	queries  uint64
-	failures uint64
-	streak   int       // failures in a row
-	until    time.Time // asked last until then
-	failed   time.Time
-	why      string
-	rtt      float64 // milliseconds, smoothed
+	addr                netip.AddrPort
+	queries             uint64
+	failures            uint64
+	consecutiveFailures int       // number of consecutive failures
+	downUntil           time.Time // the server is tried last until this time
+	lastFailure         time.Time
+	failureReason       string
+	rtt                 float64 // smoothed round-trip time in milliseconds
 }
 
 const (
-	downFirst = time.Second
-	downMost  = time.Minute
-	deafAfter = 3 // failures of each server, in a row
+	minBackoff          = time.Second
+	maxBackoff          = time.Minute
+	unreachableFailures = 3 // consecutive failures of every server that make Unreachable true
 )
 
-func (s *server) down(now time.Time) bool {
-	return now.Before(s.until) && s.until.Sub(now) <= downMost // a clock that was set back must not keep it down
+func (s *server) isDown(now time.Time) bool {
+	return now.Before(s.downUntil) && s.downUntil.Sub(now) <= maxBackoff // setting the clock back must not extend the backoff
 }
 
-// note records how a query to a server ended. Any answer, even SERVFAIL, shows that the server itself works.
-func (r *Resolver) note(s *server, e *Error, took time.Duration) {
+// recordResult updates a server's statistics after a query. Any answer, even SERVFAIL, shows that the server itself
+// works.
+func (r *Resolver) recordResult(s *server, e *Error, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s.queries++
-	if e == nil || !e.silent() {
-		r.heard = r.o.Now()
+	if e == nil || !e.indicatesServerDown() {
+		r.lastResponse = r.opts.Now()
 	}
 	if e == nil {
 		if ms := float64(took) / float64(time.Millisecond); s.rtt == 0 {
@@ -49,34 +50,34 @@ func (r *Resolver) note(s *server, e *Error, took time.Duration) {
 		} else {
 			s.rtt += (ms - s.rtt) / 8
 		}
-		s.streak, s.until = 0, time.Time{}
+		s.consecutiveFailures, s.downUntil = 0, time.Time{}
 		return
 	}
 	s.failures++
-	s.why, s.failed = e.Kind.String(), r.o.Now()
+	s.failureReason, s.lastFailure = e.Kind.String(), r.opts.Now()
 	switch {
-	case e.silent():
-		s.until = s.failed.Add(min(downMost, downFirst<<min(s.streak, 6)))
-		s.streak++
+	case e.indicatesServerDown():
+		s.downUntil = s.lastFailure.Add(min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6)))
+		s.consecutiveFailures++
 	default:
-		s.streak, s.until = 0, time.Time{}
+		s.consecutiveFailures, s.downUntil = 0, time.Time{}
 	}
 }
 
-// silent says that a server did not answer, or not as one that works.
-func (e *Error) silent() bool {
+// indicatesServerDown reports whether the server did not respond, or did not respond as a working recursive server.
+func (e *Error) indicatesServerDown() bool {
 	return slices.Contains([]Kind{Timeout, Network, Refused, Mismatch, Lame}, e.Kind)
 }
 
-// orderLocked returns the servers in the order in which they are asked: working ones as in the config, then the others,
-// beginning with the one that may be tried again first.
-func (r *Resolver) orderLocked(now time.Time) []*server {
+// serverOrderLocked returns the servers in the order to try them: working servers in configured order, then the others
+// by the end of their backoff.
+func (r *Resolver) serverOrderLocked(now time.Time) []*server {
 	order := slices.Clone(r.servers)
 	slices.SortStableFunc(order, func(a, b *server) int {
-		x, y := a.down(now), b.down(now)
+		x, y := a.isDown(now), b.isDown(now)
 		switch {
 		case x && y:
-			return a.until.Compare(b.until)
+			return a.downUntil.Compare(b.downUntil)
 		case x:
 			return 1
 		case y:
@@ -106,48 +107,48 @@ func (r *Resolver) setServersLocked(list []netip.AddrPort) {
 	}
 }
 
-// confState is what resolv.conf was when it was read last.
+// confState describes resolv.conf at the time that it was last read.
 type confState struct {
-	looked  time.Time
-	mod     time.Time
-	size    int64
-	problem string
+	checkedAt time.Time
+	modTime   time.Time
+	size      int64
+	problem   string
 }
 
-// ConfPath is where a system has its resolv.conf(5).
+// ConfPath is the standard location of resolv.conf(5).
 const ConfPath = "/etc/resolv.conf"
 
-const maxConf = 64 << 10
+const maxConfSize = 64 << 10
 
-// followLocked reads resolv.conf again if it is in use and has changed. If that fails, the servers stay the same.
-func (r *Resolver) followLocked(now time.Time) {
-	if len(r.o.Servers) > 0 {
+// reloadConfLocked reloads resolv.conf if it is in use and has changed. If that fails, the servers stay the same.
+func (r *Resolver) reloadConfLocked(now time.Time) {
+	if len(r.opts.Servers) > 0 {
 		return
 	}
 	c := &r.conf
-	if d := now.Sub(c.looked); !c.looked.IsZero() && d >= 0 && d < confEvery {
+	if d := now.Sub(c.checkedAt); !c.checkedAt.IsZero() && d >= 0 && d < confCheckInterval {
 		return
 	}
-	c.looked = now
-	fi, err := os.Stat(r.o.ResolvConf)
+	c.checkedAt = now
+	fi, err := os.Stat(r.opts.ResolvConf)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		c.mod, c.size, c.problem = time.Time{}, 0, ""
+		c.modTime, c.size, c.problem = time.Time{}, 0, ""
 		if len(r.servers) == 0 {
-			r.setServersLocked([]netip.AddrPort{localServer}) // resolv.conf(5)
+			r.setServersLocked([]netip.AddrPort{localServer}) // the default according to resolv.conf(5)
 		}
 		return
 	case err != nil:
 		c.problem = err.Error()
-	case fi.ModTime().Equal(c.mod) && fi.Size() == c.size:
+	case fi.ModTime().Equal(c.modTime) && fi.Size() == c.size:
 		return
 	default:
-		list, err := ReadConf(r.o.ResolvConf)
+		list, err := ReadConf(r.opts.ResolvConf)
 		if err != nil {
 			c.problem = err.Error()
 			break
 		}
-		c.mod, c.size, c.problem = fi.ModTime(), fi.Size(), ""
+		c.modTime, c.size, c.problem = fi.ModTime(), fi.Size(), ""
 		r.setServersLocked(list)
 	}
 	if len(r.servers) == 0 {
@@ -157,20 +158,20 @@ func (r *Resolver) followLocked(now time.Time) {
 
 var localServer = netip.MustParseAddrPort("127.0.0.1:53")
 
-// ReadConf returns the name servers in a file with the format of resolv.conf(5). If it names none, the result is the server on
-// this host.
+// ReadConf returns the name servers in a file in resolv.conf(5) format. If the file has none, it returns the local
+// server.
 func ReadConf(path string) ([]netip.AddrPort, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxConf+1))
+	text, err := io.ReadAll(io.LimitReader(f, maxConfSize+1))
 	if err != nil {
 		return nil, err
 	}
-	if len(text) > maxConf {
-		return nil, fmt.Errorf("%s has more than %d bytes", path, maxConf)
+	if len(text) > maxConfSize {
+		return nil, fmt.Errorf("%s has more than %d bytes", path, maxConfSize)
 	}
 	conf, err := dns.ClientConfigFromReader(bytes.NewReader(text))
 	if err != nil {

@@ -7,20 +7,20 @@ import "math/bits"
 // filter. The zero value is empty.
 type Bloom struct {
 	Layers [][]uint64
-	Keys   int // in the last layer
+	Keys   int // number of keys in the last layer
 }
 
 // BloomParams are the sizes and the hash function of a Bloom. They are part of the format of a stored filter.
 type BloomParams struct {
-	FirstWords int // size of the first layer
+	FirstWords int // size of the first layer in 64-bit words
 	MaxLayers  int
-	KeyBits    int // bits of a layer for each key
+	KeyBits    int // bits of capacity per key
 
 	WordShift, MaskShift uint
 	WordMul, MaskMul     uint64
 }
 
-// locate returns the word of a layer that holds the bits of a key, and these bits.
+// locate returns the index of the word that holds a key in a layer, and the mask of the key's bits.
 func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
 	h := (uint64(key) + 1) * 0x9e3779b97f4a7c15
 	h = (h ^ h>>p.WordShift) * p.WordMul

@@ -8,22 +8,22 @@ import (
 	"math/bits"
 )
 
-// Distinct estimates how many different hashes were added, by linear counting (Whang, Vander-Zanden and Taylor, 1990). It has 256 bytes. Of
-// 60 it is off by some 2%, and of 5,000 by some 4%. It says at most 15,000.
+// Distinct estimates the number of distinct hashes by linear counting (Whang, Vander-Zanden and Taylor, 1990). It uses
+// 256 bytes. The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about 15,000.
 type Distinct [32]uint64
 
 // Add adds a hash.
 func (s *Distinct) Add(hash uint64) { s[hash>>59] |= 1 << (hash >> 53 & 63) }
 
-// Has says whether a hash, or another one in its place, was added.
+// Has reports whether the hash, or another one that maps to the same bit, was added.
 func (s *Distinct) Has(hash uint64) bool { return s[hash>>59]>>(hash>>53&63)&1 == 1 }
 
-// With returns the set of what was added to s or to o.
-func (s *Distinct) With(o *Distinct) (both Distinct) {
+// Union returns the union of s and o.
+func (s *Distinct) With(o *Distinct) (union Distinct) {
 	for i := range s {
-		both[i] = s[i] | o[i]
+		union[i] = s[i] | o[i]
 	}
-	return both
+	return union
 }
 
 // MarshalText returns the set as base64.
@@ -35,7 +35,7 @@ func (s Distinct) MarshalText() ([]byte, error) {
 	return base64.StdEncoding.AppendEncode(nil, b), nil
 }
 
-// UnmarshalText reads what MarshalText wrote.
+// UnmarshalText decodes the output of MarshalText.
 func (s *Distinct) UnmarshalText(text []byte) error {
 	b, err := base64.StdEncoding.AppendDecode(nil, text)
 	if err != nil || len(b) != 8*len(s) {
@@ -47,12 +47,12 @@ func (s *Distinct) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Len returns about how many different hashes there are.
+// Len returns the estimated number of distinct hashes.
 func (s *Distinct) Len() int {
-	const places = 64 * 32.0
-	free := places
+	const slots = 64 * 32.0
+	free := slots
 	for _, w := range s {
 		free -= float64(bits.OnesCount64(w))
 	}
-	return int(math.Round(places * math.Log(places/max(free, 1))))
+	return int(math.Round(slots * math.Log(slots/max(free, 1))))
 }

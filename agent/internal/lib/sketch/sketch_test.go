@@ -5,12 +5,12 @@ import (
 	"testing"
 )
 
-// Whatever comes and is taken back, no key weighs less than in truth, none is off by more than its Error, and all that was added is
-// somewhere.
-func TestTop(t *testing.T) {
+// For any mix of additions and removals, no weight is underestimated, none is overestimated by more than its Error, and
+// the total weight is preserved.
+func TestTopErrorBounds(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	const places = 16
-	top, truth, sum := NewTop[int, string](places), map[int]float64{}, 0.0
+	const slots = 16
+	top, truth, sum := NewTop[int, string](slots), map[int]float64{}, 0.0
 	for i := range 20_000 {
 		key := int(r.ExpFloat64() * 20)
 		if i%10 == 0 && truth[key] > 0 && top.Remove(key, 1) {
@@ -22,28 +22,28 @@ func TestTop(t *testing.T) {
 		truth[key]++
 		sum++
 	}
-	if n := len(top.Counters()); n != places {
-		t.Fatalf("%d places", n)
+	if n := len(top.Counters()); n != slots {
+		t.Fatalf("%d counters", n)
 	}
 	all := 0.0
 	for _, c := range top.Counters() {
 		all += c.Weight
 		if top.Get(c.Key) != c || c.Weight < truth[c.Key] || c.Weight-c.Error > truth[c.Key] {
-			t.Errorf("%+v, in truth %v", c, truth[c.Key])
+			t.Errorf("%+v, true weight %v", c, truth[c.Key])
 		}
 	}
 	if all != sum {
-		t.Errorf("all keys weigh %v, added were %v", all, sum)
+		t.Errorf("total weight %v, want %v", all, sum)
 	}
 	for key, weight := range truth {
-		if weight > sum/places && top.Get(key) == nil {
-			t.Errorf("%d, which weighs %v of %v, has no place", key, weight, sum)
+		if weight > sum/slots && top.Get(key) == nil {
+			t.Errorf("key %d, with weight %v of %v, is not tracked", key, weight, sum)
 		}
 	}
 }
 
-// A key that is taken back as often as it was added leaves its place. The next one begins without its weight.
-func TestTopRemove(t *testing.T) {
+// A key whose whole weight is removed frees its slot, and the next key inherits no weight.
+func TestTopRemoveFreesSlot(t *testing.T) {
 	top := NewTop[string, int](1)
 	top.Add("a", 2)
 	for i, want := range []bool{true, true, false} {
@@ -52,7 +52,7 @@ func TestTopRemove(t *testing.T) {
 		}
 	}
 	if top.Get("a") != nil {
-		t.Error("a is still there")
+		t.Error("key a is still tracked")
 	}
 	if c, fresh := top.Add("b", 1); !fresh || c.Weight != 1 || c.Error != 0 {
 		t.Errorf("%+v", c)
@@ -62,7 +62,7 @@ func TestTopRemove(t *testing.T) {
 	}
 }
 
-func TestSets(t *testing.T) {
+func TestBitSetsContainAddedValues(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var small Hashes64
 	var large Hashes128
@@ -72,7 +72,7 @@ func TestSets(t *testing.T) {
 		small.Add(h)
 		large.Add(h)
 		if all.Has(byte(i)) {
-			t.Errorf("%d is there before it was added", i)
+			t.Errorf("%d is in the set before it was added", i)
 		}
 		all.Add(byte(i))
 		if !small.Has(h) || !large.Has(h) || !all.Has(byte(i)) || all.Len() != i+1 || small.Len() > i+1 || large.Len() > i+1 {
@@ -80,14 +80,14 @@ func TestSets(t *testing.T) {
 		}
 	}
 	if small.Len() < 56 || large.Len() < 96 {
-		t.Errorf("of 256 hashes only %d and %d bits", small.Len(), large.Len())
+		t.Errorf("256 hashes set only %d and %d bits", small.Len(), large.Len())
 	}
 	if small.Remove(0); small.Has(1) || !small.Has(1<<63) {
 		t.Errorf("%b", small)
 	}
 }
 
-func TestDistinct(t *testing.T) {
+func TestDistinctEstimatesCardinality(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, n := range []int{0, 1, 60, 2000, 5000} {
 		var a, b Distinct
@@ -97,16 +97,16 @@ func TestDistinct(t *testing.T) {
 				b.Add(h)
 			}
 			if !a.Has(h) {
-				t.Fatal("what was added is not there")
+				t.Fatal("an added hash is missing")
 			}
 		}
-		both := a.With(&b)
-		text, err := both.MarshalText()
+		union := a.With(&b)
+		text, err := union.MarshalText()
 		var again Distinct
-		if e := again.UnmarshalText(text); err != nil || e != nil || again != both || again.UnmarshalText(text[4:]) == nil {
+		if e := again.UnmarshalText(text); err != nil || e != nil || again != union || again.UnmarshalText(text[4:]) == nil {
 			t.Errorf("%s is read as %v: %v, %v", text, again, err, e)
 		}
-		if got := both.Len(); got < n*9/10 || got > n*11/10 {
+		if got := union.Len(); got < n*9/10 || got > n*11/10 {
 			t.Errorf("%d different hashes count as %d", n, got)
 		}
 	}

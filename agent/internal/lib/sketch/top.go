@@ -1,27 +1,29 @@
-// Package sketch has counters and sets that do not grow with the number of things they count. Each says how wrong it may be.
+// Package sketch provides counters and sets whose memory use is bounded regardless of the number of items. Each type
+// documents its error.
 package sketch
 
-// Top counts the heaviest keys of a stream in a fixed number of places, by the algorithm Space-Saving (Metwally, Agrawal and El Abbadi,
-// 2005). If there is no free place, a new key takes that of the lightest key, and its weight with it. So a key in a place never weighs less
-// than in truth, and a key with more than 1/places of all the weight always has a place. A nil Top has no keys.
+// Top tracks the heaviest keys of a stream in a fixed number of slots, using the Space-Saving algorithm (Metwally,
+// Agrawal and El Abbadi, 2005). If no slot is free, a new key evicts the lightest key and inherits its weight. A
+// tracked key's weight is therefore never underestimated, and a key with more than 1/slots of the total weight is
+// always tracked. A nil Top has no keys.
 type Top[K comparable, V any] struct {
-	heap  []*Counter[K, V] // places in use, the lightest on top; the free ones are behind them, up to the capacity
+	heap  []*Counter[K, V] // min-heap by weight; the free counters are between its length and its capacity
 	index map[K]*Counter[K, V]
 }
 
-// A Counter is the place of one key.
+// A Counter holds the estimated weight of one key.
 type Counter[K comparable, V any] struct {
-	Key    K
-	Weight float64 // at least the true weight
-	Error  float64 // at most so much of Weight is that of other keys
-	Value  V       // what else the caller keeps of the key
-	at     int     // in the heap
+	Key       K
+	Weight    float64 // upper bound on the true weight
+	Error     float64 // maximum part of Weight that was inherited from other keys
+	Value     V       // caller's data for the key
+	heapIndex int     // position in the heap
 }
 
-// NewTop returns a Top with that many places. Their memory is allocated here, and hardly any later.
-func NewTop[K comparable, V any](places int) *Top[K, V] {
-	t := &Top[K, V]{heap: make([]*Counter[K, V], places), index: make(map[K]*Counter[K, V], places)}
-	counters := make([]Counter[K, V], places)
+// NewTop returns a Top with the given number of slots. It allocates nearly all of its memory up front.
+func NewTop[K comparable, V any](slots int) *Top[K, V] {
+	t := &Top[K, V]{heap: make([]*Counter[K, V], slots), index: make(map[K]*Counter[K, V], slots)}
+	counters := make([]Counter[K, V], slots)
 	for i := range counters {
 		t.heap[i] = &counters[i]
 	}
@@ -29,16 +31,16 @@ func NewTop[K comparable, V any](places int) *Top[K, V] {
 	return t
 }
 
-// Add adds weight, which is above 0, to a key and returns its place. If the key had none, fresh is true, and Value is what the
-// last key left there.
+// Add adds a positive weight to a key and returns its counter. If the key was not tracked, fresh is true and Value
+// still holds the data of the counter's previous key.
 func (t *Top[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	c = t.index[key]
 	if fresh = c == nil; fresh {
 		if n := len(t.heap); n < cap(t.heap) {
 			t.heap = t.heap[:n+1]
 			c = t.heap[n]
-			c.Key, c.Weight, c.Error, c.at = key, 0, 0, n
-			t.up(c)
+			c.Key, c.Weight, c.Error, c.heapIndex = key, 0, 0, n
+			t.siftUp(c)
 		} else {
 			c = t.heap[0]
 			delete(t.index, c.Key)
@@ -47,44 +49,45 @@ func (t *Top[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 		t.index[key] = c
 	}
 	c.Weight += weight
-	t.down(c)
+	t.siftDown(c)
 	return c, fresh
 }
 
-// Remove takes weight from a key. It returns false if the key has no place. A key without any weight left loses its place.
+// Remove subtracts weight from a key and reports whether the key was tracked. A key whose weight drops to zero is
+// removed.
 func (t *Top[K, V]) Remove(key K, weight float64) (ok bool) {
 	c := t.Get(key)
 	if c == nil {
 		return false
 	}
 	c.Weight -= weight
-	t.up(c)
-	if c.Weight <= 0 { // now it is the first
+	t.siftUp(c)
+	if c.Weight <= 0 { // c is now the root of the heap
 		delete(t.index, key)
 		last := len(t.heap) - 1
-		t.put(t.heap[last], 0)
-		t.put(c, last)
+		t.setHeapEntry(t.heap[last], 0)
+		t.setHeapEntry(c, last)
 		t.heap = t.heap[:last]
 		if last > 0 {
-			t.down(t.heap[0])
+			t.siftDown(t.heap[0])
 		}
 	}
 	return true
 }
 
-// up moves a place that has become lighter to where it belongs in the heap.
-func (t *Top[K, V]) up(c *Counter[K, V]) {
-	i := c.at
+// siftUp restores the heap order after the weight of c has decreased.
+func (t *Top[K, V]) siftUp(c *Counter[K, V]) {
+	i := c.heapIndex
 	for i > 0 && c.Weight < t.heap[(i-1)/2].Weight {
-		t.put(t.heap[(i-1)/2], i)
+		t.setHeapEntry(t.heap[(i-1)/2], i)
 		i = (i - 1) / 2
 	}
-	t.put(c, i)
+	t.setHeapEntry(c, i)
 }
 
-// down moves a place that has become heavier to where it belongs in the heap.
-func (t *Top[K, V]) down(c *Counter[K, V]) {
-	i := c.at
+// siftDown restores the heap order after the weight of c has increased.
+func (t *Top[K, V]) siftDown(c *Counter[K, V]) {
+	i := c.heapIndex
 	for {
 		child := 2*i + 1
 		if child >= len(t.heap) {
@@ -96,15 +99,15 @@ func (t *Top[K, V]) down(c *Counter[K, V]) {
 		if c.Weight <= t.heap[child].Weight {
 			break
 		}
-		t.put(t.heap[child], i)
+		t.setHeapEntry(t.heap[child], i)
 		i = child
 	}
-	t.put(c, i)
+	t.setHeapEntry(c, i)
 }
 
-func (t *Top[K, V]) put(c *Counter[K, V], i int) { t.heap[i], c.at = c, i }
+func (t *Top[K, V]) setHeapEntry(c *Counter[K, V], i int) { t.heap[i], c.heapIndex = c, i }
 
-// Get returns the place of a key, nil if it has none.
+// Get returns the counter of a key, or nil if the key is not tracked.
 func (t *Top[K, V]) Get(key K) *Counter[K, V] {
 	if t == nil {
 		return nil
@@ -112,7 +115,8 @@ func (t *Top[K, V]) Get(key K) *Counter[K, V] {
 	return t.index[key]
 }
 
-// Counters returns the places in use, in no order. Callers may change each Value, and multiply all weights by the same number.
+// Counters returns the counters in use, in no particular order. Callers may modify each Value and may scale all weights
+// by the same factor.
 func (t *Top[K, V]) Counters() []*Counter[K, V] {
 	if t == nil {
 		return nil

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 )
 
-// A Group is like a sync.WaitGroup, except that Wait repeats the first panic of its goroutines. The zero value is ready
-// to use.
+// A Group is like a sync.WaitGroup, except that Wait re-raises the first panic of its goroutines. The zero value is
+// ready to use.
 type Group struct {
 	wg     sync.WaitGroup
 	cancel context.CancelFunc
@@ -28,7 +28,7 @@ func WithContext(ctx context.Context) (*Group, context.Context) {
 // A Panic is the value with which Wait panics.
 type Panic struct {
 	Value any    // the original argument of panic
-	Stack []byte // of the goroutine that panicked
+	Stack []byte // stack of the goroutine that panicked
 }
 
 func (p *Panic) Error() string { return fmt.Sprintf("%v\n%s", p.Value, p.Stack) }

@@ -1,16 +1,17 @@
-// Package wake tells a goroutine that there is work for it.
+// Package wake notifies a goroutine that it has work to do.
 package wake
 
-// Bell wakes a goroutine that waits for the channel. If it rings several times before somebody listens, that counts as once.
+// Signal wakes a goroutine that receives from it. Notifications that arrive before the next receive are coalesced into
+// one.
 type Bell chan struct{}
 
-// New returns a bell that does not ring.
+// New returns a Signal with no pending notification.
 func New() Bell { return make(Bell, 1) }
 
-// Ring does not wait.
-func (b Bell) Ring() {
+// Notify wakes the receiver. It never blocks.
+func (s Bell) Ring() {
 	select {
-	case b <- struct{}{}:
+	case s <- struct{}{}:
 	default:
 	}
 }

@@ -5,27 +5,27 @@ import (
 	"testing/synctest"
 )
 
-func TestRingsCoalesce(t *testing.T) {
+func TestNotificationsCoalesce(t *testing.T) {
 	b := New()
 	if len(b) != 0 {
-		t.Fatal("a new Bell has a pending signal")
+		t.Fatal("a new Signal has a pending notification")
 	}
-	for range 2 { // it can be used again
+	for range 2 { // a Signal is reusable
 		b.Ring()
 		b.Ring()
 		<-b
 		if len(b) != 0 {
-			t.Fatal("two calls of Ring left two signals")
+			t.Fatal("two calls of Notify left two notifications")
 		}
 	}
 }
 
-func TestRingWakesReceiver(t *testing.T) {
+func TestNotifyWakesReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, woken := New(), false
 		go func() { <-b; woken = true }()
 		if synctest.Wait(); woken {
-			t.Fatal("the receiver woke before Ring")
+			t.Fatal("the receiver woke before Notify")
 		}
 		b.Ring()
 		if synctest.Wait(); !woken {
@@ -34,6 +34,6 @@ func TestRingWakesReceiver(t *testing.T) {
 	})
 }
 
-func TestRingOnNilBellDoesNotBlock(t *testing.T) {
+func TestNotifyOnNilSignalDoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(*testing.T) { Bell(nil).Ring() })
 }

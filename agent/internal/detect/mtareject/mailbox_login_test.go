@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// TestMailboxLoginDoesNotDisablePBL: only a login at port 25 keeps the homes on a list from being blocked, and not one at a mailbox.
+// Only a login on port 25 disables the blocking of residential ranges. An IMAP or POP3 login does not.
 func TestMailboxLoginDoesNotDisablePBL(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -23,7 +23,7 @@ func TestMailboxLoginDoesNotDisablePBL(t *testing.T) {
 		var lists []string
 		mtareject.New(mtareject.Options{Saved: again, Enforce: func(zones []string) { lists = zones }})
 		if got := slices.Contains(lists, "pbl.spamhaus.org"); got != want {
-			t.Errorf("%v: homes may be blocked: %t, want %t (%v)", mta, got, want, lists)
+			t.Errorf("%v: residential ranges may be blocked: %t, want %t (%v)", mta, got, want, lists)
 		}
 	}
 }

@@ -2,32 +2,32 @@ package sketch
 
 import "math/bits"
 
-// Hashes64 is a set of 64-bit hashes that has one bit for many of them: the upper six bits of a hash say which. So Has may be wrong about
-// a hash that was not added, and Len is at most the true number.
+// Hashes64 is an approximate set of 64-bit hashes. The upper six bits of a hash select one of 64 bits, so Has may
+// return a false positive and Len is a lower bound.
 type Hashes64 uint64
 
 // Add adds a hash.
 func (s *Hashes64) Add(hash uint64) { *s |= 1 << (hash >> 58) }
 
-// Remove removes a hash, and all that share its bit.
+// Remove removes a hash and all others that map to the same bit.
 func (s *Hashes64) Remove(hash uint64) { *s &^= 1 << (hash >> 58) }
 
-// Has says whether a hash, or another one with its bit, was added.
+// Has reports whether the hash, or another one that maps to the same bit, was added.
 func (s Hashes64) Has(hash uint64) bool { return s>>(hash>>58)&1 == 1 }
 
-// Len returns how many different hashes there are at least.
+// Len returns a lower bound on the number of distinct hashes.
 func (s Hashes64) Len() int { return bits.OnesCount64(uint64(s)) }
 
-// Hashes128 is Hashes64 with 128 bits: the upper seven bits of a hash say which.
+// Hashes128 is like Hashes64 with 128 bits, which the upper seven bits of a hash select.
 type Hashes128 [2]uint64
 
 // Add adds a hash.
 func (s *Hashes128) Add(hash uint64) { s[hash>>63] |= 1 << (hash >> 57 & 63) }
 
-// Has says whether a hash, or another one with its bit, was added.
+// Has reports whether the hash, or another one that maps to the same bit, was added.
 func (s *Hashes128) Has(hash uint64) bool { return s[hash>>63]>>(hash>>57&63)&1 == 1 }
 
-// Len returns how many different hashes there are at least.
+// Len returns a lower bound on the number of distinct hashes.
 func (s *Hashes128) Len() int { return bits.OnesCount64(s[0]) + bits.OnesCount64(s[1]) }
 
 // Bytes is an exact set of bytes.
@@ -36,10 +36,10 @@ type Bytes [4]uint64
 // Add adds a byte.
 func (s *Bytes) Add(b byte) { s[b>>6] |= 1 << (b & 63) }
 
-// Has says whether a byte was added.
+// Has reports whether b is in the set.
 func (s *Bytes) Has(b byte) bool { return s[b>>6]>>(b&63)&1 == 1 }
 
-// Len returns how many bytes were added.
+// Len returns the number of bytes in the set.
 func (s *Bytes) Len() (n int) {
 	for _, w := range s {
 		n += bits.OnesCount64(w)

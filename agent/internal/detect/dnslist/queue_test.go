@@ -5,20 +5,19 @@ import (
 	"testing"
 )
 
-// TestNewestFirst: the source that came last is asked about first, and the oldest goes if there are too many.
-func TestNewestFirst(t *testing.T) {
+func TestQueueServesNewestAndEvictsOldest(t *testing.T) {
 	e := NewEngine(Options{Resolver: &fakeDNS{}, Queue: 3, Private: true})
 	a := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, 0, i}) }
 	for i := range byte(5) {
-		if !e.Ask(a(i)) {
+		if !e.Enqueue(a(i)) {
 			t.Errorf("%v is not queued", a(i))
 		}
 	}
 	if s := e.Status(); s.Asked != 3 || s.Dropped != 2 || s.Waiting != 3 {
 		t.Errorf("%+v", s)
 	}
-	if !e.Ask(a(0)) { // it had to go, and came again
-		t.Error("a source that was dropped cannot be asked about again")
+	if !e.Enqueue(a(0)) { // the evicted source appears again
+		t.Error("an evicted source cannot be queued again")
 	}
 	for _, want := range []byte{0, 4, 3} {
 		if <-e.queue.ready; e.pop() != a(want) {
@@ -30,13 +29,13 @@ func TestNewestFirst(t *testing.T) {
 	}
 }
 
-// Ask queues a source, unless a recent answer is known. It never waits. It says whether the source was queued.
-func (e *Engine) Ask(a netip.Addr) bool {
+// Enqueue queues a source unless it has a valid cached finding, and reports whether it did. It never blocks.
+func (e *Engine) Enqueue(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
-	if !e.askable(a) {
+	if !e.isQueryable(a) {
 		return false
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.askLocked(a, e.o.Now()) != nil
+	return e.enqueueLocked(a, e.opts.Now()) != nil
 }

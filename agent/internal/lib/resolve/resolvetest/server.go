@@ -1,4 +1,4 @@
-// Package resolvetest has a DNS server for tests.
+// Package resolvetest provides a DNS server for tests.
 package resolvetest
 
 import (
@@ -15,35 +15,36 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// Names is a DNS server on loopback. Names without a record do not exist. For names in silent it sends no answer.
+// Server is a DNS server on loopback. It returns NXDOMAIN for names without a record and ignores queries for names
+// passed to DropQueries.
 type Names struct {
-	mu     sync.Mutex
-	rr     map[string]string // "NAME TYPE" -> record data
-	silent map[string]bool   // names
-	asked  map[string]int
+	mu      sync.Mutex
+	records map[string]string // "NAME TYPE" -> record data
+	dropped map[string]bool   // names whose queries are dropped
+	queries map[string]int
 }
 
-// Set gives a name a record.
+// Set sets the record of the given name and type.
 func (n *Names) Set(name, qtype, data string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.rr[name+" "+qtype] = data
-	delete(n.silent, name)
+	n.records[name+" "+qtype] = data
+	delete(n.dropped, name)
 }
 
-// Hush makes the server ignore queries for a name.
+// DropQueries makes the server ignore queries for a name.
 func (n *Names) Hush(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.silent[name] = true
+	n.dropped[name] = true
 }
 
-// Asked returns how often it was asked for a name, or for all of them if name is empty.
+// QueryCount returns the number of queries for a name, or for all names if name is empty.
 func (n *Names) Asked(name string) (times int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for asked, x := range n.asked {
-		if name == "" || name == asked {
+	for queried, x := range n.queries {
+		if name == "" || name == queried {
 			times += x
 		}
 	}
@@ -53,10 +54,10 @@ func (n *Names) Asked(name string) (times int) {
 func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	name := strings.ToLower(q.Question[0].Name)
 	n.mu.Lock()
-	n.asked[name]++
-	data, silent := n.rr[name+" "+dns.TypeToString[q.Question[0].Qtype]], n.silent[name]
+	n.queries[name]++
+	data, silent := n.records[name+" "+dns.TypeToString[q.Question[0].Qtype]], n.dropped[name]
 	exists := false
-	for k := range n.rr {
+	for k := range n.records {
 		exists = exists || strings.HasPrefix(k, name+" ")
 	}
 	n.mu.Unlock()
@@ -72,7 +73,7 @@ func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	_ = w.WriteMsg(m)
 }
 
-// Reverse returns the name below which an address has its PTR record.
+// ReverseName returns the name of the PTR record for an address.
 func Reverse(t testing.TB, a string) string {
 	t.Helper()
 	s, err := dns.ReverseAddr(a)
@@ -82,10 +83,11 @@ func Reverse(t testing.TB, a string) string {
 	return s
 }
 
-// Serve starts the server. It returns a resolver that asks it, and whose clock can be set ahead.
+// Serve starts a server. It also returns a resolver that uses the server, and an offset that advances the resolver's
+// clock.
 func Serve(t testing.TB) (*Names, *resolve.Resolver, *atomic.Int64) {
 	t.Helper()
-	n := &Names{rr: map[string]string{}, silent: map[string]bool{}, asked: map[string]int{}}
+	n := &Names{records: map[string]string{}, dropped: map[string]bool{}, queries: map[string]int{}}
 	up := make(chan struct{})
 	srv := &dns.Server{Addr: "127.0.0.1:0", Net: "udp", Handler: n, NotifyStartedFunc: func() { close(up) }}
 	done := make(chan error, 1)
@@ -96,14 +98,14 @@ func Serve(t testing.TB) (*Names, *resolve.Resolver, *atomic.Int64) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = srv.Shutdown(); <-done })
-	ahead := new(atomic.Int64)
+	clockOffset := new(atomic.Int64)
 	r, err := resolve.New(resolve.Options{
 		Servers: []netip.AddrPort{netip.MustParseAddrPort(srv.PacketConn.LocalAddr().String())},
-		Now:     func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
+		Now:     func() time.Time { return time.Now().Add(time.Duration(clockOffset.Load())) },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(r.Close)
-	return n, r, ahead
+	return n, r, clockOffset
 }

@@ -23,24 +23,25 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// What our own server does, by zone; the first label of an address's name is its last octet.
-var misdeeds = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
-	"wild.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { answer(w, q, "127.0.0.2") },
-	"open.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { answer(w, q, "127.255.255.254") },
-	"over.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { answer(w, q, "127.0.0.255") },
-	"parked.test.":  func(w dns.ResponseWriter, q *dns.Msg, _ bool) { answer(w, q, "91.195.240.87") },
-	"empty.test.":   func(w dns.ResponseWriter, q *dns.Msg, _ bool) { answer(w, q) },
-	"fail.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { rcode(w, q, dns.RcodeServerFailure) },
-	"refuse.test.":  func(w dns.ResponseWriter, q *dns.Msg, _ bool) { rcode(w, q, dns.RcodeRefused) },
+// zoneHandlers defines the behaviour of the test DNS server for each zone. The first label of a query name is the last
+// octet of the address.
+var zoneHandlers = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
+	"wild.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeAnswer(w, q, "127.0.0.2") },
+	"open.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeAnswer(w, q, "127.255.255.254") },
+	"over.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeAnswer(w, q, "127.0.0.255") },
+	"parked.test.":  func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeAnswer(w, q, "91.195.240.87") },
+	"empty.test.":   func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeAnswer(w, q) },
+	"fail.test.":    func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeRcode(w, q, dns.RcodeServerFailure) },
+	"refuse.test.":  func(w dns.ResponseWriter, q *dns.Msg, _ bool) { writeRcode(w, q, dns.RcodeRefused) },
 	"silent.test.":  func(dns.ResponseWriter, *dns.Msg, bool) {},
 	"rubbish.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) { _, _ = w.Write([]byte("rubbish, rubbish, rubbish")) },
 	"id.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) {
 		q.Id++
-		answer(w, q, "127.0.0.2")
+		writeAnswer(w, q, "127.0.0.2")
 	},
 	"name.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) {
 		q.Question[0].Name = "other." + q.Question[0].Name
-		answer(w, q, "127.0.0.2")
+		writeAnswer(w, q, "127.0.0.2")
 	},
 	"circle.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) {
 		m := new(dns.Msg).SetReply(q)
@@ -50,7 +51,7 @@ var misdeeds = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
 		}
 		_ = w.WriteMsg(m)
 	},
-	// A huge answer: over UDP it is cut.
+	// This zone returns an oversized answer, which is truncated over UDP.
 	"huge.test.": func(w dns.ResponseWriter, q *dns.Msg, _ bool) {
 		m := new(dns.Msg).SetReply(q)
 		if m.Compress = true; w.LocalAddr().Network() == "udp" {
@@ -63,7 +64,7 @@ var misdeeds = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
 		}
 		_ = w.WriteMsg(m)
 	},
-	// Right lists in unusual clothes.
+	// The following zones are correct lists that answer in unusual ways.
 	"tcp.test.": func(w dns.ResponseWriter, q *dns.Msg, listed bool) {
 		if w.LocalAddr().Network() == "udp" {
 			m := new(dns.Msg).SetReply(q)
@@ -71,12 +72,12 @@ var misdeeds = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
 			_ = w.WriteMsg(m)
 			return
 		}
-		keep(w, q, listed)
+		answerCorrectly(w, q, listed)
 	},
-	// A resolver asks for each name of the chain itself.
+	// A recursive resolver queries each name of the CNAME chain separately.
 	"cname.test.": func(w dns.ResponseWriter, q *dns.Msg, listed bool) {
 		if !listed {
-			answer(w, q)
+			writeAnswer(w, q)
 			return
 		}
 		m := new(dns.Msg).SetReply(q)
@@ -89,20 +90,20 @@ var misdeeds = map[string]func(w dns.ResponseWriter, q *dns.Msg, listed bool){
 		m.Answer = append(m.Answer, rr)
 		_ = w.WriteMsg(m)
 	},
-	"plain.test.": keep,
+	"plain.test.": answerCorrectly,
 }
 
-func keep(w dns.ResponseWriter, q *dns.Msg, listed bool) {
+func answerCorrectly(w dns.ResponseWriter, q *dns.Msg, listed bool) {
 	if listed {
-		answer(w, q, "127.0.0.2")
+		writeAnswer(w, q, "127.0.0.2")
 		return
 	}
-	answer(w, q)
+	writeAnswer(w, q)
 }
 
-func rcode(w dns.ResponseWriter, q *dns.Msg, n int) { _ = w.WriteMsg(new(dns.Msg).SetRcode(q, n)) }
+func writeRcode(w dns.ResponseWriter, q *dns.Msg, n int) { _ = w.WriteMsg(new(dns.Msg).SetRcode(q, n)) }
 
-func answer(w dns.ResponseWriter, q *dns.Msg, codes ...string) {
+func writeAnswer(w dns.ResponseWriter, q *dns.Msg, codes ...string) {
 	m := new(dns.Msg).SetReply(q)
 	m.Authoritative = true
 	for _, c := range codes {
@@ -117,8 +118,8 @@ func answer(w dns.ResponseWriter, q *dns.Msg, codes ...string) {
 	_ = w.WriteMsg(m)
 }
 
-// misbehave serves the misdeeds, and the reverse names of the sources, in a host's namespace.
-func misbehave(t *testing.T, host *lab.Host, at string) {
+// serveTestZones serves zoneHandlers and the sources' PTR records in the host's network namespace.
+func serveTestZones(t *testing.T, host *lab.Host, at string) {
 	t.Helper()
 	pc, err := host.ListenPacket(t.Context(), at)
 	if err != nil {
@@ -128,16 +129,16 @@ func misbehave(t *testing.T, host *lab.Host, at string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Whoever answers from another port is not who was asked.
-	stranger, err := host.ListenPacket(t.Context(), "127.0.0.1:0")
+	// A response from another port must not be accepted as the server's.
+	otherPort, err := host.ListenPacket(t.Context(), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { stranger.Close() })
+	t.Cleanup(func() { otherPort.Close() })
 	h := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		name := strings.ToLower(q.Question[0].Name)
-		if rest, _, ok := strings.Cut(name, ".127.later."); ok { // a list that is right whenever it is tested
-			keep(w, q, rest == "2.0.0")
+		if rest, _, ok := strings.Cut(name, ".127.later."); ok { // these lists answer only their test entries correctly
+			answerCorrectly(w, q, rest == "2.0.0")
 			return
 		}
 		if strings.HasSuffix(name, ".port.test.") {
@@ -145,11 +146,11 @@ func misbehave(t *testing.T, host *lab.Host, at string) {
 			rr, _ := dns.NewRR(q.Question[0].Name + " 300 IN A 127.0.0.2")
 			m.Answer = []dns.RR{rr}
 			if b, err := m.Pack(); err == nil && w.RemoteAddr().Network() == "udp" {
-				_, _ = stranger.WriteTo(b, w.RemoteAddr())
+				_, _ = otherPort.WriteTo(b, w.RemoteAddr())
 			}
 			return
 		}
-		for zone, f := range misdeeds {
+		for zone, f := range zoneHandlers {
 			if rest, ok := strings.CutSuffix(name, "."+zone); ok && !strings.Contains(rest, ".f.7.f.") {
 				rest = strings.TrimSuffix(strings.TrimLeft(rest, "c."), ".later")
 				f(w, q, rest == "2.0.0.127" || rest == "1.0.18.198")
@@ -163,9 +164,9 @@ func misbehave(t *testing.T, host *lab.Host, at string) {
 			m.Answer = []dns.RR{rr}
 			_ = w.WriteMsg(m)
 		case name == "mail.names.test." && q.Question[0].Qtype == dns.TypeA:
-			answer(w, q, "198.18.0.1")
+			writeAnswer(w, q, "198.18.0.1")
 		default:
-			answer(w, q)
+			writeAnswer(w, q)
 		}
 	})
 	for _, s := range []*dns.Server{{PacketConn: pc, Handler: h}, {Listener: l, Handler: h}} {
@@ -177,9 +178,10 @@ func misbehave(t *testing.T, host *lab.Host, at string) {
 	}
 }
 
-// TestRealServers: rbldnsd serves a list, unbound resolves, and a server of ours does what lists must not do. The right lists list
-// what they list; none of the others lists anybody, and each is suspended for its own reason. The same without unbound between.
-func TestRealServers(t *testing.T) {
+// TestEngineAgainstRealDNSServers runs rbldnsd, unbound and a faulty test server. The correct lists must return their
+// listings. The faulty ones must list no source, and each must be suspended for the expected reason. The test runs both
+// through unbound and directly.
+func TestEngineAgainstRealDNSServers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
@@ -221,7 +223,7 @@ func TestRealServers(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	misbehave(t, host, bad.String())
+	serveTestZones(t, host, bad.String())
 	stubs := map[string]netip.AddrPort{"bl.example.net": rbl, "four.example.net": rbl, "wl.example.net": rbl}
 	if _, err := lab.StartUnbound(ctx, host, root, dir, netip.MustParseAddr("127.0.0.1"), stubs, bad); err != nil {
 		t.Fatal(err)
@@ -232,7 +234,7 @@ func TestRealServers(t *testing.T) {
 		name   string
 		server netip.AddrPort
 		lists  []string
-		// Reasons that a resolver between turns into SERVFAIL or silence are told by the direct run.
+		// unbound turns some faults into SERVFAIL or a timeout, so only the direct run checks their reasons.
 		reasons map[string]string
 	}{
 		{"unbound", netip.MustParseAddrPort("127.0.0.1:53"), append(good, "plain.test", "tcp.test", "cname.test"), map[string]string{
@@ -264,7 +266,7 @@ func TestRealServers(t *testing.T) {
 			}
 			for s := range via.reasons {
 				add(s)
-				if s != "wild.test" && s != "empty.test" { // a list of everybody is the breaker's; an empty one says what it may
+				if s != "wild.test" && s != "empty.test" { // the breaker handles a wildcard list, and an empty list is valid
 					add("later." + s)
 				}
 			}
@@ -284,7 +286,7 @@ func TestRealServers(t *testing.T) {
 				t.Helper()
 				for end := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
 					if time.Now().After(end) {
-						t.Fatalf("waited in vain until %s: %+v\n%s", what, e.Status(), logs.String())
+						t.Fatalf("timeout while waiting until %s: %+v\n%s", what, e.Status(), logs.String())
 					}
 				}
 			}
@@ -298,17 +300,17 @@ func TestRealServers(t *testing.T) {
 			})
 			sources := []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.9", "2001:db8:1::5", "2001:db8:2::5"}
 			for _, s := range sources {
-				if !e.Ask(netip.MustParseAddr(s)) {
-					t.Fatalf("%s is not asked about", s)
+				if !e.Enqueue(netip.MustParseAddr(s)) {
+					t.Fatalf("%s was not queued", s)
 				}
 			}
-			eventually("all are found", func() bool {
+			eventually("all sources have a finding", func() bool {
 				mu.Lock()
 				defer mu.Unlock()
 				for _, s := range sources {
-					// A listing is not handed over if some list was suspended meanwhile; the next event asks again.
+					// A listing is not delivered if any list was suspended during the query, so queue the source again.
 					if a := netip.MustParseAddr(s); !found[a].Source.IsValid() {
-						e.Ask(a)
+						e.Enqueue(a)
 					}
 				}
 				return len(found) == len(sources)
@@ -336,7 +338,7 @@ func TestRealServers(t *testing.T) {
 			for _, z := range e.Status().Zones {
 				reason, isBad := via.reasons[z.Zone]
 				if of, late := strings.CutPrefix(z.Zone, "later."); late {
-					// It passed its test, so each source was asked about, and nothing was believed of what came.
+					// The list passed its tests, so every source was queried, but none of its answers may be trusted.
 					for _, s := range sources[:4] {
 						f := found[netip.MustParseAddr(s)]
 						if !slices.ContainsFunc(f.Unknown, func(u string) bool { return strings.HasPrefix(u, z.Zone+": ") }) {

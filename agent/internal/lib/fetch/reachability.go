@@ -8,15 +8,15 @@ import (
 	"net/url"
 )
 
-// Reach finds out whether the server of a URL takes a connection and has a good certificate. It sends no request. Behind a proxy only the
-// proxy is tried.
+// CheckReachable checks that the server of a URL accepts a connection and has a valid certificate. It sends no request.
+// If a proxy is configured, it checks only the proxy.
 func Reach(ctx context.Context, to *url.URL) error {
 	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: to}); err == nil && proxy != nil {
 		to = &url.URL{Scheme: "http", Host: proxy.Host}
 	}
 	port := to.Port()
 	if port == "" {
-		port = to.Scheme // a name that the dialer knows
+		port = to.Scheme // the dialer accepts the scheme as a service name
 	}
 	at := net.JoinHostPort(to.Hostname(), port)
 	var c net.Conn
@@ -27,7 +27,7 @@ func Reach(ctx context.Context, to *url.URL) error {
 		c, err = new(net.Dialer).DialContext(ctx, "tcp", at)
 	}
 	if err != nil {
-		return err // it names addresses and the host, and no more of the URL
+		return err // dial errors contain only the host and addresses, not the rest of the URL
 	}
 	return c.Close()
 }

@@ -5,17 +5,17 @@ import (
 	"testing"
 )
 
-// TestListNumbers: each preset has a number of its own, which never changes, and every list has the same number on all hosts.
-func TestListNumbers(t *testing.T) {
+// Each preset has a unique number that never changes, and every list has the same number on all nodes.
+func TestListNumbersAreStable(t *testing.T) {
 	for _, zone := range Presets() {
 		n := ListNumber(zone)
 		name, page, ok := ListByNumber(n)
 		i := slices.IndexFunc(presets, func(l List) bool { return l.Zone == zone })
 		if zone == "zen.dq.spamhaus.net" {
-			zone = "zen.spamhaus.org" // the same list
+			zone = "zen.spamhaus.org" // both zones serve the same list
 		}
-		if n == 0 || n >= firstHashed || !ok || name != zone || page != presets[i].page {
-			t.Errorf("%s has number %d, which is %q with the page %q: append it to the numbers", zone, n, name, page)
+		if n == 0 || n >= firstHashedNumber || !ok || name != zone || page != presets[i].delistURL {
+			t.Errorf("%s has number %d, which is %q with the page %q: append it to zonesByNumber", zone, n, name, page)
 		}
 	}
 	for zone, want := range map[string]uint16{
@@ -26,7 +26,7 @@ func TestListNumbers(t *testing.T) {
 			t.Errorf("%s has number %#x, want %#x", zone, n, want)
 		}
 	}
-	for _, n := range []uint16{0, uint16(len(numbered)), 255, firstHashed, 1<<16 - 1} {
+	for _, n := range []uint16{0, uint16(len(zonesByNumber)), 255, firstHashedNumber, 1<<16 - 1} {
 		if name, page, ok := ListByNumber(n); name != "" || page != "" || ok {
 			t.Errorf("%d is %q", n, name)
 		}

@@ -9,13 +9,13 @@ import (
 	"syscall"
 )
 
-// maxLinks is the kernel's limit on symbolic links in one path (path_resolution(7)).
-const maxLinks = 40
+// maxSymlinks is the kernel's limit on symbolic links in one path (path_resolution(7)).
+const maxSymlinks = 40
 
-// OnlyOf resolves path. It returns an error if a user other than root and uid could change the file, or any directory or symbolic link
-// on the way to it.
+// ResolveTrusted resolves path. It returns an error if a user other than root and uid could modify the file, or any
+// directory or symbolic link that leads to it.
 func OnlyOf(path string, uid int) (string, error) {
-	resolved, err := resolve(path, uid)
+	resolved, err := resolvePath(path, uid)
 	if err != nil {
 		return "", err
 	}
@@ -26,9 +26,10 @@ func OnlyOf(path string, uid int) (string, error) {
 	return resolved, checkOwner(resolved, fi, uid)
 }
 
-// resolve follows path one element at a time, and returns a path without symbolic links. Every directory and link on the way must be under
-// the sole control of root and uid, so that no other user can redirect the result. The last element is not checked.
-func resolve(path string, uid int) (string, error) {
+// resolvePath follows path one element at a time and returns a path without symbolic links. Only root and uid may
+// control the directories and links along the path, so that no other user can redirect the result. The last element is
+// not checked.
+func resolvePath(path string, uid int) (string, error) {
 	if !filepath.IsAbs(path) {
 		wd, err := os.Getwd()
 		if err != nil {
@@ -42,8 +43,8 @@ func resolve(path string, uid int) (string, error) {
 		if name, rest, _ = strings.Cut(rest, "/"); name == "" {
 			continue
 		}
-		next := filepath.Join(at, name) // at has no links, so ".." can be resolved as text
-		fi, err := lookup(at, next, uid)
+		next := filepath.Join(at, name) // at contains no links, so ".." can be resolved lexically
+		fi, err := lstatChecked(at, next, uid)
 		if err != nil {
 			return "", err
 		}
@@ -51,7 +52,7 @@ func resolve(path string, uid int) (string, error) {
 			at = next
 			continue
 		}
-		if links++; links > maxLinks {
+		if links++; links > maxSymlinks {
 			return "", &fs.PathError{Op: "resolve", Path: path, Err: syscall.ELOOP}
 		}
 		target, err := os.Readlink(next)
@@ -65,8 +66,9 @@ func resolve(path string, uid int) (string, error) {
 	return at, nil
 }
 
-// lookup checks dir, and returns its entry at path.
-func lookup(dir, path string, uid int) (fs.FileInfo, error) {
+// lstatChecked returns the file info of path, an entry of dir. It checks the owner of dir, and of path if that is a
+// symbolic link.
+func lstatChecked(dir, path string, uid int) (fs.FileInfo, error) {
 	parent, err := os.Lstat(dir)
 	if err == nil {
 		err = checkOwner(dir, parent, uid)
@@ -81,8 +83,8 @@ func lookup(dir, path string, uid int) (fs.FileInfo, error) {
 	return fi, err
 }
 
-// checkOwner returns an error if a user other than root and uid can change the file. It accepts a sticky directory such as /tmp, in which
-// users can replace only their own entries.
+// checkOwner returns an error if a user other than root and uid can change the file. It accepts a sticky directory such
+// as /tmp, in which users can replace only their own entries.
 func checkOwner(path string, fi fs.FileInfo, uid int) error {
 	st := fi.Sys().(*syscall.Stat_t)
 	writable := fi.Mode().Perm()&0o002 != 0 || fi.Mode().Perm()&0o020 != 0 && st.Gid != 0

@@ -15,8 +15,8 @@ import (
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 
-func TestPattern(t *testing.T) {
-	for _, c := range []struct{ pattern, yes, no string }{
+func TestPatternMatchesReturnCodes(t *testing.T) {
+	for _, c := range []struct{ pattern, listed, no string }{
 		{"127.0.0.2", "127.0.0.2", "127.0.0.3 127.0.1.2 ::ffff:127.0.0.2"},
 		{"127.0.0.[2..11]", "127.0.0.2 127.0.0.11", "127.0.0.1 127.0.0.12"},
 		{"127.0.[1;3].[0..3;7]", "127.0.1.0 127.0.3.7", "127.0.2.0 127.0.1.4"},
@@ -27,7 +27,7 @@ func TestPattern(t *testing.T) {
 			t.Errorf("%s: %v", c.pattern, err)
 			continue
 		}
-		for _, a := range strings.Fields(c.yes) {
+		for _, a := range strings.Fields(c.listed) {
 			if !p.Match(addr(a)) {
 				t.Errorf("%s does not match %s", c.pattern, a)
 			}
@@ -41,12 +41,12 @@ func TestPattern(t *testing.T) {
 	for _, s := range []string{"", "127", "127.0.0", "127.0.0.2.3", "127.0.0.256", "127.0.0.[2..", "127.0.0.[]", "127.0.0.[5..2]", "127.0.0.[1;]", "127.0.0.-1", "1.2.3.4",
 		"[126..127].0.0.2", "127.0.0.2 ", "127.0.0.+2", "127.0.0.[2..3..4]", strings.Repeat("1", 600)} {
 		if _, err := ParsePattern(s); err == nil {
-			t.Errorf("%.40q is taken", s)
+			t.Errorf("%.40q was accepted", s)
 		}
 	}
 }
 
-func TestParseSite(t *testing.T) {
+func TestParseSiteAppliesFilterAndWeight(t *testing.T) {
 	for _, c := range []struct {
 		text, code string
 		want       float64
@@ -59,7 +59,7 @@ func TestParseSite(t *testing.T) {
 		{"wl.example.net=127.0.[0..255].3*-2", "127.0.9.3", -70},
 		{"zen.spamhaus.org", "127.0.0.10", 0},
 		{"zen.spamhaus.org", "127.0.0.4", 60},
-		{"zen.spamhaus.org=127.0.0.[10..11]", "127.0.0.10", 35}, // who asks for it gets it
+		{"zen.spamhaus.org=127.0.0.[10..11]", "127.0.0.10", 35}, // an explicit filter gives points to PBL codes
 	} {
 		l, err := ParseSite(c.text)
 		if err != nil {
@@ -72,13 +72,13 @@ func TestParseSite(t *testing.T) {
 	}
 	for _, s := range []string{"", "example", "bl.example.net*", "bl.example.net*0", "bl.example.net*1.5", "bl.example.net*99", "bl.example.net=", "bl..net", "bl.exa mple.net", strings.Repeat("a.", 600)} {
 		if l, err := ParseSite(s); err == nil {
-			t.Errorf("%.40q is taken: %+v", s, l.Zone)
+			t.Errorf("%.40q was accepted: %+v", s, l.Zone)
 		}
 	}
 }
 
-// Every preset: its error codes are errors, its words are there, and no code is counted twice.
-func TestPresets(t *testing.T) {
+// Every preset must recognize its error codes, describe its return codes, and count no code twice.
+func TestPresetReturnCodes(t *testing.T) {
 	for _, name := range Presets() {
 		l, err := NewList(name)
 		if err != nil {
@@ -102,7 +102,8 @@ func TestPresets(t *testing.T) {
 			}
 		}
 	}
-	// What the lists themselves say (docs.spamhaus.com zones; mailspike.org; dnswl.org; dronebl.org/classes): the sign of each code.
+	// The sign of each code must match the list's documentation (docs.spamhaus.com zones; mailspike.org; dnswl.org;
+	// dronebl.org/classes).
 	for name, want := range map[string]string{
 		"zen.spamhaus.org": "1:e 2:+ 3:+ 4:+ 5:0 7:0 9:+ 10:0 11:0 30:+ 255:e", "zen.dq.spamhaus.net": "2:+ 3:+ 4:+ 9:+ 10:0 11:0 30:+", "authbl.dq.spamhaus.net": "20:+ 2:0",
 		"bl.spamcop.net": "2:+ 3:0", "psbl.surriel.com": "2:+", "b.barracudacentral.org": "2:+", "dnsbl-1.uceprotect.net": "2:+", "bl.blocklist.de": "2:+ 15:+ 22:+",
@@ -138,28 +139,29 @@ func TestPresets(t *testing.T) {
 	}
 }
 
-func TestQueryName(t *testing.T) {
+func TestQueryNameReversesAddress(t *testing.T) {
 	for a, want := range map[string]string{
-		"192.0.2.10":       "10.2.0.192.bl.example.net.",
-		"2001:db8::1":      "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.bl.example.net.",
-		"::ffff:127.0.0.2": "2.0.0.0.0.0.f.7.f.f.f.f." + strings.Repeat("0.", 20) + "bl.example.net.", // RFC 5782 5: not 127.0.0.2
+		"192.0.2.10":  "10.2.0.192.bl.example.net.",
+		"2001:db8::1": "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.bl.example.net.",
+		// RFC 5782 section 5 distinguishes the IPv6 test entry from 127.0.0.2.
+		"::ffff:127.0.0.2": "2.0.0.0.0.0.f.7.f.f.f.f." + strings.Repeat("0.", 20) + "bl.example.net.",
 	} {
 		if got := queryName(addr(a), "bl.example.net"); got != want {
 			t.Errorf("%s: %s", a, got)
 		}
 	}
-	if m := mapped(testListed); m.Is4() || m.String() != "::ffff:127.0.0.2" {
+	if m := toMappedIPv6(listedTestAddr); m.Is4() || m.String() != "::ffff:127.0.0.2" {
 		t.Errorf("%s", m)
 	}
 }
 
-func TestKey(t *testing.T) {
+func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	l, err := NewList("zen.dq.spamhaus.net")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := l.LoadKey(); err == nil {
-		t.Error("no key, no error")
+		t.Error("LoadKey succeeded without a key file")
 	}
 	l.KeyFile = filepath.Join(t.TempDir(), "key")
 	write := func(s string, mode os.FileMode) error {
@@ -174,24 +176,25 @@ func TestKey(t *testing.T) {
 	const key = "abcdefghijklmnopqrstuvwxyz"
 	for _, bad := range []string{"", "a.b.c.d", "ab", "key with blanks", strings.Repeat("k", 64)} {
 		if err := write(bad, 0o600); err == nil {
-			t.Errorf("%q is taken", bad)
+			t.Errorf("%q was accepted", bad)
 		}
 	}
 	if err := write(key, 0o644); err == nil || strings.Contains(err.Error(), key) {
-		t.Errorf("a key everybody can read: %v", err)
+		t.Errorf("world-readable key file: %v", err)
 	}
 	if err := write(" "+strings.ToUpper(key)+"\nsecond line\n", 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if l.suffix() != key+".zen.dq.spamhaus.net" || strings.Contains(l.Name, key) {
-		t.Errorf("%s", l.suffix())
+	if l.querySuffix() != key+".zen.dq.spamhaus.net" || strings.Contains(l.Name, key) {
+		t.Errorf("%s", l.querySuffix())
 	}
 	if s := l.redact("see " + strings.ToUpper(key) + ".zen and " + key); s != "see ***.zen and ***" {
 		t.Errorf("%q", s)
 	}
 }
 
-// FuzzSite: no text makes the parsers panic, and whatever they take counts no error code and nothing outside 127/8.
+// FuzzSite checks that the parsers never panic, and that no accepted site scores an error code or an address outside
+// 127/8.
 func FuzzSite(f *testing.F) {
 	for _, s := range []string{"zen.spamhaus.org", "bl.example.net=127.0.0.[2..11]*3", "bl.example.net=127.[0..255].[0;1].[2..3;9]*-2", "x.y*1", "a.b=[127].0.0.1"} {
 		f.Add(s)
@@ -202,21 +205,22 @@ func FuzzSite(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if _, ok := dns.IsDomainName(queryName(addr("2001:db8::1"), l.suffix())); !ok {
-			t.Fatalf("%q: the zone %q makes no name", s, l.Zone)
+		if _, ok := dns.IsDomainName(queryName(addr("2001:db8::1"), l.querySuffix())); !ok {
+			t.Fatalf("%q: the zone %q gives an invalid query name", s, l.Zone)
 		}
 		if p, _ := l.Points(outside); p != 0 {
 			t.Fatalf("%q: %v points outside 127/8", s, p)
 		}
 		for _, e := range []string{"127.255.255.254", "127.0.0.255"} {
 			if _, _, bad := l.ErrorCode(addr(e)); !bad {
-				t.Fatalf("%q: %s is no error", s, e)
+				t.Fatalf("%q: %s is not treated as an error code", s, e)
 			}
 		}
 	})
 }
 
-// FuzzAnswer: whatever records a list answers with, only codes of 127/8 that are no error get through, and few of them.
+// FuzzAnswer checks that parseAnswer returns only a bounded number of codes, all in 127/8 and none of them an error
+// code.
 func FuzzAnswer(f *testing.F) {
 	f.Add([]byte{127, 0, 0, 2})
 	f.Add([]byte{127, 0, 0, 2, 127, 255, 255, 254})
@@ -234,16 +238,16 @@ func FuzzAnswer(f *testing.F) {
 			_, _, bad := l.ErrorCode(a)
 			spoiled = spoiled || b[i] != 127 || bad
 		}
-		o := l.read(ans)
-		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxAnswers || o.clean != (len(ans.Records) == 0) {
+		o := l.parseAnswer(ans)
+		if spoiled != (o.reason != "") || spoiled && len(o.codes) > 0 || len(o.codes) > maxAnswers || o.unlisted != (len(ans.Records) == 0) {
 			t.Fatalf("%v: %+v", b, o)
 		}
 	})
 }
 
-// TestListsThatNeedMore: a list that was shut down is not asked, and makes no config invalid. A key in the name of a list is secret. Sender
-// Score has few free queries.
-func TestListsThatNeedMore(t *testing.T) {
+// A defunct list is not queried but does not invalidate the config. A key in a list's name stays secret. Sender Score's
+// budget stays within its free tier.
+func TestNewListHandlesDefunctKeyedAndMeteredLists(t *testing.T) {
 	for _, zone := range []string{"dnsbl.sorbs.net", "spam.dnsbl.sorbs.net", "db.wpbl.info"} {
 		if l, err := NewList(zone); err != nil || l.Gone() == "" || l.LoadKey() == nil {
 			t.Errorf("%s: %v, %q", zone, err, l.Gone())
@@ -251,7 +255,7 @@ func TestListsThatNeedMore(t *testing.T) {
 	}
 	const key = "0123456789abcdef0123456789abcdef"
 	l, err := NewList(key + ".combined.mail.abusix.zone")
-	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.suffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
+	if err != nil || strings.Contains(l.Name+l.Zone, key) || l.querySuffix() != key+".combined.mail.abusix.zone" || l.LoadKey() != nil {
 		t.Errorf("%v: %q %q", err, l.Name, l.Zone)
 	}
 	if l, _ := NewList("score.senderscore.com"); l.Daily*30 > 10_000 {

@@ -13,39 +13,39 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// Pattern matches answers: four octets, each a set of values.
+// Pattern matches DNSBL return codes. It holds a set of values for each of the four octets.
 type Pattern struct {
-	text  string
-	octet [4]sketch.Bytes
+	text   string
+	octets [4]sketch.Bytes
 }
 
 func (p Pattern) String() string { return p.text }
 
-// Match says whether an answer matches.
+// Match reports whether the return code a matches the pattern.
 func (p *Pattern) Match(a netip.Addr) bool {
 	if !a.Is4() {
 		return false
 	}
 	for i, b := range a.As4() {
-		if !p.octet[i].Has(b) {
+		if !p.octets[i].Has(b) {
 			return false
 		}
 	}
 	return true
 }
 
-// maxPattern bounds the text of a pattern, in bytes.
-const maxPattern = 512
+// maxPatternLen is the maximum length of a pattern in bytes.
+const maxPatternLen = 512
 
-// ParsePattern reads a pattern of postscreen_dnsbl_sites (Postfix postconf(5)): d.d.d.d, where each part may be a list of numbers
-// and ranges in brackets, as in 127.0.0.[2..11] or 127.0.[1;2].[0..3;7].
+// ParsePattern parses a filter of postscreen_dnsbl_sites (Postfix postconf(5)): d.d.d.d, where each part may be a list
+// of numbers and ranges in brackets, as in 127.0.0.[2..11] or 127.0.[1;2].[0..3;7].
 func ParsePattern(s string) (Pattern, error) {
 	p := Pattern{text: s}
-	if len(s) > maxPattern {
-		return p, fmt.Errorf("longer than %d bytes", maxPattern)
+	if len(s) > maxPatternLen {
+		return p, fmt.Errorf("longer than %d bytes", maxPatternLen)
 	}
 	rest := s
-	for i := range p.octet {
+	for i := range p.octets {
 		var part string
 		if strings.HasPrefix(rest, "[") {
 			end := strings.IndexByte(rest, ']')
@@ -58,7 +58,7 @@ func ParsePattern(s string) (Pattern, error) {
 				if !isRange {
 					hi = lo
 				}
-				if err := p.set(i, lo, hi); err != nil {
+				if err := p.addRange(i, lo, hi); err != nil {
 					return p, fmt.Errorf("%q: %w", s, err)
 				}
 			}
@@ -68,7 +68,7 @@ func ParsePattern(s string) (Pattern, error) {
 				end = len(rest)
 			}
 			part, rest = rest[:end], rest[end:]
-			if err := p.set(i, part, part); err != nil {
+			if err := p.addRange(i, part, part); err != nil {
 				return p, fmt.Errorf("%q: %w", s, err)
 			}
 		}
@@ -83,19 +83,19 @@ func ParsePattern(s string) (Pattern, error) {
 		return p, fmt.Errorf("%q: %q is too much", s, rest)
 	}
 	for b := range 256 {
-		if b != 127 && p.octet[0].Has(byte(b)) {
+		if b != 127 && p.octets[0].Has(byte(b)) {
 			return p, fmt.Errorf("%q: answers of lists begin with 127 (RFC 5782); others are rewritten ones and never count", s)
 		}
 	}
 	return p, nil
 }
 
-func (p *Pattern) set(i int, lo, hi string) error {
-	a, err := octet(lo)
+func (p *Pattern) addRange(i int, lo, hi string) error {
+	a, err := parseOctet(lo)
 	if err != nil {
 		return err
 	}
-	b, err := octet(hi)
+	b, err := parseOctet(hi)
 	if err != nil {
 		return err
 	}
@@ -103,12 +103,12 @@ func (p *Pattern) set(i int, lo, hi string) error {
 		return fmt.Errorf("the range %d..%d is empty", a, b)
 	}
 	for v := a; v <= b; v++ {
-		p.octet[i].Add(byte(v))
+		p.octets[i].Add(byte(v))
 	}
 	return nil
 }
 
-func octet(s string) (int, error) {
+func parseOctet(s string) (int, error) {
 	if len(s) == 0 || len(s) > 3 || strings.Trim(s, "0123456789") != "" {
 		return 0, fmt.Errorf("%q is no number from 0 to 255", s)
 	}
@@ -119,14 +119,14 @@ func octet(s string) (int, error) {
 	return n, nil
 }
 
-// PointsPerWeight are the points for a postscreen weight of 1. With postscreen's default threshold one list is enough to reject a
-// client. Here it takes three to block one, because a block lasts for days. `replay --trust-lists` counts the same.
+// PointsPerWeight is the score for a postscreen weight of 1. With postscreen's default threshold, one list is enough to
+// reject a client. A block requires three, because it lasts for days. `replay --trust-lists` uses the same value.
 const PointsPerWeight = 35
 
-// MaxPoints bounds the points of a code, against or for a source.
+// MaxPoints is the largest penalty or credit that a return code may have.
 const MaxPoints = 1000
 
-// anyCode matches all answers but error codes and rewritten ones.
+// anyCode matches all answers except error codes and addresses outside 127/8.
 var anyCode = mustPattern("127.[0..254].[0..255].[2..254]")
 
 func mustPattern(s string) Pattern {
@@ -137,11 +137,11 @@ func mustPattern(s string) Pattern {
 	return p
 }
 
-var errZone = errors.New("is no domain name")
+var errInvalidZone = errors.New("is no domain name")
 
-// ParseSite reads an item of postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer, 1 if it is left out; see
-// PointsPerWeight. Without a filter and a weight, the codes of the preset count if there is one. Without a filter, all codes
-// count but those of errors.
+// ParseSite parses an item of postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and defaults to
+// 1; see PointsPerWeight. If there is neither a filter nor a weight, the zone's preset applies, if it has one.
+// Otherwise, without a filter, all codes except error codes count.
 func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
 		return List{}, errors.New("longer than 1024 bytes")
@@ -177,24 +177,24 @@ func ParseSite(s string) (List, error) {
 	return l, nil
 }
 
-// zoneName checks and normalises a list's zone.
-func zoneName(s string) (string, error) {
+// normalizeZone validates the zone name of a list and returns it in lower case without a trailing dot.
+func normalizeZone(s string) (string, error) {
 	z := strings.ToLower(strings.TrimSuffix(s, "."))
 	labels := dns.SplitDomainName(z)
-	// An IPv6 name is 64 octets before the zone, a key some more.
+	// Leave room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
 	if len(labels) < 2 || len(z) > 150 || strings.HasSuffix(z, ".") {
-		return "", errZone
+		return "", errInvalidZone
 	}
 	for _, l := range labels {
 		if len(l) == 0 || len(l) > 63 || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
-			return "", errZone
+			return "", errInvalidZone
 		}
 	}
 	return z, nil
 }
 
-// queryName returns the name to ask for: the octets or nibbles of the address in reverse order, and the zone (RFC 5782 2.1, 2.4).
-// ::ffff:127.0.0.2 is an IPv6 address here.
+// queryName returns the DNSBL query name: the octets or nibbles of the address in reverse order, followed by the zone
+// (RFC 5782 2.1, 2.4). It treats ::ffff:127.0.0.2 as an IPv6 address.
 func queryName(a netip.Addr, zone string) string {
 	var b strings.Builder
 	if a.Is4() {
@@ -215,5 +215,5 @@ func queryName(a netip.Addr, zone string) string {
 	return b.String()
 }
 
-// mapped returns an IPv4 address as ::ffff:a.b.c.d, the form of the test entries of IPv6 lists.
-func mapped(a netip.Addr) netip.Addr { return netip.AddrFrom16(a.As16()) }
+// toMappedIPv6 returns an IPv4 address as ::ffff:a.b.c.d, the form that the test entries of IPv6 lists use.
+func toMappedIPv6(a netip.Addr) netip.Addr { return netip.AddrFrom16(a.As16()) }

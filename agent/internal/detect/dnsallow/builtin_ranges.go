@@ -1,0 +1,52 @@
+package dnsallow
+
+import (
+	"context"
+	"net/netip"
+	"strings"
+	"sync"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// builtinRanges is a snapshot of the networks that the largest providers publish. It applies until the first successful
+// DNS lookup, so that the agent does not block these providers if DNS fails at startup, or if `replay` may not use DNS.
+var builtinRanges = map[string]string{
+	"spf:_spf.google.com": `74.125.0.0/16 209.85.128.0/17
+		2001:4860:4864::/56 2404:6800:4864::/56 2607:f8b0:4864::/56 2800:3f0:4864::/56 2a00:1450:4864::/56 2c0f:fb50:4864::/56`,
+	"spf:spf.protection.outlook.com": `40.92.0.0/15 40.107.0.0/16 52.100.0.0/15 52.102.0.0/16 52.103.0.0/17 104.47.0.0/17
+		2a01:111:f400::/48 2a01:111:f403::/49 2a01:111:f403:8000::/51 2a01:111:f403:c000::/51 2a01:111:f403:f000::/52`,
+}
+
+// builtinRangesFor returns the built-in networks of a rule, sorted.
+func builtinRangesFor(rule string) []netip.Prefix {
+	var list []netip.Prefix
+	for _, s := range strings.Fields(builtinRanges[rule]) {
+		list = append(list, netip.MustParsePrefix(s)) // cannot panic: a test parses every entry
+	}
+	return sanitizeRanges(list)
+}
+
+// RefreshAll resolves all spf: and host: rules once. It reports whether all lookups finished without a temporary error.
+func (s *Set) Ask(ctx context.Context) (complete bool) {
+	s.mu.Lock()
+	rules := s.rangeRules
+	s.mu.Unlock()
+	got := make([]bool, len(rules))
+	var all sync.WaitGroup
+	for i, e := range rules {
+		all.Go(func() {
+			found, err := Look(ctx, s.opts.Resolver, e.Sender)
+			if got[i] = !resolve.Temporary(err); got[i] {
+				s.applyExpansion(e, found, err)
+			}
+		})
+	}
+	all.Wait()
+	for _, ok := range got {
+		if !ok {
+			return false
+		}
+	}
+	return true
+}

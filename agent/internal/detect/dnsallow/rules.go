@@ -1,0 +1,105 @@
+package dnsallow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// This file replaces and refreshes the rules while the agent runs.
+
+// SetRules replaces the rules. Rules that remain keep their resolved ranges.
+func (s *Set) Use(list []Sender) {
+	s.mu.Lock()
+	s.setRulesLocked(list, nil)
+	maps.DeleteFunc(s.verified, func(_ netip.Addr, p domainMatch) bool {
+		return !slices.Contains(s.domains, strings.TrimPrefix(p.rule, "domain:"))
+	})
+	s.dirty = true
+	s.mu.Unlock()
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+	if s.opts.Changed != nil {
+		s.opts.Changed()
+	}
+}
+
+// setRulesLocked installs list. A new rule starts with its saved ranges or, failing that, its built-in ranges.
+func (s *Set) setRulesLocked(list []Sender, known map[string]savedRule) {
+	was := s.rangeRules
+	s.senders, s.domains, s.rangeRules = nil, nil, nil
+	for _, sender := range list {
+		if slices.ContainsFunc(s.senders, func(o Sender) bool { return o.Rule == sender.Rule }) {
+			continue
+		}
+		s.senders = append(s.senders, sender)
+		if d, ok := sender.domainName(); ok {
+			s.domains = append(s.domains, d)
+			continue
+		}
+		if i := slices.IndexFunc(was, func(e *rangeRule) bool { return e.Rule == sender.Rule }); i >= 0 {
+			was[i].Preset = sender.Preset
+			s.rangeRules = append(s.rangeRules, was[i])
+			continue
+		}
+		s.rangeRules = append(s.rangeRules, s.newRangeRule(sender, known))
+	}
+}
+
+// newRangeRule returns the state of a rule before its first DNS lookup.
+func (s *Set) newRangeRule(sender Sender, known map[string]savedRule) *rangeRule {
+	_, name, _ := strings.Cut(sender.Rule, ":")
+	e := &rangeRule{Sender: sender, name: name}
+	was, ok := known[sender.Rule]
+	if !ok || was.RefreshedAt.After(s.opts.Now()) {
+		e.ranges = builtinRangesFor(e.Rule)
+		return e
+	}
+	e.refreshedAt, e.shrinkCount, e.ranges = was.RefreshedAt, was.ShrinkCount, sanitizeRanges(was.Ranges)
+	if _, host := sender.hostName(); !host { // a host's address may have changed, so it is resolved at once
+		e.nextRefresh = was.RefreshedAt.Add(refreshInterval)
+	}
+	return e
+}
+
+// ExpandRule resolves a rule to its address ranges. It returns an error if an spf: or host: rule yields no address. A
+// domain: rule has no ranges.
+func Look(ctx context.Context, r Resolver, sender Sender) (Expansion, error) {
+	if _, ok := sender.domainName(); ok {
+		return Expansion{}, nil
+	}
+	if name, ok := sender.hostName(); ok {
+		return expandHost(ctx, r, name)
+	}
+	name, _ := sender.spfName()
+	got, err := Expand(ctx, r, name)
+	if err == nil && len(got.Ranges) == 0 {
+		err = errEmptyRecord
+		if len(got.Notes) > 0 {
+			err = fmt.Errorf("%w that can be listed: %s", errEmptyRecord, got.Notes[0])
+		}
+	}
+	return got, err
+}
+
+var errEmptyRecord = errors.New("it names no address")
+
+// Refresh resolves one rule now. It does nothing for a domain: rule or an unknown rule.
+func (s *Set) Refresh(ctx context.Context, rule string) {
+	s.mu.Lock()
+	i := slices.IndexFunc(s.rangeRules, func(e *rangeRule) bool { return e.Rule == rule })
+	var e *rangeRule
+	if i >= 0 {
+		e = s.rangeRules[i]
+	}
+	s.mu.Unlock()
+	if e != nil {
+		s.refresh(ctx, e)
+	}
+}

@@ -1,0 +1,127 @@
+package dnslist
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"net/netip"
+	"time"
+)
+
+// Log processing must not wait for the engine's lock. A Collector therefore only gathers the sources of a batch of
+// lines, and a goroutine of the engine queues the new ones.
+
+// Limits for batches. A source that is dropped is queried when it next appears in the log.
+const (
+	maxBatches     = 128
+	maxBatchSize   = 1024 // sources per batch
+	sourcesPerLock = 256  // sources queued per acquisition of the engine's lock
+)
+
+// Collector gathers the sources of log lines for an Engine. It is not safe for concurrent use.
+type Collector struct {
+	engine   *Engine
+	batch    []compactAddr
+	lastAddr compactAddr
+	second   int64
+	salt     uint64              // random value that changes every second
+	recent   [recentSlots]uint64 // sources seen in this second, XORed with the salt
+}
+
+const recentSlots = 2048
+
+// compactAddr is an IP address that, unlike netip.Addr, contains no pointer, so the garbage collector need not scan it.
+// IPv4 addresses are stored in IPv4-mapped form.
+type compactAddr struct{ hi, lo uint64 }
+
+func toCompactAddr(a netip.Addr) compactAddr {
+	if a.Is4() {
+		b := a.As4()
+		return compactAddr{0, ipv4MappedPrefix | uint64(binary.BigEndian.Uint32(b[:]))}
+	}
+	b := a.As16()
+	return compactAddr{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
+}
+
+const ipv4MappedPrefix = 0xffff << 32
+
+func (n compactAddr) addr() netip.Addr {
+	var b [16]byte
+	binary.BigEndian.PutUint64(b[:], n.hi)
+	binary.BigEndian.PutUint64(b[8:], n.lo)
+	return netip.AddrFrom16(b).Unmap()
+}
+
+// NewCollector returns a Collector for the engine.
+func (e *Engine) NewCollector() *Collector {
+	return &Collector{engine: e, batch: make([]compactAddr, 0, maxBatchSize)}
+}
+
+// Add adds a source to the batch, at most once per second. second is the current Unix time.
+func (c *Collector) Add(a netip.Addr, second int64) {
+	n := toCompactAddr(a)
+	if second != c.second {
+		// Two sources may share a slot. The salt is secret, so an attacker cannot use collisions to hide a source.
+		c.second, c.salt = second, rand.Uint64()
+	} else if n == c.lastAddr {
+		return
+	}
+	c.lastAddr = n
+	x := n.lo
+	if n.hi != 0 {
+		x = n.hi // an IPv6 /64 counts as one source
+	}
+	r := &c.recent[(x^x>>16^x>>32)%recentSlots]
+	if x ^= c.salt; *r == x || !a.IsValid() {
+		return
+	}
+	if *r = x; len(c.batch) == maxBatchSize {
+		c.Flush()
+	}
+	c.batch = append(c.batch, n)
+}
+
+// Flush passes the collected sources to the engine. It never blocks.
+func (c *Collector) Flush() {
+	if len(c.batch) == 0 {
+		return
+	}
+	n := int64(len(c.batch))
+	c.engine.batchedCount.Add(n)
+	select {
+	case c.engine.batches <- c.batch:
+		select {
+		case c.batch = <-c.engine.freeBatches:
+		default:
+			c.batch = make([]compactAddr, 0, maxBatchSize) // preallocate: growing the slice would dominate the cost
+		}
+	default:
+		c.engine.batchedCount.Add(-n)
+		c.engine.batchDropCount.Add(uint64(n))
+	}
+	c.batch = c.batch[:0]
+}
+
+// enqueueBatch queues the new sources of a batch.
+func (e *Engine) enqueueBatch(list []compactAddr) {
+	now := e.opts.Now()
+	for rest := list; len(rest) > 0; {
+		n := min(len(rest), sourcesPerLock)
+		e.enqueueChunk(rest[:n], now)
+		rest = rest[n:]
+	}
+	select {
+	case e.freeBatches <- list:
+	default:
+	}
+}
+
+func (e *Engine) enqueueChunk(list []compactAddr, now time.Time) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, n := range list {
+		if a := n.addr(); e.isQueryable(a) {
+			e.enqueueLocked(a, now)
+		}
+	}
+	e.batchedCount.Add(-int64(len(list)))
+}

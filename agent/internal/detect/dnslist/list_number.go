@@ -1,0 +1,76 @@
+package dnslist
+
+import (
+	"hash/fnv"
+	"strings"
+)
+
+// A block identifies a DNSBL by number, so that no host names are sent between cluster nodes. Presets have numbers
+// below 256, which are stable across releases. Any other list gets a hash of its zone. Hashes can collide, but there
+// are 65,280 values and an MTA uses few lists.
+
+// zonesByNumber holds the zones of the presets, indexed by list number. Only append to it, because state files and
+// other releases use the numbers.
+var zonesByNumber = []string{
+	1: "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com", "b.barracudacentral.org", "bl.blocklist.de", "dnsbl-1.uceprotect.net",
+	"rep.mailspike.net", "dnsbl.dronebl.org", "list.dnswl.org", "hostkarma.junkemailfilter.com", "bl.score.senderscore.com", "score.senderscore.com",
+	"authbl.dq.spamhaus.net", pblZone,
+}
+
+// firstHashedNumber is the lowest number that is derived from the hash of a zone.
+const firstHashedNumber = 256
+
+// ListNumber returns the number of a list, which is never 0. An access key in front of a preset's zone is ignored. The
+// caller must remove it from other zones.
+func ListNumber(zone string) uint16 {
+	zone = strings.ToLower(strings.TrimSuffix(zone, "."))
+	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // the same list, for subscribers with a key
+		zone = "zen.spamhaus.org"
+	}
+	for n, z := range zonesByNumber {
+		if n > 0 && (z == zone || strings.HasSuffix(zone, "."+z)) {
+			return uint16(n)
+		}
+	}
+	h := fnv.New32a()
+	_, _ = h.Write([]byte(zone))
+	return uint16(firstHashedNumber + h.Sum32()%(1<<16-firstHashedNumber))
+}
+
+// ListNumbers returns the numbers of the lists that penalize the source.
+func (f *Finding) Numbers() (list []uint16) {
+	for i := range f.Listings {
+		if l := &f.Listings[i]; l.Points > 0 {
+			list = append(list, ListNumber(l.Zone))
+		}
+	}
+	return list
+}
+
+// ListByNumber returns the zone of a preset and the URL of its delisting page, in which {} stands for the address. ok
+// is false if n is not the number of a preset.
+func ListByNumber(n uint16) (name, page string, ok bool) {
+	if n == 0 || int(n) >= len(zonesByNumber) {
+		return "", "", false
+	}
+	for i := range presets {
+		if presets[i].Zone == zonesByNumber[n] {
+			page = presets[i].delistURL
+		}
+	}
+	return zonesByNumber[n], page, true
+}
+
+// ByNumber is like ListByNumber for the lists that the engine uses. Both results are empty if none of them has the
+// number n.
+func (e *Engine) ByNumber(n uint16) (name, page string) {
+	if e == nil {
+		return "", ""
+	}
+	for _, z := range *e.zones.Load() {
+		if ListNumber(z.Zone) == n {
+			return z.Name, z.delistURL
+		}
+	}
+	return "", ""
+}

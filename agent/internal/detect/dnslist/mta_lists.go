@@ -1,0 +1,172 @@
+package dnslist
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// This file handles the DNSBLs that the MTA itself uses to reject clients. They are queried only for rejected clients,
+// and an answer is interpreted as the MTA interprets it. See NewMTAList.
+
+// NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
+// access key.
+func Refusing(name string) (List, error) {
+	key, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
+	l, err := NewList(zone)
+	if err != nil {
+		return l, err
+	}
+	if why := l.Gone(); why != "" {
+		return l, fmt.Errorf("%s: %s", l.Name, why)
+	}
+	if len(l.Codes) > 0 && !slices.ContainsFunc(l.Codes, func(c Code) bool { return c.Points > 0 }) {
+		return l, fmt.Errorf("%s names good senders", l.Name)
+	}
+	l.key, l.usedByMTA, l.presetCodes, l.Codes = key, true, l.Codes, []Code{{Pattern: anyAnswer, Points: 1}}
+	return l, nil
+}
+
+// anyAnswer matches every return code in 127/8. Error codes are filtered out earlier.
+var anyAnswer = mustPattern("127.[0..255].[0..255].[0..255]")
+
+// keyedZoneSuffixes identifies the lists whose first label is a per-user access key. See docs.spamhaus.com (DQS) and
+// docs.abusix.com.
+var keyedZoneSuffixes = []string{".dq.spamhaus.net", ".mail.abusix.zone"}
+
+// minKeyLabelLen is the length from which a first label with both letters and digits is assumed to be an access key.
+// Spamhaus keys have 26 characters.
+const minKeyLabelLen = 16
+
+// cutKey splits a DNSBL name into the access key, if any, and the zone.
+func cutKey(name string) (key, zone string) {
+	first, rest, _ := strings.Cut(name, ".")
+	for _, k := range keyedZoneSuffixes {
+		if list, ok := strings.CutSuffix(name, k); ok && strings.Contains(list, ".") {
+			return first, rest
+		}
+	}
+	if len(first) >= minKeyLabelLen && strings.ContainsAny(first, "0123456789") && strings.ContainsAny(first, "abcdefghijklmnopqrstuvwxyz") && strings.Contains(rest, ".") {
+		return first, rest
+	}
+	return "", name
+}
+
+// ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
+func Zone(name string) string {
+	_, zone := cutKey(strings.ToLower(strings.TrimSuffix(name, ".")))
+	return zone
+}
+
+// IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
+func (l *List) NoKey() bool { return l.needsKey && l.key == "" }
+
+// presetView returns a List with the codes that l would have in dns.lists, where they carry points and descriptions.
+func (l *List) presetView() *List { return &List{Codes: l.presetCodes} }
+
+// ResidentialZone returns the zone that contains only the list's residential and end-user ranges, or "" if there is
+// none.
+func (l *List) Homes() string {
+	if slices.ContainsFunc(l.presetCodes, func(c Code) bool { return c.isPolicy }) {
+		return pblZone
+	}
+	return ""
+}
+
+const pblZone = "pbl.spamhaus.org"
+
+// A ListResult is the answer for one source from a DNSBL that the MTA uses.
+type Opinion struct {
+	Codes   []netip.Addr // return codes; empty if the source is not listed
+	Home    bool         // the source is in a residential range; see List.isPolicyListing
+	Words   string       // meaning of the codes, if known
+	Unknown string       // reason why there is no answer
+}
+
+// QueryList queries a single list for a source. All safeguards apply: the list's tests, its budget, and its suspension
+// if it lists known senders. known is true if mail from the source was accepted before.
+func (e *Engine) AskOne(ctx context.Context, name string, a netip.Addr, known bool) Opinion {
+	a = a.Unmap().WithZone("")
+	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
+	defer cancel()
+	for _, z := range *e.zones.Load() {
+		if z.Zone != name {
+			continue
+		}
+		if !e.isQueryable(a) {
+			return Opinion{Unknown: "no list can have this address"}
+		}
+		o := z.lookupSource(ctx, a)
+		switch {
+		case o.err != nil:
+			return Opinion{Unknown: o.err.Words()}
+		case o.reason != "":
+			return Opinion{Unknown: o.reason}
+		}
+		op := Opinion{Codes: o.codes, Home: z.presetView().isPolicyListing(o.codes)}
+		_, op.Words = z.presetView().Points(o.codes)
+		if known && len(o.codes) > 0 {
+			if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
+				z.suspend(-1, reason, hint, breakerSuspension)
+				return Opinion{Unknown: reason}
+			}
+		}
+		return op
+	}
+	return Opinion{Unknown: "the list is not asked"}
+}
+
+// HasList reports whether the engine uses the list with the given zone.
+func (e *Engine) Has(name string) bool {
+	return slices.ContainsFunc(*e.zones.Load(), func(z *zone) bool { return z.Zone == name })
+}
+
+// RecordAccepted records that the MTA accepted a message, which implies that none of the MTA's DNSBLs lists the sender.
+func (e *Engine) Accepted() {
+	for _, z := range *e.zones.Load() {
+		_, _ = z.recordSample(breakerSample{knownSender: true})
+	}
+}
+
+// maxRandomListed is the number of consecutive random addresses that a list must list to fail the test. Residential
+// ranges cover less than half of the internet, so a working list fails by chance once in 100,000 tests.
+const maxRandomListed = 16
+
+// checkMTAList runs additional tests on a list that the MTA uses. The other tests query only 127/8, which a list may
+// answer correctly while listing every other address. A list that mxshield publishes also fails, because it is not
+// independent evidence.
+func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
+	if !z.usedByMTA {
+		return "", ""
+	}
+	if z.engine.opts.Published != "" && z.presetCodes == nil && z.lookupTXT(ctx, listedTestAddr) == z.engine.opts.Published {
+		return "it is the list of an mxshield: blocks would confirm each other", "nothing is to be done: the hosts of a cluster tell each other of blocks"
+	}
+	for range maxRandomListed {
+		o := z.query(ctx, randomAddr(), true)
+		switch {
+		case o.err != nil:
+			return "it could not be tested: " + o.err.Words(), z.lookupErrorHint(o.err)
+		case o.reason != "":
+			return o.reason, o.hint
+		case o.unlisted:
+			return "", ""
+		}
+	}
+	return fmt.Sprintf("it lists %d random addresses of the internet", maxRandomListed), z.wildcardHint()
+}
+
+// randomAddr returns a random public IPv4 address.
+func randomAddr() netip.Addr {
+	for {
+		var b [4]byte
+		binary.BigEndian.PutUint32(b[:], rand.Uint32())
+		if a := netip.AddrFrom4(b); b[0] < 224 && b[0] != 0 && a.IsGlobalUnicast() && !a.IsPrivate() && !cgnat.Contains(a) {
+			return a
+		}
+	}
+}

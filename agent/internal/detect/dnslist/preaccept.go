@@ -1,0 +1,180 @@
+package dnslist
+
+import (
+	"context"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// This file implements the pre-accept check, which queries the DNSBLs before a source's first connection is accepted.
+//
+// A single packet, possibly with a spoofed address, triggers such a query. These queries may therefore use only part of
+// a list's budget, do not count toward its circuit breaker, and their findings are not stored.
+
+// preAcceptBudgetDivisor limits pre-accept queries to half of a list's daily budget.
+const preAcceptBudgetDivisor = 2
+
+// preAcceptUsage counts the pre-accept queries to a list on one day. The zone's lock guards it.
+type preAcceptUsage struct {
+	day  int64  // days since 1970, UTC
+	used [2]int // queries for IPv4 and for IPv6
+}
+
+// CheckBeforeAccept queries the lists for a source. It calls decided exactly once: as soon as it is certain whether the
+// total points reach threshold, or at the deadline. listed is true only if no outstanding answer could change the
+// result. Lists that are suspended or out of budget are skipped. The TTL of the Finding is that of the shortest listing
+// and may be below the usual minimum.
+//
+// CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
+func (e *Engine) Before(ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool)) {
+	a = a.Unmap().WithZone("")
+	f := Finding{Source: a, TTL: maxTTL}
+	if !e.isQueryable(a) {
+		decided(f, false)
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
+	defer cancel()
+	type answer struct {
+		z *zone
+		queryResult
+	}
+	zones := *e.zones.Load()
+	answers := make(chan answer, len(zones))
+	var all sync.WaitGroup
+	defer all.Wait()
+	var highest, lowest float64 // range of points that outstanding lists can still add
+	waiting := 0
+	for _, z := range zones {
+		if !z.reservePreAccept(familyIndex(a)) {
+			f.Unknown = append(f.Unknown, z.Name+": not asked")
+			continue
+		}
+		m, l := z.pointsRange()
+		highest, lowest = highest+m, lowest+l
+		waiting++
+		all.Go(func() { answers <- answer{z, z.lookupSource(ctx, a)} })
+	}
+	timer := time.NewTimer(deadline.Sub(e.opts.Now()))
+	defer timer.Stop()
+	for waiting > 0 && f.Sum+lowest < threshold && f.Sum+highest >= threshold {
+		select {
+		case <-timer.C:
+			f.Unknown = append(f.Unknown, "no answer in time")
+			decided(f, false)
+			return
+		case o := <-answers:
+			waiting--
+			m, l := o.z.pointsRange()
+			switch {
+			case o.reason != "":
+				f.Unknown = append(f.Unknown, o.z.Name+": "+o.reason)
+				highest, lowest = highest-m, lowest-l
+			case o.err != nil:
+				f.Unknown = append(f.Unknown, o.z.Name+": "+o.err.Words())
+				highest -= m // the failed list might have allowlisted the source
+			default:
+				highest, lowest = highest-m, lowest-l
+				f.addListing(o.z, o.queryResult)
+			}
+		}
+	}
+	decided(f, f.Sum+lowest >= threshold)
+}
+
+// pointsRange returns the highest and the lowest score that a list can give a source: the sum of all penalties, and the
+// largest credit.
+func (z *zone) pointsRange() (highest, lowest float64) {
+	for _, c := range z.Codes {
+		highest, lowest = highest+max(0, c.Points), min(lowest, c.Points)
+	}
+	return highest, lowest
+}
+
+// reservePreAccept reserves one pre-accept query. Half of the daily budget and half of the burst are kept for sources
+// that have connected.
+func (z *zone) reservePreAccept(fam int) bool {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	if !z.hasPreAcceptBudgetLocked(fam) {
+		return false
+	}
+	z.preAccept.used[fam]++
+	return true
+}
+
+func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
+	now := z.engine.opts.Now()
+	if day := now.Unix() / 86400; day != z.preAccept.day {
+		z.preAccept = preAcceptUsage{day: day}
+	}
+	n := z.preAccept.used
+	if z.families[fam].state != OK || n[0]+n[1] >= z.Daily/preAcceptBudgetDivisor || fam == 1 && n[1] >= z.Daily/preAcceptBudgetDivisor/ipv6BudgetDivisor {
+		return false
+	}
+	if now.Unix()/86400 == z.budgetDay && z.budgetUsed[0]+z.budgetUsed[1] >= z.Daily {
+		return false
+	}
+	burst := max(1, 2*z.Rate)
+	tokens := burst
+	if !z.refilledAt.IsZero() {
+		tokens = min(burst, z.tokens+max(0, now.Sub(z.refilledAt).Seconds())*z.Rate)
+	}
+	return tokens-1 >= burst/2
+}
+
+// CanCheckBeforeAccept reports for which address families CheckBeforeAccept could currently reach threshold. If it
+// could for neither, why gives the reason.
+func (e *Engine) CanAsk(threshold float64) (v4, v6 bool, why string) {
+	var highest [2]float64
+	for _, z := range *e.zones.Load() {
+		best, _ := z.pointsRange()
+		z.mu.Lock()
+		for fam := range highest {
+			if z.hasPreAcceptBudgetLocked(fam) {
+				highest[fam] += best
+			} else if f := &z.families[fam]; fam == 0 && best > 0 && why == "" {
+				switch f.state {
+				case New:
+					why = z.Name + " is not tested yet"
+				case Suspended:
+					why = z.Name + " is suspended: " + f.reason
+				default:
+					why = z.Name + " has no queries left for it"
+				}
+			}
+		}
+		z.mu.Unlock()
+	}
+	if v4, v6 = highest[0] >= threshold, highest[1] >= threshold; v4 || v6 {
+		why = ""
+	}
+	return v4, v6, why
+}
+
+// IsStillValid reports whether none of the lists that listed the source of f has been suspended since.
+func (e *Engine) Stands(f *Finding) bool {
+	for _, l := range f.Listings {
+		for _, z := range *e.zones.Load() {
+			if l.Points > 0 && z.Name == l.Zone {
+				z.mu.Lock()
+				off := z.families[familyIndex(f.Source)].state == Suspended
+				z.mu.Unlock()
+				if off {
+					return false
+				}
+			}
+		}
+	}
+	return true
+}
+
+// MaxTotalPoints returns the highest score that the lists together can give a source.
+func Reach(lists []List) (points float64) {
+	for i := range lists {
+		best, _ := (&zone{List: lists[i]}).pointsRange()
+		points += best
+	}
+	return points
+}

@@ -1,0 +1,37 @@
+package dnslist
+
+import "net/netip"
+
+// sourceQueue is a bounded LIFO queue of sources to query. The newest source comes first because it is active now, and
+// the oldest is evicted when the queue is full. With FIFO order, slow lists would return results for sources that left
+// long ago.
+type sourceQueue struct {
+	ring   []netip.Addr
+	newest int // index of the newest source in ring
+	n      int
+	ready  chan struct{} // holds one token per queued source
+}
+
+func newSourceQueue(highest int) sourceQueue {
+	return sourceQueue{ring: make([]netip.Addr, highest), ready: make(chan struct{}, highest)}
+}
+
+// push adds a source and returns the source that it evicted, if any.
+func (w *sourceQueue) push(a netip.Addr) (evicted netip.Addr) {
+	w.newest = (w.newest + 1) % len(w.ring)
+	evicted, w.ring[w.newest] = w.ring[w.newest], a
+	if w.n == len(w.ring) {
+		return evicted
+	}
+	w.n++
+	w.ready <- struct{}{} // never blocks: the channel is as large as the ring
+	return netip.Addr{}
+}
+
+// pop removes and returns the newest source. The caller must first receive from w.ready.
+func (w *sourceQueue) pop() netip.Addr {
+	a := w.ring[w.newest]
+	w.newest = (w.newest + len(w.ring) - 1) % len(w.ring)
+	w.n--
+	return a
+}

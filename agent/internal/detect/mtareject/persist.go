@@ -1,0 +1,69 @@
+package mtareject
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+)
+
+// saveInterval is the minimum time between two results of Save, except at shutdown.
+const saveInterval = time.Minute
+
+// savedState is the format of a Tracker in the state file. It contains no access keys.
+type savedState struct {
+	Budgets   json.RawMessage      `json:"budgets,omitempty"` // result of dnslist.Engine.Save
+	LastLogin int64                `json:"login,omitzero"`
+	HalvedAt  int64                `json:"halved,omitzero"`
+	Lists     map[string]savedList `json:"lists,omitempty"`
+}
+
+type savedList struct {
+	LastRejected int64   `json:"last"`
+	Rejected     float32 `json:"refused"`
+	Accepted     float32 `json:"passed"`
+	OK           bool    `json:"ok"`
+}
+
+// Save returns the state to persist across restarts. It returns false if no save is due.
+func (t *Tracker) Save() ([]byte, bool) {
+	if budgets, ok := t.engine.Save(); ok {
+		t.mu.Lock()
+		t.budgets = budgets
+		t.mu.Unlock()
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.opts.Now()
+	blocking := strings.Join(t.enforced, " ") // a change is saved at once, or a crash would lift the blocks of these lists
+	if since := now.Sub(t.savedAt); !t.stopped && since >= 0 && since < saveInterval && blocking == t.savedEnforced || len(t.lists) == 0 && t.lastLogin == 0 {
+		return nil, false
+	}
+	s := savedState{Budgets: t.budgets, LastLogin: t.lastLogin, HalvedAt: t.halvedAt, Lists: map[string]savedList{}}
+	for zone, l := range t.lists {
+		s.Lists[zone] = savedList{LastRejected: l.lastRejected, Rejected: l.rejectedCount, Accepted: l.acceptedCount, OK: l.healthy}
+	}
+	out, err := json.Marshal(s)
+	if err != nil || string(out) == t.lastSaved {
+		return nil, false
+	}
+	t.lastSaved, t.savedAt, t.savedEnforced = string(out), now, blocking
+	return out, true
+}
+
+// restore loads the valid parts of a state that Save returned, and returns the saved query budgets.
+func (t *Tracker) restore(from []byte) []byte {
+	var s savedState
+	if json.Unmarshal(from, &s) != nil {
+		return nil
+	}
+	t.lastLogin, t.halvedAt, t.budgets = s.LastLogin, s.HalvedAt, s.Budgets
+	for zone, x := range s.Lists {
+		if l, err := dnslist.Refusing(zone); err == nil && len(t.lists) < maxLists {
+			l.Rate = queryRate
+			t.lists[zone] = &trackedList{List: l, lastRejected: x.LastRejected, rejectedCount: x.Rejected, acceptedCount: x.Accepted, healthy: x.OK}
+		}
+	}
+	return s.Budgets
+}

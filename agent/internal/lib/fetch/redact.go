@@ -1,0 +1,68 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// ErrNotReached marks requests that never reached the server: its name did not resolve, there was no route, or the
+// connection was refused. Such requests do not count toward the server's rate limits.
+var ErrNotReached = errors.New("not reached")
+
+// redactedError is a network error whose message contains no secrets.
+type redactedError struct {
+	text string
+	kind error // ErrNotReached, context.Canceled, context.DeadlineExceeded or nil
+}
+
+func (f *redactedError) Error() string { return f.text }
+func (f *redactedError) Unwrap() error { return f.kind }
+
+// redactError returns a version of err that is safe to display. Errors from package http contain the whole URL, and
+// some contain the proxy's password.
+func (c *Client) redactError(ctx context.Context, err error) error {
+	var u *url.Error
+	if errors.As(err, &u) {
+		err = u.Err
+	}
+	if ctx.Err() == context.DeadlineExceeded {
+		return &redactedError{"it takes too long to answer", context.DeadlineExceeded}
+	}
+	text := c.Redact(err.Error())
+	if strings.HasPrefix(text, "failed to parse Location header") { // this message quotes what may be part of the URL
+		text = "it redirects to something that is no URL"
+	}
+	kind := ctx.Err()
+	var op *net.OpError
+	if kind == nil && errors.As(err, &op) && op.Op == "dial" {
+		kind = ErrNotReached
+	}
+	return &redactedError{text, kind}
+}
+
+// urlPattern matches a URL up to the end of the word. Anything before or after the host may be secret.
+var urlPattern = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://[^\s"'<>]*`)
+
+// Redact removes Options.Secrets from text and reduces each URL to its host. Use it on error messages from a server.
+func (c *Client) Redact(text string) string {
+	for _, s := range c.opts.Secrets {
+		if s != "" {
+			text = strings.ReplaceAll(text, s, "***")
+			text = strings.ReplaceAll(text, url.QueryEscape(s), "***")
+		}
+	}
+	return urlPattern.ReplaceAllStringFunc(text, HostOf)
+}
+
+// HostOf returns only the host of a URL.
+func HostOf(text string) string {
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" {
+		return "***"
+	}
+	return u.Host
+}

@@ -1,0 +1,76 @@
+package fetch
+
+import (
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// RetryAfterError is returned if a server responds with 429, or with 503 and a retry time.
+type Later struct {
+	Until time.Time // earliest retry, between a minute and a day from now
+	Says  string    // HTTP status, as in "429 Too Many Requests"
+}
+
+func (l *Later) Error() string {
+	return "it answers " + l.Says + ", and wants to be asked again after " + l.Until.UTC().Format("2006-01-02 15:04 MST")
+}
+
+// Limits for the retry delay that a server may request.
+const (
+	minRetryDelay     = time.Minute
+	defaultRetryDelay = time.Hour // used for a 429 response without a retry time
+	maxRetryDelay     = 24 * time.Hour
+)
+
+// checkRetryAfter returns a RetryAfterError if the response requests a later retry, and nil otherwise.
+func checkRetryAfter(a *Answer, now time.Time) error {
+	if a.Status != http.StatusTooManyRequests && a.Status != http.StatusServiceUnavailable {
+		return nil
+	}
+	wait, specified := parseRetryDelay(a.Header, now)
+	switch {
+	case specified:
+		wait = min(max(wait, minRetryDelay), maxRetryDelay)
+	case a.Status == http.StatusServiceUnavailable:
+		return nil
+	default:
+		wait = defaultRetryDelay
+	}
+	return &Later{Until: now.Add(wait), Says: a.Says()}
+}
+
+// parseRetryDelay returns the retry delay from the response headers. Retry-After holds seconds or a date (RFC 9110,
+// section 10.2.3). X-RateLimit-Reset is not standardized: most services send a Unix time (AbuseIPDB's API
+// documentation, "Daily Rate Limits"; GitHub), and some send seconds from now.
+func parseRetryDelay(h http.Header, now time.Time) (time.Duration, bool) {
+	server := now
+	if t, err := http.ParseTime(h.Get("Date")); err == nil {
+		server = t // the server's clock may differ from the local one
+	}
+	if text := strings.TrimSpace(h.Get("Retry-After")); text != "" {
+		if wait, ok := parseSeconds(text); ok {
+			return wait, true
+		}
+		if t, err := http.ParseTime(text); err == nil {
+			return t.Sub(server), true
+		}
+	}
+	const unixTime = 1_000_000_000 // larger values are Unix times, not delays
+	wait, ok := parseSeconds(strings.TrimSpace(h.Get("X-RateLimit-Reset")))
+	if ok && wait >= unixTime*time.Second {
+		return time.Unix(int64(wait/time.Second), 0).Sub(server), true
+	}
+	return wait, ok
+}
+
+// parseSeconds parses a number of seconds. It caps values that would overflow a time.Duration.
+func parseSeconds(text string) (time.Duration, bool) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err != nil {
+		return 0, false
+	}
+	const maxSeconds = 1 << 33 // as a Unix time, later than the year 2200
+	return time.Duration(min(n, maxSeconds)) * time.Second, true
+}

@@ -1,0 +1,112 @@
+package geoip
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/oschwald/maxminddb-golang/v2"
+)
+
+// maxDatabaseSize is the size limit in bytes. The largest city databases have 150 MB.
+const maxDatabaseSize = 512 << 20
+
+// database is a loaded MaxMind DB file. It is read into memory, because overwriting a memory-mapped file would crash
+// the agent.
+type database struct {
+	reader                *maxminddb.Reader
+	builtAt               time.Time
+	hasASNs, hasCountries bool // kinds of data in the database
+}
+
+func readDatabase(path string) (*database, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // without O_NONBLOCK, opening a FIFO would wait for a writer
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+		return nil, err
+	case !info.Mode().IsRegular():
+		return nil, errors.New("it is no file")
+	case info.Size() > maxDatabaseSize:
+		return nil, fmt.Errorf("it has %d MB, and %d are the most", info.Size()>>20, maxDatabaseSize>>20)
+	}
+	b := make([]byte, info.Size())
+	if _, err := io.ReadFull(f, b); err != nil {
+		return nil, fmt.Errorf("it became shorter while it was read: %w", err)
+	}
+	r, err := maxminddb.OpenBytes(b)
+	if err != nil {
+		return nil, fmt.Errorf("it is no whole database in MaxMind's format: %w", err)
+	}
+	d := &database{reader: r, builtAt: time.Unix(int64(r.Metadata.BuildEpoch), 0)}
+	if err := d.validate(); err != nil {
+		return nil, fmt.Errorf("it is damaged: %w", err)
+	}
+	if !d.hasASNs && !d.hasCountries {
+		return nil, fmt.Errorf("a database of type %.40q has neither AS numbers nor countries", r.Metadata.DatabaseType)
+	}
+	return d, nil
+}
+
+// validate decodes each record once and determines which kinds of data the database has. The library's Verify is not
+// used, because it also rejects intact databases that lack a description.
+func (d *database) validate() error {
+	read := map[uintptr]bool{}
+	// A tree has one more leaf than nodes. In a corrupt tree, countless paths may lead to the same leaf.
+	left := d.reader.Metadata.NodeCount + 1
+	for r := range d.reader.Networks(maxminddb.IncludeNetworksWithoutData()) {
+		if left == 0 {
+			return errors.New("its tree has more leaves than it can have")
+		}
+		left--
+		if r.Err() == nil && !r.Found() {
+			continue
+		}
+		if r.Err() == nil && read[r.Offset()] {
+			continue
+		}
+		n, err := decodeNetwork(r)
+		if err != nil {
+			return err
+		}
+		read[r.Offset()] = true
+		d.hasASNs, d.hasCountries = d.hasASNs || n.AS != 0, d.hasCountries || n.Country != ""
+	}
+	return nil
+}
+
+func decodeNetwork(r maxminddb.Result) (Network, error) {
+	var record any
+	if err := r.Decode(&record); err != nil {
+		return Network{}, err
+	}
+	m, _ := record.(map[string]any)
+	return parseRecord(m), nil
+}
+
+// visitPrefixes calls visit for each prefix of an AS and returns the name of the AS.
+func (d *database) visitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
+	known := map[uintptr]bool{} // indexed by record offset, which many networks share
+	for r := range d.reader.Networks() {
+		matches, seen := known[r.Offset()]
+		if !seen {
+			n, _ := decodeNetwork(r) // validate has already decoded every record
+			if matches = n.AS == as; matches {
+				name = n.Name
+			}
+			known[r.Offset()] = matches
+		}
+		if matches {
+			visit(r.Prefix())
+		}
+	}
+	return name
+}
