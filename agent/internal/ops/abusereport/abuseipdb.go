@@ -16,59 +16,60 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// AbuseIPDBURL is where AbuseIPDB answers (https://docs.abuseipdb.com/api/v2). Tests replace it.
+// AbuseIPDBURL is the base URL of the AbuseIPDB API (https://docs.abuseipdb.com/api/v2). Tests replace it.
 var AbuseIPDBURL = "https://api.abuseipdb.com/api/v2"
 
-// AbuseIPDB asks the service of that name, and reports to it. Its methods may be called at the same time.
+// AbuseIPDB is a client for the AbuseIPDB API. It is safe for concurrent use.
 type AbuseIPDB struct {
-	api, key string
-	client   *fetch.Client
-	limit    atomic.Pointer[fetch.Later] // of Check
+	baseURL, apiKey string
+	client          *fetch.Client
+	rateLimit       atomic.Pointer[fetch.Later] // last rate limit error of Check
 }
 
 // NewAbuseIPDB returns a client. api is usually [AbuseIPDBURL].
 func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
-	return &AbuseIPDB{api: api, key: key, client: fetch.New(fetch.Options{Agent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
+	return &AbuseIPDB{baseURL: api, apiKey: key, client: fetch.New(fetch.Options{Agent: agent, Secrets: []string{key}, MaxBytes: 64 << 10, Timeout: 10 * time.Second})}
 }
 
-// Score is what AbuseIPDB knows of an address.
+// Score is the reputation of an IP address at AbuseIPDB.
 type Score struct {
-	Confidence int       `json:"abuseConfidenceScore"` // that it is an attacker, in percent
-	Reports    int       `json:"totalReports"`         // in the last 90 days
-	Reporters  int       `json:"numDistinctUsers"`
-	Last       time.Time `json:"lastReportedAt"`
+	Confidence   int       `json:"abuseConfidenceScore"` // confidence that the address is abusive, in percent
+	Reports      int       `json:"totalReports"`         // number of reports in the last 90 days
+	Reporters    int       `json:"numDistinctUsers"`
+	LastReported time.Time `json:"lastReportedAt"`
 }
 
-// Check asks about an address. After the limit of the day it does not ask before AbuseIPDB wants to be asked again.
+// Check looks up an IP address. After reaching the daily rate limit, it sends no request until the retry time that
+// AbuseIPDB specified.
 func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error) {
-	if l := d.limit.Load(); l != nil && time.Now().Before(l.Until) {
+	if l := d.rateLimit.Load(); l != nil && time.Now().Before(l.Until) {
 		return s, l
 	}
 	q := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, d.api+"/check?"+q.Encode(), nil)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, d.baseURL+"/check?"+q.Encode(), nil)
 	if err != nil {
 		return s, err
 	}
 	err = d.do(ctx, r, &s)
-	var later *fetch.Later
-	if errors.As(err, &later) {
-		d.limit.Store(later)
+	var rateLimit *fetch.Later
+	if errors.As(err, &rateLimit) {
+		d.rateLimit.Store(rateLimit)
 	}
 	return s, err
 }
 
-// ErrRepeated says that AbuseIPDB has a report of ours about the address from the last 15 minutes.
-var ErrRepeated = errors.New("the address was reported in the last 15 minutes")
+// ErrDuplicateReport means that this account has already reported the address to AbuseIPDB in the last 15 minutes.
+var ErrDuplicateReport = errors.New("the address was reported in the last 15 minutes")
 
-// refused is an answer that will be the same at the next try.
-type refused struct{ error }
+// A permanentError is a failure that a retry would not fix.
+type permanentError struct{ error }
 
-// Report tells of an address.
-func (d *AbuseIPDB) Report(ctx context.Context, n *Notice) error {
+// Report submits a report to AbuseIPDB.
+func (d *AbuseIPDB) Report(ctx context.Context, n *IPReport) error {
 	form := url.Values{
 		"ip": {n.Source.String()}, "categories": {n.Categories}, "comment": {n.Comment}, "timestamp": {n.Time.UTC().Format(time.RFC3339)},
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, d.api+"/report", strings.NewReader(form.Encode()))
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, d.baseURL+"/report", strings.NewReader(form.Encode()))
 	if err != nil {
 		return err
 	}
@@ -76,22 +77,22 @@ func (d *AbuseIPDB) Report(ctx context.Context, n *Notice) error {
 	return d.do(ctx, r, new(struct{}))
 }
 
-// TakeBack deletes what we have reported about an address.
-func (d *AbuseIPDB) TakeBack(ctx context.Context, a netip.Addr) error {
+// Withdraw deletes this account's reports about an IP address.
+func (d *AbuseIPDB) Withdraw(ctx context.Context, a netip.Addr) error {
 	q := url.Values{"ipAddress": {a.String()}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodDelete, d.api+"/clear-address?"+q.Encode(), nil)
+	r, err := http.NewRequestWithContext(ctx, http.MethodDelete, d.baseURL+"/clear-address?"+q.Encode(), nil)
 	if err != nil {
 		return err
 	}
 	return d.do(ctx, r, new(struct{}))
 }
 
-// do sends a request, and reads the "data" of the answer into v.
+// do sends a request and decodes the "data" field of the response into v.
 func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
-	r.Header.Set("Key", d.key)
+	r.Header.Set("Key", d.apiKey)
 	r.Header.Set("Accept", "application/json")
-	a, err := d.client.Do(ctx, r)
-	if a == nil {
+	resp, err := d.client.Do(ctx, r)
+	if resp == nil {
 		return err
 	}
 	var body struct {
@@ -100,19 +101,19 @@ func (d *AbuseIPDB) do(ctx context.Context, r *http.Request, v any) error {
 			Source struct{ Parameter string }
 		}
 	}
-	bad := json.Unmarshal(a.Body, &body) // an error page is no JSON
+	decodeErr := json.Unmarshal(resp.Body, &body) // error pages are not JSON
 	switch {
-	case a.Status == http.StatusTooManyRequests && len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip":
-		return ErrRepeated // the other 429 is the limit of the day, and has no source
+	case resp.Status == http.StatusTooManyRequests && len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip":
+		return ErrDuplicateReport // a 429 for the daily limit has no source parameter
 	case err != nil:
 		return err
-	case a.Status == http.StatusUnauthorized || a.Status == http.StatusForbidden:
+	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:
 		return hint.New("abuseipdb.key_file in the config names the file with the key; https://www.abuseipdb.com/account/api has it", "AbuseIPDB refuses the key")
-	case a.Status == http.StatusUnprocessableEntity:
-		return refused{errors.New("AbuseIPDB does not take the report")}
-	case a.Status != http.StatusOK:
-		return fmt.Errorf("AbuseIPDB answers %s", a.Says())
-	case bad != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:
+	case resp.Status == http.StatusUnprocessableEntity:
+		return permanentError{errors.New("AbuseIPDB does not take the report")}
+	case resp.Status != http.StatusOK:
+		return fmt.Errorf("AbuseIPDB answers %s", resp.Says())
+	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:
 		return errors.New("AbuseIPDB answers something that is not to be understood")
 	}
 	return nil

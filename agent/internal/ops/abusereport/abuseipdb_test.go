@@ -21,83 +21,83 @@ import (
 
 const testKey = "q7secretq7secretq7"
 
-// abuseDB answers as AbuseIPDB with what a test sets, and keeps what it is told.
-type abuseDB struct {
-	mu     sync.Mutex
-	answer http.HandlerFunc
-	told   []url.Values
+// fakeAbuseIPDB serves the response that a test sets and records the requests.
+type fakeAbuseIPDB struct {
+	mu       sync.Mutex
+	handler  http.HandlerFunc
+	requests []url.Values
 }
 
-func (d *abuseDB) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (d *fakeAbuseIPDB) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.Header.Get("Key") != testKey || r.Header.Get("Accept") != "application/json" {
 		w.WriteHeader(http.StatusUnauthorized)
 		return
 	}
-	_ = r.ParseForm() // what is missing fails the test
-	d.told = append(d.told, r.Form)
-	d.answer(w, r)
+	_ = r.ParseForm() // a missing value fails the test
+	d.requests = append(d.requests, r.Form)
+	d.handler(w, r)
 }
 
-func says(code int, body string, header ...string) http.HandlerFunc {
+func respond(code int, body string, header ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		status(code, header...)(w, r)
+		statusResponse(code, header...)(w, r)
 		fmt.Fprint(w, body)
 	}
 }
 
-// The answers as the documentation of the API has them (https://docs.abuseipdb.com/api/v2).
+// These responses are taken from the API documentation (https://docs.abuseipdb.com/api/v2).
 var (
-	taken    = says(200, `{"data":{"ipAddress":"198.18.0.1","abuseConfidenceScore":52}}`)
-	repeated = says(429, `{"errors":[{"detail":"You can only report the same IP address once in 15 minutes.","status":429,"source":{"parameter":"ip"}}]}`)
-	limited  = says(429, `{"errors":[{"detail":"Daily rate limit of 1000 requests exceeded for this endpoint.","status":429}]}`, "Retry-After", "29241")
+	acceptedResponse  = respond(200, `{"data":{"ipAddress":"198.18.0.1","abuseConfidenceScore":52}}`)
+	duplicateResponse = respond(429, `{"errors":[{"detail":"You can only report the same IP address once in 15 minutes.","status":429,"source":{"parameter":"ip"}}]}`)
+	rateLimitResponse = respond(429, `{"errors":[{"detail":"Daily rate limit of 1000 requests exceeded for this endpoint.","status":429}]}`, "Retry-After", "29241")
 )
 
-func newAbuseDB(t *testing.T) (*abuseDB, *AbuseIPDB) {
-	d := &abuseDB{answer: taken}
+func newFakeAbuseIPDB(t *testing.T) (*fakeAbuseIPDB, *AbuseIPDB) {
+	d := &fakeAbuseIPDB{handler: acceptedResponse}
 	srv := httptest.NewServer(d)
 	t.Cleanup(srv.Close)
 	return d, NewAbuseIPDB(srv.URL, testKey, "test")
 }
 
-func TestCheck(t *testing.T) {
-	d, c := newAbuseDB(t)
+func TestAbuseIPDBCheckParsesScoreAndErrors(t *testing.T) {
+	d, c := newFakeAbuseIPDB(t)
 	a := netip.MustParseAddr("198.18.0.1")
-	d.answer = says(200, `{"data":{"ipAddress":"198.18.0.1","abuseConfidenceScore":87,"totalReports":35,"numDistinctUsers":12,"lastReportedAt":"2026-12-01T10:00:00+00:00"}}`)
+	d.handler = respond(200, `{"data":{"ipAddress":"198.18.0.1","abuseConfidenceScore":87,"totalReports":35,"numDistinctUsers":12,"lastReportedAt":"2026-12-01T10:00:00+00:00"}}`)
 	s, err := c.Check(t.Context(), a)
-	if err != nil || s.Confidence != 87 || s.Reports != 35 || s.Reporters != 12 || s.Last.Year() != 2026 || d.told[0].Get("ipAddress") != "198.18.0.1" {
-		t.Errorf("%v %+v %v", err, s, d.told)
+	if err != nil || s.Confidence != 87 || s.Reports != 35 || s.Reporters != 12 || s.LastReported.Year() != 2026 || d.requests[0].Get("ipAddress") != "198.18.0.1" {
+		t.Errorf("%v %+v %v", err, s, d.requests)
 	}
-	d.answer = says(200, `{"data":{"abuseConfidenceScore":0,"totalReports":0,"lastReportedAt":null}}`)
+	d.handler = respond(200, `{"data":{"abuseConfidenceScore":0,"totalReports":0,"lastReportedAt":null}}`)
 	if s, err := c.Check(t.Context(), a); err != nil || s != (Score{}) {
 		t.Errorf("%v %+v", err, s)
 	}
 	for want, f := range map[string]http.HandlerFunc{
-		"refuses the key":         says(401, `{"errors":[{"detail":"Authentication failed with `+testKey+`","status":401}]}`),
-		"answers 500":             says(500, testKey),
-		"not to be understood":    says(200, "<html>"+testKey),
-		"longer than":             says(200, strings.Repeat("x", 1<<17)),
-		"AbuseIPDB answers 302 F": says(302, "", "Location", "/?key="+testKey),
+		"refuses the key":         respond(401, `{"errors":[{"detail":"Authentication failed with `+testKey+`","status":401}]}`),
+		"answers 500":             respond(500, testKey),
+		"not to be understood":    respond(200, "<html>"+testKey),
+		"longer than":             respond(200, strings.Repeat("x", 1<<17)),
+		"AbuseIPDB answers 302 F": respond(302, "", "Location", "/?key="+testKey),
 	} {
-		d.answer = f
+		d.handler = f
 		if _, err := c.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(hint.Text(err), testKey) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	asked := len(d.told)
-	d.answer = limited
+	requestCount := len(d.requests)
+	d.handler = rateLimitResponse
 	for range 3 {
 		if _, err := c.Check(t.Context(), a); err == nil || !strings.Contains(err.Error(), "asked again after") {
 			t.Error(err)
 		}
 	}
-	if len(d.told) != asked+1 {
-		t.Errorf("after the limit of the day it was asked %d times", len(d.told)-asked)
+	if len(d.requests) != requestCount+1 {
+		t.Errorf("%d requests after the daily limit, want 1", len(d.requests)-requestCount)
 	}
 }
 
-// offender returns the evidence against source number i.
+// offender returns the evidence against the i-th test source.
 func offender(i int, now time.Time) *Evidence {
 	return &Evidence{
 		Source: netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), First: now.Add(-time.Minute), Last: now,
@@ -105,208 +105,210 @@ func offender(i int, now time.Time) *Evidence {
 	}
 }
 
-func TestNotice(t *testing.T) {
+func TestIPReportUsesOnlyFirstHandEvidence(t *testing.T) {
 	now := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
-	n := NoticeOf(offender(1, now), now)
+	n := NewIPReport(offender(1, now), now)
 	if n == nil || n.Categories != "18,11" || n.Comment != "Mail server: 6 failed logins, 2 messages to mailboxes that take no mail, 2026-12-23 11:59:00 UTC to 2026-12-23 12:00:00 UTC" {
 		t.Errorf("%+v", n)
 	}
 	few := &Evidence{Source: n.Source, Last: now, Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 4, maillog.DNSBLReject: 100}}
-	if n := NoticeOf(few, now); n != nil {
-		t.Errorf("what a DNS list says is reported: %+v", n)
+	if n := NewIPReport(few, now); n != nil {
+		t.Errorf("DNSBL rejections counted toward a report: %+v", n)
 	}
 }
 
-// outboxAt is an outbox whose clock a test sets ahead.
-type outboxAt struct {
+// testOutbox is an Outbox with a fake clock.
+type testOutbox struct {
 	*Outbox
 	now time.Time
 }
 
-func (o *outboxAt) add(i int) { o.Add(NoticeOf(offender(i, o.now), o.now), o.now) }
+func (o *testOutbox) add(i int) { o.Add(NewIPReport(offender(i, o.now), o.now), o.now) }
 
-// pass lets time go by, and sends what is due meanwhile.
-func (o *outboxAt) pass(t *testing.T, d time.Duration) {
+// advance moves the clock forward by d and sends the reports that become due.
+func (o *testOutbox) advance(t *testing.T, d time.Duration) {
 	for end := o.now.Add(d); o.now.Before(end); o.now = o.now.Add(time.Minute) {
 		for o.Step(t.Context(), o.now) {
 		}
 	}
 }
 
-func always(netip.Addr) bool { return true }
+func allowAll(netip.Addr) bool { return true }
 
-// TestOutbox: one report for an address and day, also after a restart; none that was not wanted any more; and the two meanings of 429.
-func TestOutbox(t *testing.T) {
-	d, c := newAbuseDB(t)
+// An address is reported once a day, even across a restart, and not at all if it was unblocked. The test also covers
+// both meanings of status 429: a duplicate report and the daily limit.
+func TestOutboxReportsAddressOncePerDay(t *testing.T) {
+	d, c := newFakeAbuseIPDB(t)
 	unblocked := netip.MustParseAddr("198.18.0.9")
 	may := func(a netip.Addr) bool { return a != unblocked }
-	o := &outboxAt{NewOutbox(c, only(may), nil), time.Now()}
+	o := &testOutbox{NewOutbox(c, policyWithoutUnblocks(may), nil), time.Now()}
 	o.add(1)
 	o.add(1)
 	o.add(9)
 	if o.Step(t.Context(), o.now) {
-		t.Error("it does not wait for what the other members say")
+		t.Error("a report was sent before reportDelay had passed")
 	}
-	o.pass(t, 10*time.Minute)
-	if len(d.told) != 1 || d.told[0].Get("ip") != "198.18.0.1" || d.told[0].Get("categories") != "18,11" || d.told[0].Get("timestamp") == "" {
-		t.Fatalf("%v", d.told)
+	o.advance(t, 10*time.Minute)
+	if len(d.requests) != 1 || d.requests[0].Get("ip") != "198.18.0.1" || d.requests[0].Get("categories") != "18,11" || d.requests[0].Get("timestamp") == "" {
+		t.Fatalf("%v", d.requests)
 	}
 	saved, ok := o.Save()
 	if !ok {
-		t.Fatal("nothing is to be saved")
+		t.Fatal("Save reported no change")
 	}
-	o.Outbox = NewOutbox(c, only(may), saved)
+	o.Outbox = NewOutbox(c, policyWithoutUnblocks(may), saved)
 	o.add(1)
-	o.pass(t, time.Hour)
-	if len(d.told) != 1 {
-		t.Errorf("told again after a restart: %v", d.told)
+	o.advance(t, time.Hour)
+	if len(d.requests) != 1 {
+		t.Errorf("reported again after a restart: %v", d.requests)
 	}
 
-	d.answer = repeated
+	d.handler = duplicateResponse
 	o.add(2)
-	o.pass(t, time.Hour)
-	if s := o.State(o.now); len(d.told) != 2 || s.Waiting != 0 || s.Problem != "" {
-		t.Errorf("the same address within 15 minutes: asked %d times, %+v", len(d.told), s)
+	o.advance(t, time.Hour)
+	if s := o.Status(o.now); len(d.requests) != 2 || s.Waiting != 0 || s.Problem != "" {
+		t.Errorf("after a duplicate report: %d requests, %+v", len(d.requests), s)
 	}
 
-	d.answer = limited
+	d.handler = rateLimitResponse
 	o.add(3)
-	o.pass(t, 10*time.Minute)
-	s := o.State(o.now)
-	if len(d.told) != 3 || s.Waiting != 1 || !s.Limit || s.Next.Before(o.now.Add(5*time.Hour)) {
-		t.Errorf("the limit of the day: asked %d times, %+v", len(d.told), s)
+	o.advance(t, 10*time.Minute)
+	s := o.Status(o.now)
+	if len(d.requests) != 3 || s.Waiting != 1 || !s.RateLimited || s.NextAttempt.Before(o.now.Add(5*time.Hour)) {
+		t.Errorf("at the daily limit: %d requests, %+v", len(d.requests), s)
 	}
 	saved, _ = o.Save()
-	o.Outbox = NewOutbox(c, only(may), saved)
-	d.answer = taken
-	o.pass(t, time.Hour)
-	if len(d.told) != 3 {
-		t.Error("a restart forgets the limit")
+	o.Outbox = NewOutbox(c, policyWithoutUnblocks(may), saved)
+	d.handler = acceptedResponse
+	o.advance(t, time.Hour)
+	if len(d.requests) != 3 {
+		t.Error("the rate limit was lost in a restart")
 	}
-	o.pass(t, 8*time.Hour)
-	if s := o.State(o.now); len(d.told) != 4 || s.Waiting != 0 || s.Sent != 3 || s.Problem != "" {
-		t.Errorf("after the limit: asked %d times, %+v", len(d.told), s)
+	o.advance(t, 8*time.Hour)
+	if s := o.Status(o.now); len(d.requests) != 4 || s.Waiting != 0 || s.Sent != 3 || s.Problem != "" {
+		t.Errorf("after the rate limit ended: %d requests, %+v", len(d.requests), s)
 	}
-	o.pass(t, 25*time.Hour)
+	o.advance(t, 25*time.Hour)
 	o.add(1)
-	o.pass(t, time.Hour)
-	if len(d.told) != 5 {
-		t.Error("it is not told of the next day")
+	o.advance(t, time.Hour)
+	if len(d.requests) != 5 {
+		t.Error("the address was not reported again on the next day")
 	}
 }
 
-// TestOutboxInTrouble: a service in trouble is asked less and less often, the reports wait, and the status says why without the key.
-func TestOutboxInTrouble(t *testing.T) {
+// While the service fails, the outbox backs off and keeps its reports. The status gives the reason without revealing
+// the API key.
+func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 	for want, f := range map[string]http.HandlerFunc{
-		"refuses the key":      says(401, testKey),
-		"answers 502":          says(502, testKey),
-		"not to be understood": says(200, testKey),
-		"longer than":          says(200, strings.Repeat("x", 1<<17)),
+		"refuses the key":      respond(401, testKey),
+		"answers 502":          respond(502, testKey),
+		"not to be understood": respond(200, testKey),
+		"longer than":          respond(200, strings.Repeat("x", 1<<17)),
 	} {
-		d, c := newAbuseDB(t)
-		d.answer = f
-		o := &outboxAt{NewOutbox(c, only(always), nil), time.Now()}
+		d, c := newFakeAbuseIPDB(t)
+		d.handler = f
+		o := &testOutbox{NewOutbox(c, policyWithoutUnblocks(allowAll), nil), time.Now()}
 		for i := range 50 {
 			o.add(i)
 		}
-		o.pass(t, 12*time.Hour)
-		s := o.State(o.now)
-		if len(d.told) > 10 || s.Waiting != 50 || !strings.Contains(s.Problem, want) || s.Limit || strings.Contains(s.Problem, testKey) || !s.Next.After(o.now) {
-			t.Errorf("%s: asked %d times, %+v", want, len(d.told), s)
+		o.advance(t, 12*time.Hour)
+		s := o.Status(o.now)
+		if len(d.requests) > 10 || s.Waiting != 50 || !strings.Contains(s.Problem, want) || s.RateLimited || strings.Contains(s.Problem, testKey) || !s.NextAttempt.After(o.now) {
+			t.Errorf("%s: %d requests, %+v", want, len(d.requests), s)
 		}
-		d.answer = taken
-		o.pass(t, 7*time.Hour)
-		if s := o.State(o.now); s.Waiting != 0 || s.Sent != 50 {
+		d.handler = acceptedResponse
+		o.advance(t, 7*time.Hour)
+		if s := o.Status(o.now); s.Waiting != 0 || s.Sent != 50 {
 			t.Errorf("%s: %+v", want, s)
 		}
 	}
-	slow, c := newAbuseDB(t)
+	slow, c := newFakeAbuseIPDB(t)
 	c.client = fetch.New(fetch.Options{Timeout: 50 * time.Millisecond, Secrets: []string{testKey}})
-	slow.answer = func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
-	late := &outboxAt{NewOutbox(c, only(always), nil), time.Now()}
+	slow.handler = func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+	late := &testOutbox{NewOutbox(c, policyWithoutUnblocks(allowAll), nil), time.Now()}
 	late.add(1)
-	late.pass(t, 4*time.Minute)
-	if s := late.State(late.now); s.Waiting != 1 || !strings.Contains(s.Problem, "takes too long") {
-		t.Errorf("slow: %+v", s)
+	late.advance(t, 4*time.Minute)
+	if s := late.Status(late.now); s.Waiting != 1 || !strings.Contains(s.Problem, "takes too long") {
+		t.Errorf("after a timeout: %+v", s)
 	}
-	d, c := newAbuseDB(t)
-	d.answer = says(422, `{"errors":[{"detail":"The ip must be a valid IP address.","status":422}]}`)
-	o := &outboxAt{NewOutbox(c, only(always), nil), time.Now()}
+	d, c := newFakeAbuseIPDB(t)
+	d.handler = respond(422, `{"errors":[{"detail":"The ip must be a valid IP address.","status":422}]}`)
+	o := &testOutbox{NewOutbox(c, policyWithoutUnblocks(allowAll), nil), time.Now()}
 	o.add(1)
-	o.pass(t, 12*time.Hour)
-	if s := o.State(o.now); len(d.told) != 1 || s.Waiting != 0 {
-		t.Errorf("a report that is wrong is sent %d times", len(d.told))
+	o.advance(t, 12*time.Hour)
+	if s := o.Status(o.now); len(d.requests) != 1 || s.Waiting != 0 {
+		t.Errorf("an invalid report was sent %d times, want 1", len(d.requests))
 	}
 }
 
-// TestNoFloodOfNotices: ten thousand attackers in an hour make no more reports than a day may have, and the state stays small.
-func TestNoFloodOfNotices(t *testing.T) {
+// Ten thousand attackers in an hour cause no more reports than the daily limit, and the queue stays bounded.
+func TestOutboxEnforcesDailyLimit(t *testing.T) {
 	sent := 0
-	o := &outboxAt{NewOutbox(receiver(func() error { sent++; return nil }), only(always), nil), time.Now()}
+	o := &testOutbox{NewOutbox(serviceFunc(func() error { sent++; return nil }), policyWithoutUnblocks(allowAll), nil), time.Now()}
 	for i := range 10_000 {
 		o.add(i)
 	}
-	o.pass(t, 23*time.Hour)
-	if sent != MostNotices || o.State(o.now).Waiting > mostWaiting {
-		t.Errorf("%d sent, %+v", sent, o.State(o.now))
+	o.advance(t, 23*time.Hour)
+	if sent != MaxReportsPerDay || o.Status(o.now).Waiting > maxQueuedReports {
+		t.Errorf("%d sent, %+v", sent, o.Status(o.now))
 	}
-	o.pass(t, 48*time.Hour)
-	if s := o.State(o.now); s.Waiting != 0 {
-		t.Errorf("old reports wait: %+v", s)
+	o.advance(t, 48*time.Hour)
+	if s := o.Status(o.now); s.Waiting != 0 {
+		t.Errorf("expired reports are still queued: %+v", s)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	o.Outbox = NewOutbox(receiver(func() error { cancel(); return errors.New("canceled") }), only(always), nil)
+	o.Outbox = NewOutbox(serviceFunc(func() error { cancel(); return errors.New("canceled") }), policyWithoutUnblocks(allowAll), nil)
 	o.add(1)
 	o.now = o.now.Add(time.Hour)
-	if o.Step(ctx, o.now) || o.State(o.now).Waiting != 1 {
-		t.Error("a report is lost when the agent stops")
+	if o.Step(ctx, o.now) || o.Status(o.now).Waiting != 1 {
+		t.Error("a report was lost on shutdown")
 	}
 }
 
-// receiver takes reports, and has nothing to take back.
-type receiver func() error
+// serviceFunc is a ReportService that calls the function for each request.
+type serviceFunc func() error
 
-func (r receiver) Report(context.Context, *Notice) error      { return r() }
-func (r receiver) TakeBack(context.Context, netip.Addr) error { return r() }
+func (r serviceFunc) Report(context.Context, *IPReport) error    { return r() }
+func (r serviceFunc) Withdraw(context.Context, netip.Addr) error { return r() }
 
-// only are the rules when nobody lets a source in.
-func only(may func(netip.Addr) bool) Rules {
-	return Rules{May: may, Undone: func(netip.Addr, time.Time) bool { return false }}
+// policyWithoutUnblocks returns a Policy under which no source counts as unblocked.
+func policyWithoutUnblocks(may func(netip.Addr) bool) Policy {
+	return Policy{MayReport: may, UnblockedSince: func(netip.Addr, time.Time) bool { return false }}
 }
 
-// TestTakeBack: a report is taken back once when a person has let the source in, also if AbuseIPDB takes no more today.
-func TestTakeBack(t *testing.T) {
-	var asked []string
-	answer := http.StatusTooManyRequests
+// A report is withdrawn once after an operator unblocks the source, even if the first request is rate-limited.
+func TestOutboxWithdrawsReportAfterUnblock(t *testing.T) {
+	var requests []string
+	statusCode := http.StatusTooManyRequests
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked = append(asked, r.Method+" "+r.URL.String())
-		if r.Method == http.MethodDelete && answer != http.StatusOK {
+		requests = append(requests, r.Method+" "+r.URL.String())
+		if r.Method == http.MethodDelete && statusCode != http.StatusOK {
 			w.Header().Set("Retry-After", "7200")
-			w.WriteHeader(answer)
+			w.WriteHeader(statusCode)
 		}
 		fmt.Fprint(w, `{"data":{"numReportsDeleted":1}}`)
 	}))
 	defer srv.Close()
-	source, innocent := netip.MustParseAddr("198.18.0.1"), false
-	rules := only(always)
-	rules.Undone = func(a netip.Addr, _ time.Time) bool { return innocent && a == source }
+	source, unblocked := netip.MustParseAddr("198.18.0.1"), false
+	rules := policyWithoutUnblocks(allowAll)
+	rules.UnblockedSince = func(a netip.Addr, _ time.Time) bool { return unblocked && a == source }
 	o := NewOutbox(NewAbuseIPDB(srv.URL, "key", "mxshield"), rules, nil)
 	now := time.Now()
 	for i := range 3 {
-		o.Add(&Notice{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Due: now}, now)
+		o.Add(&IPReport{Source: netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), Due: now}, now)
 	}
 	for o.Step(t.Context(), now) {
 	}
-	innocent = true
+	unblocked = true
 	for range 3 {
 		o.Step(t.Context(), now)
 	}
-	answer = http.StatusOK
+	statusCode = http.StatusOK
 	for range 3 {
 		o.Step(t.Context(), now.Add(3*time.Hour))
 	}
 	const back = "DELETE /clear-address?ipAddress=198.18.0.1"
-	if want := []string{"POST /report", "POST /report", "POST /report", back, back}; !slices.Equal(asked, want) {
-		t.Errorf("%q", asked)
+	if want := []string{"POST /report", "POST /report", "POST /report", back, back}; !slices.Equal(requests, want) {
+		t.Errorf("%q", requests)
 	}
 }

@@ -28,10 +28,10 @@ import (
 
 // remoteServers is a fake mail server, AbuseIPDB and registry. It records what it receives.
 type remoteServers struct {
-	mu    sync.Mutex
-	mails []string
-	asked []string // HTTP requests
-	full  bool     // the mail server defers all recipients
+	mu       sync.Mutex
+	mails    []string
+	requests []string // HTTP requests
+	full     bool     // the mail server defers all recipients
 }
 
 func (o *remoteServers) NewSession(*smtp.Conn) (smtp.Session, error) { return o, nil }
@@ -59,7 +59,7 @@ func (o *remoteServers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = r.ParseForm() // a missing value fails the test
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.asked = append(o.asked, r.URL.Path+" "+r.Form.Encode())
+	o.requests = append(o.requests, r.URL.Path+" "+r.Form.Encode())
 	fmt.Fprint(w, `{"data":{"abuseConfidenceScore":87,"totalReports":35,"numDistinctUsers":12,"lastReportedAt":"2026-12-01T10:00:00+00:00"}}`)
 }
 
@@ -72,9 +72,9 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 	o := &remoteServers{}
 	srv := httptest.NewServer(o)
 	t.Cleanup(srv.Close)
-	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RegistryURLs}
-	abusereport.AbuseIPDBURL, abusereport.RegistryURLs = srv.URL, srv.URL
-	t.Cleanup(func() { abusereport.AbuseIPDBURL, abusereport.RegistryURLs = was[0], was[1] })
+	was := [2]string{abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL}
+	abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL = srv.URL, srv.URL
+	t.Cleanup(func() { abusereport.AbuseIPDBURL, abusereport.RDAPBootstrapURL = was[0], was[1] })
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 	return agent, o, n
 }
 
-// guessUntilBlocked makes the source a guess enough recipients to be blocked.
+// guessUntilBlocked logs a dictionary attack from a that is long enough to get it blocked.
 func guessUntilBlocked(t *testing.T, agent *agenttest.Agent, a string) {
 	t.Helper()
 	for i := range 20 {
@@ -115,10 +115,10 @@ func isConflict(err error, words string) bool {
 // An operator previews a report and sends that draft. A network gets one report a day, even across a restart.
 func TestOneReportPerNetworkAndDay(t *testing.T) {
 	agent, o, n := newReportingAgent(t)
-	n.Set("1.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
-	n.Set("99.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
-	n.Set("2.0.18.198."+abusereport.Zone+".", "TXT", "desk@example.net")
-	n.Set("77.0.18.198."+abusereport.Zone+".", "TXT", "another@example.net")
+	n.Set("1.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	n.Set("99.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	n.Set("2.0.18.198."+abusereport.ContactZone+".", "TXT", "desk@example.net")
+	n.Set("77.0.18.198."+abusereport.ContactZone+".", "TXT", "another@example.net")
 	guessUntilBlocked(t, agent, "198.18.0.1")
 	guessUntilBlocked(t, agent, "198.18.0.99")
 	guessUntilBlocked(t, agent, "198.18.0.77")
@@ -139,7 +139,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 	}
 	o.full = true
 	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); err == nil || !strings.Contains(err.Error(), "452") {
-		t.Errorf("the mail server is full: %v", err)
+		t.Errorf("SendReport with a full MTA returned %v, want a 452 error", err)
 	}
 	o.full = false
 	sent, err := agent.Server.SendReport(t.Context(), "root", r.Draft)
@@ -150,7 +150,7 @@ func TestOneReportPerNetworkAndDay(t *testing.T) {
 		t.Errorf("%s", o.mails[0])
 	}
 	if _, err := agent.Server.SendReport(t.Context(), "root", r.Draft); !isConflict(err, "got a mail at") {
-		t.Errorf("it is sent twice: %v", err)
+		t.Errorf("the draft was sent twice: %v", err)
 	}
 	agent.Commit(t)
 
@@ -233,7 +233,7 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 	try("198.18.0.7", "mx0 writes to the network 198.18.0.0/24")
 	guessUntilBlocked(t, agent, "198.18.1.7")
 	if _, err := agent.Server.WriteReport(t.Context(), netip.MustParseAddr("198.18.1.7"), "desk@example.net"); err != nil {
-		t.Errorf("nobody else writes to this network: %v", err)
+		t.Errorf("a network that no other node reports was rejected: %v", err)
 	}
 
 	agent.Commit(t)
@@ -250,11 +250,11 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.2/32")}, time.Hour, ""); err != nil {
 		t.Fatal(err)
 	}
-	later := time.Now().Add(5 * time.Minute)
-	for agent.Reporter.Outbox.Step(t.Context(), later) {
+	rateLimit := time.Now().Add(5 * time.Minute)
+	for agent.Reporter.Outbox.Step(t.Context(), rateLimit) {
 	}
-	if len(o.asked) != 1 || !strings.Contains(o.asked[0], "ip=198.18.0.1&") || !strings.Contains(o.asked[0], "categories=11&") || strings.Contains(o.asked[0], "secret") {
-		t.Errorf("%v", o.asked)
+	if len(o.requests) != 1 || !strings.Contains(o.requests[0], "ip=198.18.0.1&") || !strings.Contains(o.requests[0], "categories=11&") || strings.Contains(o.requests[0], "secret") {
+		t.Errorf("%v", o.requests)
 	}
 	l, err := agent.Server.Lookup(t.Context(), netip.MustParseAddr("198.18.0.1"))
 	if err != nil || l.AbuseIPDB == nil || l.AbuseIPDB.Confidence != 87 || l.AbuseIPDB.Reporters != 12 {
@@ -266,20 +266,20 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 	if s.AbuseIPDB == nil || s.AbuseIPDB.Sent != 1 || s.AbuseIPDB.Waiting != 0 || len(warnings) != 0 {
 		t.Errorf("%+v %v", s.AbuseIPDB, warnings)
 	}
-	o.asked = nil
-	agent.Reporter.Outbox.Step(t.Context(), time.Now()) // the report was not sent later than now
+	o.requests = nil
+	agent.Reporter.Outbox.Step(t.Context(), time.Now()) // clamps the time of the sent report to now
 	if _, err := agent.Server.Unblock("root", []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, 0, "it was the printer"); err != nil {
 		t.Fatal(err)
 	}
 	guessUntilBlocked(t, agent, "198.18.0.3")
 	agent.Attachment.SwitchOff("root", "")
-	guessUntilBlocked(t, agent, "198.18.0.4") // the shield is off, and 198.18.0.3 still waits
-	for agent.Reporter.Outbox.Step(t.Context(), later.Add(time.Hour)) {
+	guessUntilBlocked(t, agent, "198.18.0.4") // filtering is off, and 198.18.0.3 is still queued
+	for agent.Reporter.Outbox.Step(t.Context(), rateLimit.Add(time.Hour)) {
 	}
-	if len(o.asked) != 1 || o.asked[0] != "/clear-address ipAddress=198.18.0.1" {
-		t.Errorf("requests after an unblock, with filtering off: %v", o.asked)
+	if len(o.requests) != 1 || o.requests[0] != "/clear-address ipAddress=198.18.0.1" {
+		t.Errorf("requests after an unblock, with filtering off: %v", o.requests)
 	}
-	if b, _ := json.Marshal([]any{l, s, warnings, o.asked}); strings.Contains(string(b), abuseKey) {
+	if b, _ := json.Marshal([]any{l, s, warnings, o.requests}); strings.Contains(string(b), abuseKey) {
 		t.Errorf("the output contains the key: %s", b)
 	}
 }

@@ -26,212 +26,221 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// Contact is the abuse desk of a network.
+// Contact is the abuse contact of a network.
 type Contact struct {
-	Address string `json:"address"`
-	By      string `json:"by"` // who names it
+	Address  string `json:"address"`
+	Provider string `json:"by"` // service that supplied the address
 }
 
-// Zone has the abuse contacts of most networks, as TXT records (https://docs.abusix.com, "Abuse Contact DB").
-const Zone = "abuse-contacts.abusix.zone"
+// ContactZone is a DNS zone that publishes the abuse contacts of most networks as TXT records (https://docs.abusix.com,
+// "Abuse Contact DB").
+const ContactZone = "abuse-contacts.abusix.zone"
 
-// A TXT asks the DNS for the texts of a name. No such name is no error.
-type TXT func(ctx context.Context, name string) ([]string, error)
+// A TXTLookup returns the TXT records of a DNS name. NXDOMAIN is not an error.
+type TXTLookup func(ctx context.Context, name string) ([]string, error)
 
-// Contacts finds abuse desks: it asks the DNS, and then the registry by RDAP (RFC 9082 to 9084). Registries refuse who asks too much, so
-// their answers are kept for weeks. Its methods may be called at the same time.
-type Contacts struct {
-	txt TXT
+// ContactFinder looks up abuse contacts, first in the DNS and then at the registry by RDAP (RFC 9082 to 9084).
+// Registries rate-limit their clients, so RDAP results are cached for weeks. It is safe for concurrent use.
+type ContactFinder struct {
+	lookupTXT TXTLookup
 
-	asking sync.Mutex // held while a registry is asked: its client is for one goroutine
-	way    *way
-	rdap   rdap.Client
+	// rdapMu is held during an RDAP query, because the RDAP client is not safe for concurrent use.
+	rdapMu    sync.Mutex
+	transport *rdapTransport
+	rdap      rdap.Client
 
 	mu    sync.Mutex // guards the fields below
-	kept  map[netip.Prefix]kept
+	cache map[netip.Prefix]cachedContact
 	dirty bool
 }
 
-type kept struct {
-	Address string    `json:"address,omitempty"` // empty: the registry names none
-	Until   time.Time `json:"until"`
+type cachedContact struct {
+	Address   string    `json:"address,omitempty"` // empty if the registry lists no contact
+	ExpiresAt time.Time `json:"until"`
 }
 
 const (
-	keepFor     = 21 * 24 * time.Hour
-	keepNothing = 24 * time.Hour
-	maxKept     = 2000
+	contactTTL        = 21 * 24 * time.Hour
+	negativeTTL       = 24 * time.Hour
+	maxCachedContacts = 2000
 )
 
-// RegistryURLs is where IANA says which registry has which addresses (RFC 9224). Tests replace it.
-var RegistryURLs = bootstrap.DefaultBaseURL
+// RDAPBootstrapURL is the location of IANA's mapping from address ranges to registries (RFC 9224). Tests replace it.
+var RDAPBootstrapURL = bootstrap.DefaultBaseURL
 
-// NewContacts returns a finder. registries is usually [RegistryURLs]. saved is what Save returned before the restart.
-func NewContacts(txt TXT, agent, registries string, saved []byte) (*Contacts, error) {
+// NewContactFinder returns a ContactFinder. registries is usually [RDAPBootstrapURL]. saved is the result of Save
+// before the last restart.
+func NewContactFinder(txt TXTLookup, agent, registries string, saved []byte) (*ContactFinder, error) {
 	base, err := url.Parse(registries)
 	if err != nil {
 		return nil, err
 	}
-	c := &Contacts{txt: txt, way: &way{client: fetch.New(fetch.Options{Agent: agent, Redirects: true})}, kept: map[netip.Prefix]kept{}}
-	if json.Unmarshal(saved, &c.kept) != nil || c.kept == nil { // the registries are asked again
-		c.kept = map[netip.Prefix]kept{}
+	c := &ContactFinder{lookupTXT: txt, transport: &rdapTransport{client: fetch.New(fetch.Options{Agent: agent, Redirects: true})}, cache: map[netip.Prefix]cachedContact{}}
+	if json.Unmarshal(saved, &c.cache) != nil || c.cache == nil { // a damaged cache is discarded
+		c.cache = map[netip.Prefix]cachedContact{}
 	}
-	asker := &http.Client{Transport: c.way}
-	c.rdap = rdap.Client{HTTP: asker, Bootstrap: &bootstrap.Client{HTTP: asker, BaseURL: base}}
+	httpClient := &http.Client{Transport: c.transport}
+	c.rdap = rdap.Client{HTTP: httpClient, Bootstrap: &bootstrap.Client{HTTP: httpClient, BaseURL: base}}
 	return c, nil
 }
 
-const findIt = "`--to ADDRESS` sends it to one that you have found"
+const manualContactHint = "`--to ADDRESS` sends it to one that you have found"
 
-var errNoContact = hint.New(findIt, "nobody is named as the abuse contact of this network")
+var errNoContact = hint.New(manualContactHint, "nobody is named as the abuse contact of this network")
 
-// Find returns the abuse desk for an address.
-func (c *Contacts) Find(ctx context.Context, a netip.Addr, now time.Time) (Contact, error) {
-	if s := c.inDNS(ctx, a); s != "" {
-		return Contact{s, Zone}, nil
+// Find returns the abuse contact for an IP address.
+func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (Contact, error) {
+	if s := c.lookupDNS(ctx, a); s != "" {
+		return Contact{s, ContactZone}, nil
 	}
-	if k, ok := c.known(a, now); ok {
+	if k, ok := c.lookupCache(a, now); ok {
 		return k.contact()
 	}
-	c.asking.Lock()
-	defer c.asking.Unlock()
-	if k, ok := c.known(a, now); ok { // somebody has asked meanwhile
+	c.rdapMu.Lock()
+	defer c.rdapMu.Unlock()
+	if k, ok := c.lookupCache(a, now); ok { // another goroutine may have cached the result meanwhile
 		return k.contact()
 	}
-	network, k, err := c.askRegistry(ctx, a, now)
+	network, k, err := c.queryRegistry(ctx, a, now)
 	if err != nil {
 		return Contact{}, err
 	}
-	c.keep(network, k, now)
+	c.addToCache(network, k, now)
 	return k.contact()
 }
 
-// holds says whether an answer is fresh. One that would last longer than any was noted while the clock was wrong.
-func (k kept) holds(now time.Time) bool { return now.Before(k.Until) && k.Until.Sub(now) <= keepFor }
-
-// Same says whether a desk is that of a as well. It asks no registry, and says no if it would have to.
-func (c *Contacts) Same(ctx context.Context, desk string, a netip.Addr, now time.Time) bool {
-	s := c.inDNS(ctx, a)
-	if s == "" {
-		k, _ := c.known(a, now)
-		s = k.Address
-	}
-	return strings.EqualFold(s, desk)
+// isFresh reports whether the cache entry is still valid. An entry that would outlive the TTL was created while the
+// clock was wrong.
+func (k cachedContact) isFresh(now time.Time) bool {
+	return now.Before(k.ExpiresAt) && k.ExpiresAt.Sub(now) <= contactTTL
 }
 
-// inDNS returns the desk that the DNS names. Without an answer it is empty.
-func (c *Contacts) inDNS(ctx context.Context, a netip.Addr) string {
-	texts, _ := c.txt(ctx, reversed(a)+"."+Zone)
+// HasContact reports whether contact is the abuse contact of a. It does not query a registry, and returns false if
+// neither the DNS nor the cache has a contact.
+func (c *ContactFinder) HasContact(ctx context.Context, contact string, a netip.Addr, now time.Time) bool {
+	s := c.lookupDNS(ctx, a)
+	if s == "" {
+		k, _ := c.lookupCache(a, now)
+		s = k.Address
+	}
+	return strings.EqualFold(s, contact)
+}
+
+// lookupDNS returns the abuse contact that the DNS publishes for a, or "" if there is none.
+func (c *ContactFinder) lookupDNS(ctx context.Context, a netip.Addr) string {
+	texts, _ := c.lookupTXT(ctx, reverseLabels(a)+"."+ContactZone)
 	for _, t := range texts {
 		list := strings.Split(t, ",")
 		if slices.ContainsFunc(list, func(s string) bool { return !IsMailAddress(s) }) {
 			continue
 		}
-		if i := slices.IndexFunc(list, isDesk); i >= 0 {
+		if i := slices.IndexFunc(list, isUsableContact); i >= 0 {
 			return list[i]
 		}
 	}
 	return ""
 }
 
-// Addresses that registries put where they have deleted one, or do not tell it: removed@lacnic.net for all networks of LACNIC.
+// These domains and local parts identify the placeholders that registries publish for a deleted or withheld address.
+// For example, all LACNIC networks have removed@lacnic.net.
 var (
-	registries = []string{"lacnic.net", "apnic.net", "ripe.net", "arin.net", "afrinic.net"}
-	nobody     = []string{"removed", "hmchanged", "noreply", "no-reply"}
+	registryDomains       = []string{"lacnic.net", "apnic.net", "ripe.net", "arin.net", "afrinic.net"}
+	placeholderLocalParts = []string{"removed", "hmchanged", "noreply", "no-reply"}
 )
 
-// isDesk says whether somebody may read what is sent to an address.
-func isDesk(address string) bool {
+// isUsableContact reports whether address may be a real mailbox and is not a registry's placeholder.
+func isUsableContact(address string) bool {
 	name, domain, _ := strings.Cut(strings.ToLower(address), "@")
-	return !slices.Contains(nobody, name) && !slices.Contains(registries, domain)
+	return !slices.Contains(placeholderLocalParts, name) && !slices.Contains(registryDomains, domain)
 }
 
-func (k kept) contact() (Contact, error) {
+func (k cachedContact) contact() (Contact, error) {
 	if k.Address == "" {
 		return Contact{}, errNoContact
 	}
 	return Contact{k.Address, "RDAP"}, nil
 }
 
-// known returns what a registry has said about the network of a.
-func (c *Contacts) known(a netip.Addr, now time.Time) (kept, bool) {
+// lookupCache returns the cached RDAP result for the network of a.
+func (c *ContactFinder) lookupCache(a netip.Addr, now time.Time) (cachedContact, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for bits := Network(a).Bits(); bits <= a.BitLen(); bits++ {
 		p, _ := a.Prefix(bits)
-		if k, ok := c.kept[p]; ok && k.holds(now) {
+		if k, ok := c.cache[p]; ok && k.isFresh(now) {
 			return k, true
 		}
 	}
-	return kept{}, false
+	return cachedContact{}, false
 }
 
-func (c *Contacts) keep(p netip.Prefix, k kept, now time.Time) {
+func (c *ContactFinder) addToCache(p netip.Prefix, k cachedContact, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.kept, func(_ netip.Prefix, k kept) bool { return !k.holds(now) })
-	if len(c.kept) >= maxKept {
-		clear(c.kept)
+	maps.DeleteFunc(c.cache, func(_ netip.Prefix, k cachedContact) bool { return !k.isFresh(now) })
+	if len(c.cache) >= maxCachedContacts {
+		clear(c.cache)
 	}
-	c.kept[p], c.dirty = k, true
+	c.cache[p], c.dirty = k, true
 }
 
-// Save returns what is to be kept over a restart, if it has changed since the last call.
-func (c *Contacts) Save() ([]byte, bool) {
+// Save returns the encoded cache. It returns false if the cache has not changed since the last call.
+func (c *ContactFinder) Save() ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.dirty {
 		return nil, false
 	}
 	c.dirty = false
-	b, err := json.Marshal(c.kept)
+	b, err := json.Marshal(c.cache)
 	return b, err == nil
 }
 
-// askRegistry asks by RDAP, and returns for which part of the network the answer holds.
-func (c *Contacts) askRegistry(ctx context.Context, a netip.Addr, now time.Time) (p netip.Prefix, k kept, err error) {
-	if left := c.way.quiet.Sub(now); left > 0 && left <= longestLimit {
-		return p, k, hint.New(findIt, "the registry wants to be asked again after %s", stamp(c.way.quiet))
+// queryRegistry looks up a by RDAP. It returns the contact and the prefix for which the contact may be cached.
+func (c *ContactFinder) queryRegistry(ctx context.Context, a netip.Addr, now time.Time) (p netip.Prefix, k cachedContact, err error) {
+	if left := c.transport.retryAt.Sub(now); left > 0 && left <= maxRateLimitWait {
+		return p, k, hint.New(manualContactHint, "the registry wants to be asked again after %s", formatUTC(c.transport.retryAt))
 	}
-	c.way.failed = nil
+	c.transport.lastErr = nil
 	r, err := c.rdap.Do((&rdap.Request{Type: rdap.IPRequest, Query: a.String()}).WithContext(ctx))
-	var gone *rdap.ClientError
+	var clientErr *rdap.ClientError
 	switch {
-	case errors.As(err, &gone) && (gone.Type == rdap.ObjectDoesNotExist || gone.Type == rdap.BootstrapNoMatch):
-		return Network(a), kept{Until: now.Add(keepNothing)}, nil
+	case errors.As(err, &clientErr) && (clientErr.Type == rdap.ObjectDoesNotExist || clientErr.Type == rdap.BootstrapNoMatch):
+		return Network(a), cachedContact{ExpiresAt: now.Add(negativeTTL)}, nil
 	case err != nil:
-		var later *fetch.Later
-		if errors.As(c.way.failed, &later) {
-			c.way.quiet = later.Until
+		var rateLimit *fetch.Later
+		if errors.As(c.transport.lastErr, &rateLimit) {
+			c.transport.retryAt = rateLimit.Until
 		}
-		if c.way.failed != nil { // it has no URL, and says more
-			err = c.way.failed
+		if c.transport.lastErr != nil { // the transport's error is more specific and contains no URL
+			err = c.transport.lastErr
 		}
-		return p, k, hint.New(findIt, "the abuse contact cannot be looked up: %w", err)
+		return p, k, hint.New(manualContactHint, "the abuse contact cannot be looked up: %w", err)
 	}
 	network, ok := r.Object.(*rdap.IPNetwork)
 	if !ok {
-		return p, k, hint.New(findIt, "the registry's answer is about no network")
+		return p, k, hint.New(manualContactHint, "the registry's answer is about no network")
 	}
-	k = kept{Address: deskIn(network.Entities, 0), Until: now.Add(keepFor)}
+	k = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
 	if k.Address == "" {
-		k.Until = now.Add(keepNothing)
+		k.ExpiresAt = now.Add(negativeTTL)
 	}
-	return partOf(network, a), k, nil
+	return cachePrefix(network, a), k, nil
 }
 
-// deskIn returns the address of the first entity for abuse. ARIN has it inside the owner of the network.
-func deskIn(list []rdap.Entity, depth int) string {
-	const deepest = 4
+// findAbuseAddress returns the email address of the first entity with the abuse role. It searches nested entities too,
+// because ARIN puts the contact inside the network's registrant.
+func findAbuseAddress(list []rdap.Entity, depth int) string {
+	const maxDepth = 4
 	for i := range list {
 		e := &list[i]
 		if slices.Contains(e.Roles, "abuse") && e.VCard != nil {
-			if s := preferred(e.VCard.Get("email")); s != "" {
+			if s := preferredAddress(e.VCard.Get("email")); s != "" {
 				return s
 			}
 		}
-		if depth < deepest {
-			if s := deskIn(e.Entities, depth+1); s != "" {
+		if depth < maxDepth {
+			if s := findAbuseAddress(e.Entities, depth+1); s != "" {
 				return s
 			}
 		}
@@ -239,25 +248,27 @@ func deskIn(list []rdap.Entity, depth int) string {
 	return ""
 }
 
-// preferred returns the address with the lowest "pref" (RFC 6350, section 5.3), else the first. APNIC names its help desk before the abuse desk.
-func preferred(emails []*rdap.VCardProperty) (best string) {
-	least := math.MaxInt
+// preferredAddress returns the email address with the lowest "pref" value (RFC 6350, section 5.3), or else the first.
+// APNIC lists its helpdesk before its abuse contact.
+func preferredAddress(emails []*rdap.VCardProperty) (best string) {
+	minPref := math.MaxInt
 	for _, e := range emails {
-		pref := 101 // after all that have one
+		pref := 101 // addresses without a pref value sort last
 		if p := e.Parameters["pref"]; len(p) > 0 {
 			if n, err := strconv.Atoi(p[0]); err == nil {
 				pref = n
 			}
 		}
-		if s := strings.TrimSpace(strings.Join(e.Values(), "")); pref < least && IsMailAddress(s) && isDesk(s) {
-			best, least = s, pref
+		if s := strings.TrimSpace(strings.Join(e.Values(), "")); pref < minPref && IsMailAddress(s) && isUsableContact(s) {
+			best, minPref = s, pref
 		}
 	}
 	return best
 }
 
-// partOf returns the part of a network around a for which its contact is believed. A wide one may have customers with desks of their own.
-func partOf(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
+// cachePrefix returns the prefix around a to which the contact of network n is assumed to apply. A large network may
+// contain customer networks with their own abuse contacts.
+func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
 	first, err1 := netip.ParseAddr(n.StartAddress)
 	last, err2 := netip.ParseAddr(n.EndAddress)
 	if err1 != nil || err2 != nil || !netipx.IPRangeFrom(first, last).Contains(a) {
@@ -271,7 +282,7 @@ func partOf(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
 	}
 }
 
-// Network is what counts as one network: its desk gets one mail a day.
+// Network returns the /24 or /48 that contains a. At most one report a day is mailed for each such network.
 func Network(a netip.Addr) netip.Prefix {
 	bits := 24
 	if a.Is6() {
@@ -281,27 +292,28 @@ func Network(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// reversed returns the labels of an address as DNS lists want them.
-func reversed(a netip.Addr) string {
+// reverseLabels returns a in the reversed notation of DNSBL queries.
+func reverseLabels(a netip.Addr) string {
 	name, _ := dns.ReverseAddr(a.String())
 	return strings.TrimSuffix(strings.TrimSuffix(name, ".in-addr.arpa."), ".ip6.arpa.")
 }
 
-// way passes the requests of the RDAP library to our client, which has bounds. Its fields belong to who holds asking.
-type way struct {
-	client *fetch.Client
-	failed error     // of the last request
-	quiet  time.Time // the registry does not want to be asked before
+// rdapTransport routes the RDAP library's requests through a fetch.Client, which enforces size and time limits.
+// ContactFinder.rdapMu guards its fields.
+type rdapTransport struct {
+	client  *fetch.Client
+	lastErr error     // error of the last request
+	retryAt time.Time // end of the registry's rate limit
 }
 
-func (w *way) RoundTrip(r *http.Request) (*http.Response, error) {
+func (w *rdapTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	a, err := w.client.Do(r.Context(), r.Clone(r.Context()))
 	if err != nil {
-		w.failed = err
+		w.lastErr = err
 		return nil, err
 	}
 	if a.Status >= 300 && a.Status != http.StatusNotFound {
-		w.failed = errors.New("the registry answers " + a.Says())
+		w.lastErr = errors.New("the registry answers " + a.Says())
 	}
 	return &http.Response{
 		Status: a.Says(), StatusCode: a.Status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,

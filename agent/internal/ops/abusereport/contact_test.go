@@ -17,37 +17,37 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// registry is IANA and a registry in one. It answers with what a test sets.
-type registry struct {
-	mu     sync.Mutex
-	answer http.HandlerFunc
-	asked  []string // addresses
-	url    string
+// fakeRegistry serves both IANA's bootstrap files and RDAP queries, with the response that a test sets.
+type fakeRegistry struct {
+	mu      sync.Mutex
+	handler http.HandlerFunc
+	queries []string // queried IP addresses
+	url     string
 }
 
-func (r *registry) ServeHTTP(w http.ResponseWriter, q *http.Request) {
-	if q.URL.Path == "/ipv4.json" || q.URL.Path == "/ipv6.json" { // RFC 9224
+func (r *fakeRegistry) ServeHTTP(w http.ResponseWriter, q *http.Request) {
+	if q.URL.Path == "/ipv4.json" || q.URL.Path == "/ipv6.json" { // bootstrap files (RFC 9224)
 		fmt.Fprintf(w, `{"version":"1.0","publication":"2026-01-01T00:00:00Z","services":[[["198.18.0.0/15","2001:db8::/32"],["%s/"]]]}`, r.url)
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.asked = append(r.asked, strings.TrimPrefix(q.URL.Path, "/ip/"))
-	r.answer(w, q)
+	r.queries = append(r.queries, strings.TrimPrefix(q.URL.Path, "/ip/"))
+	r.handler(w, q)
 }
 
-// network answers with a network and an abuse desk that is inside its owner, as ARIN has it.
-func network(first, last, desk string) http.HandlerFunc {
+// networkResponse returns a handler that serves a network whose abuse contact is nested in its registrant, as at ARIN.
+func networkResponse(first, last, contact string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/rdap+json")
 		fmt.Fprintf(w, `{"objectClassName":"ip network","startAddress":%q,"endAddress":%q,"entities":[
 			{"objectClassName":"entity","roles":["registrant"],"vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text","owner@example.net"]]],
 			 "entities":[{"objectClassName":"entity","roles":["abuse","technical"],"vcardArray":["vcard",[["version",{},"text","4.0"],["email",{},"text",%q]]]}]}]}`,
-			first, last, desk)
+			first, last, contact)
 	}
 }
 
-func status(code int, header ...string) http.HandlerFunc {
+func statusResponse(code int, header ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		for i := 0; i < len(header); i += 2 {
 			w.Header().Set(header[i], header[i+1])
@@ -56,41 +56,41 @@ func status(code int, header ...string) http.HandlerFunc {
 	}
 }
 
-func noTexts(context.Context, string) ([]string, error) { return nil, nil }
+func noTXTRecords(context.Context, string) ([]string, error) { return nil, nil }
 
-func newRegistry(t *testing.T, txt TXT) (*registry, *Contacts) {
+func newFakeRegistry(t *testing.T, txt TXTLookup) (*fakeRegistry, *ContactFinder) {
 	t.Helper()
-	r := &registry{}
+	r := &fakeRegistry{}
 	srv := httptest.NewServer(r)
 	t.Cleanup(srv.Close)
 	r.url = srv.URL
-	c, err := NewContacts(txt, "test", srv.URL, nil)
+	c, err := NewContactFinder(txt, "test", srv.URL, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return r, c
 }
 
-// TestContactByDNS: the DNS answers first. An answer that would write into the header of the mail is none.
-func TestContactByDNS(t *testing.T) {
-	r, c := newRegistry(t, func(_ context.Context, name string) ([]string, error) {
+// The DNS takes precedence over RDAP. A record that would inject a header field is ignored.
+func TestFindContactPrefersDNS(t *testing.T) {
+	r, c := newFakeRegistry(t, func(_ context.Context, name string) ([]string, error) {
 		switch name {
-		case "7.0.18.198." + Zone:
+		case "7.0.18.198." + ContactZone:
 			return []string{"abuse@example.net"}, nil
-		case "8.0.18.198." + Zone:
+		case "8.0.18.198." + ContactZone:
 			return []string{"a@b.example\r\nBcc: c@d.example", "<x@example.net>", "x y@example.net,second@example.net"}, nil
-		case "10.0.18.198." + Zone:
+		case "10.0.18.198." + ContactZone:
 			return []string{"first@example.net,second@example.net"}, nil
-		case "11.0.18.198." + Zone:
+		case "11.0.18.198." + ContactZone:
 			return []string{"removed@lacnic.net"}, nil
-		case "12.0.18.198." + Zone:
+		case "12.0.18.198." + ContactZone:
 			return []string{"noreply@example.net,desk@example.net"}, nil
-		case "7.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2." + Zone:
+		case "7.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2." + ContactZone:
 			return []string{"six@example.net"}, nil
 		}
 		return nil, errors.New("no answer")
 	})
-	r.answer = network("198.18.0.0", "198.19.255.255", "registry@example.net")
+	r.handler = networkResponse("198.18.0.0", "198.19.255.255", "registry@example.net")
 	for a, want := range map[string]string{
 		"198.18.0.7": "abuse@example.net", "2001:db8::7": "six@example.net", "198.18.0.9": "registry@example.net",
 		"198.18.0.8": "registry@example.net", "198.18.0.10": "first@example.net",
@@ -102,23 +102,23 @@ func TestContactByDNS(t *testing.T) {
 	}
 }
 
-// TestPreferredDesk: APNIC names its help desk before the abuse desk, and tells by "pref" which is which.
-func TestPreferredDesk(t *testing.T) {
+// APNIC lists its helpdesk before its abuse contact and distinguishes them by the "pref" parameter.
+func TestPreferredAddressHonoursVCardPref(t *testing.T) {
 	card, err := rdap.NewVCard([]byte(`["vcard",[["version",{},"text","4.0"],["email",{},"text","help@example.net"],["email",{"pref":"2"},"text","second@example.net"],["email",{"pref":"1"},"text","abuse@example.net"]]]`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := preferred(card.Get("email")); got != "abuse@example.net" {
+	if got := preferredAddress(card.Get("email")); got != "abuse@example.net" {
 		t.Errorf("%q", got)
 	}
 }
 
-// TestContactByRDAP: a registry is asked once for a network, in weeks and over a restart. Its answer holds for no larger part of the
-// network than has one customer.
-func TestContactByRDAP(t *testing.T) {
-	r, c := newRegistry(t, noTexts)
+// An RDAP result is cached for weeks and across a restart. It applies only to a prefix small enough to belong to one
+// customer.
+func TestFindContactCachesRDAPResults(t *testing.T) {
+	r, c := newFakeRegistry(t, noTXTRecords)
 	now := time.Now()
-	find := func(c *Contacts, a string, now time.Time) string {
+	find := func(c *ContactFinder, a string, now time.Time) string {
 		t.Helper()
 		got, err := c.Find(t.Context(), netip.MustParseAddr(a), now)
 		if err != nil {
@@ -126,16 +126,16 @@ func TestContactByRDAP(t *testing.T) {
 		}
 		return got.Address
 	}
-	r.answer = network("198.18.0.0", "198.18.255.255", "wide@example.net")
+	r.handler = networkResponse("198.18.0.0", "198.18.255.255", "wide@example.net")
 	find(c, "198.18.1.1", now)
-	r.answer = network("198.18.2.8", "198.18.2.15", "customer@example.net")
+	r.handler = networkResponse("198.18.2.8", "198.18.2.15", "customer@example.net")
 	find(c, "198.18.2.9", now)
-	r.answer = network("198.18.2.0", "198.18.2.7", "other@example.net")
+	r.handler = networkResponse("198.18.2.0", "198.18.2.7", "other@example.net")
 	saved, ok := c.Save()
 	if !ok {
-		t.Fatal("nothing is to be saved")
+		t.Fatal("Save reported no change")
 	}
-	next, err := NewContacts(noTexts, "test", r.url, saved)
+	next, err := NewContactFinder(noTXTRecords, "test", r.url, saved)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,22 +144,22 @@ func TestContactByRDAP(t *testing.T) {
 			t.Errorf("%s: %s", a, got)
 		}
 	}
-	if len(r.asked) != 3 {
-		t.Errorf("asked about %v", r.asked)
+	if len(r.queries) != 3 {
+		t.Errorf("RDAP queries = %v, want 3", r.queries)
 	}
 }
 
-// TestRegistryInTrouble: whatever a registry answers, there is a clear error, and no address that is none.
-func TestRegistryInTrouble(t *testing.T) {
+// Every bad response from a registry yields a clear error and never an invalid address.
+func TestFindContactReportsRegistryErrors(t *testing.T) {
 	for name, c := range map[string]struct {
-		answer http.HandlerFunc
-		want   string
+		handler http.HandlerFunc
+		want    string
 	}{
-		"injection": {network("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "nobody is named"},
-		"no desk":   {network("198.18.0.0", "198.18.0.255", ""), "nobody is named"},
-		"not there": {status(404), "nobody is named"},
-		"limit":     {status(429, "Retry-After", "3600"), "wants to be asked again after"},
-		"broken":    {status(500), "the registry answers 500 Internal Server Error"},
+		"injection": {networkResponse("198.18.0.0", "198.18.0.255", "a@b.example\r\nBcc: c@d.example"), "nobody is named"},
+		"no desk":   {networkResponse("198.18.0.0", "198.18.0.255", ""), "nobody is named"},
+		"not there": {statusResponse(404), "nobody is named"},
+		"limit":     {statusResponse(429, "Retry-After", "3600"), "wants to be asked again after"},
+		"broken":    {statusResponse(500), "the registry answers 500 Internal Server Error"},
 		"malformed": {func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, `{"objectClassName":"ip network","entities":[[[`)
 		}, "cannot be looked up"},
@@ -174,8 +174,8 @@ func TestRegistryInTrouble(t *testing.T) {
 		}, "longer than"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, find := newRegistry(t, noTexts)
-			r.answer = c.answer
+			r, find := newFakeRegistry(t, noTXTRecords)
+			r.handler = c.handler
 			got, err := find.Find(t.Context(), netip.MustParseAddr("198.18.0.7"), time.Now())
 			if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "http://") || hint.Of(err) == "" {
 				t.Errorf("%v %v", got, err)
@@ -183,23 +183,23 @@ func TestRegistryInTrouble(t *testing.T) {
 		})
 	}
 	t.Run("slow", func(t *testing.T) {
-		r, find := newRegistry(t, noTexts)
+		r, find := newFakeRegistry(t, noTXTRecords)
 		ctx, cancel := context.WithCancel(t.Context())
-		r.answer = func(_ http.ResponseWriter, q *http.Request) { cancel(); <-q.Context().Done() }
+		r.handler = func(_ http.ResponseWriter, q *http.Request) { cancel(); <-q.Context().Done() }
 		if got, err := find.Find(ctx, netip.MustParseAddr("198.18.0.7"), time.Now()); err == nil {
 			t.Error(got)
 		}
 	})
 	t.Run("limit holds", func(t *testing.T) {
-		r, find := newRegistry(t, noTexts)
-		r.answer = status(429, "Retry-After", "3600")
+		r, find := newFakeRegistry(t, noTXTRecords)
+		r.handler = statusResponse(429, "Retry-After", "3600")
 		for _, a := range []string{"198.18.0.7", "198.18.1.7", "198.18.2.7"} {
 			if _, err := find.Find(t.Context(), netip.MustParseAddr(a), time.Now()); err == nil {
 				t.Error(a)
 			}
 		}
-		if len(r.asked) != 1 {
-			t.Errorf("asked about %v", r.asked)
+		if len(r.queries) != 1 {
+			t.Errorf("RDAP queries = %v, want 1", r.queries)
 		}
 	})
 }

@@ -1,15 +1,17 @@
-// Package abusereport reports what a source did to this host: by mail to the abuse desk of its network when an operator
-// asks for it, and to AbuseIPDB.
+// Package abusereport reports attacks on this host to third parties: by mail to the abuse contact of the source's
+// network, at an operator's request, and automatically to AbuseIPDB.
 //
-//	reporter.go   which sources may be reported; abuseipdb_report.go: the automatic reports
-//	evidence.go   what this host saw
-//	letter.go     the mail to an abuse desk; xarf.go: the same for machines
-//	contact.go    finds the abuse desk, by DNS and RDAP
-//	diary.go      which networks were reported, so that each gets one mail a day
-//	abuseipdb.go  asks AbuseIPDB and reports to it; outbox.go: what waits for that
+//	reporter.go          decides which sources may be reported
+//	evidence.go          summarizes what this host observed
+//	message.go, xarf.go  compose the report mail and its machine-readable attachment
+//	contact.go           finds the abuse contact by DNS and RDAP
+//	mail_limiter.go      limits mails to one per network and day
+//	abuseipdb.go         implements the AbuseIPDB client
+//	abuseipdb_report.go  reports new blocks to AbuseIPDB
+//	outbox.go            queues the reports for AbuseIPDB
 //
-// No text that goes out has a name of a recipient, a login, a message or one of our hosts, unless the operator wrote it into the config:
-// the texts are made of our own words, numbers, times and the address of the source.
+// Reports never identify a recipient, a login, a message or a local host, unless the operator put the name into the
+// config. They consist of fixed phrases, counts, times and the source's IP address.
 package abusereport
 
 import (
@@ -23,7 +25,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Evidence is what this host saw a source do. It has nothing of what DNS lists, feeds or other members say.
+// Evidence holds this host's own observations of a source. It excludes information from DNSBLs, feeds and peers.
 type Evidence struct {
 	Source      netip.Addr
 	Counts      map[maillog.Kind]uint32
@@ -31,77 +33,79 @@ type Evidence struct {
 	Lines       []maillog.Excerpt
 }
 
-// offences are the kinds of events that others hear of. A trap is not told apart: its owner would take it off his list.
-var offences = []struct {
-	kinds     []maillog.Kind
-	one, many string
-	category  string // of AbuseIPDB (https://www.abuseipdb.com/categories)
+// offenceTypes lists the kinds of events that appear in reports. Spamtrap hits are counted as unknown recipients,
+// because a spammer would remove an identified trap from its address list.
+var offenceTypes = []struct {
+	kinds            []maillog.Kind
+	singular, plural string
+	category         string // AbuseIPDB category (https://www.abuseipdb.com/categories)
 }{
-	{[]maillog.Kind{maillog.AuthFailure}, "failed login", "failed logins", bruteForce},
-	{[]maillog.Kind{maillog.UnknownRecipient, maillog.Trap}, "message to a mailbox that takes no mail", "messages to mailboxes that take no mail", emailSpam},
-	{[]maillog.Kind{maillog.SpamReject}, "message refused as spam", "messages refused as spam", emailSpam},
-	{[]maillog.Kind{maillog.RelayDenied}, "attempt to send mail to others through our server", "attempts to send mail to others through our server", emailSpam},
-	{[]maillog.Kind{maillog.Pregreet, maillog.ProtocolError, maillog.TooManyErrors}, "violation of the SMTP protocol", "violations of the SMTP protocol", emailSpam},
+	{[]maillog.Kind{maillog.AuthFailure}, "failed login", "failed logins", categoryBruteForce},
+	{[]maillog.Kind{maillog.UnknownRecipient, maillog.Trap}, "message to a mailbox that takes no mail", "messages to mailboxes that take no mail", categoryEmailSpam},
+	{[]maillog.Kind{maillog.SpamReject}, "message refused as spam", "messages refused as spam", categoryEmailSpam},
+	{[]maillog.Kind{maillog.RelayDenied}, "attempt to send mail to others through our server", "attempts to send mail to others through our server", categoryEmailSpam},
+	{[]maillog.Kind{maillog.Pregreet, maillog.ProtocolError, maillog.TooManyErrors}, "violation of the SMTP protocol", "violations of the SMTP protocol", categoryEmailSpam},
 }
 
 const (
-	emailSpam  = "11"
-	bruteForce = "18"
+	categoryEmailSpam  = "11"
+	categoryBruteForce = "18"
 )
 
-// deed is one line of what a source did.
-type deed struct {
-	times    uint32
-	words    string
-	category string
+// An offenceCount is one line of a report: a type of offence and how often it occurred.
+type offenceCount struct {
+	count       uint32
+	description string
+	category    string
 }
 
-// deeds returns what the source did, the most frequent first.
-func (e *Evidence) deeds() (list []deed) {
-	for _, o := range offences {
-		d := deed{words: o.many, category: o.category}
+// offences returns the source's offences, the most frequent first.
+func (e *Evidence) offences() (list []offenceCount) {
+	for _, o := range offenceTypes {
+		d := offenceCount{description: o.plural, category: o.category}
 		for _, k := range o.kinds {
-			d.times += e.Counts[k]
+			d.count += e.Counts[k]
 		}
-		if d.times == 1 {
-			d.words = o.one
+		if d.count == 1 {
+			d.description = o.singular
 		}
-		if d.times > 0 {
+		if d.count > 0 {
 			list = append(list, d)
 		}
 	}
-	slices.SortStableFunc(list, func(a, b deed) int { return cmp.Compare(b.times, a.times) })
+	slices.SortStableFunc(list, func(a, b offenceCount) int { return cmp.Compare(b.count, a.count) })
 	return list
 }
 
-// fewest is how often a source must have offended before others hear of it: anybody can mistype an address.
-const fewest = 5
+// minOffences is the number of offences required for a report. A few can result from a mistyped address.
+const minOffences = 5
 
-// Enough says whether others may hear of the source. One message to a trap is enough, because nobody has a reason to write there.
-func (e *Evidence) Enough() bool {
+// IsSufficient reports whether the evidence justifies a report. A single spamtrap hit suffices, because there is no
+// legitimate reason to send mail to a spamtrap.
+func (e *Evidence) IsSufficient() bool {
 	var n uint32
-	for _, d := range e.deeds() {
-		n += d.times
+	for _, d := range e.offences() {
+		n += d.count
 	}
-	return n >= fewest || e.Counts[maillog.Trap] > 0
+	return n >= minOffences || e.Counts[maillog.Trap] > 0
 }
 
-// summary says in one line what the source did, and when.
+// summary returns a one-line description of the offences and their time range.
 func (e *Evidence) summary() string {
 	var list []string
-	for _, d := range e.deeds() {
-		list = append(list, fmt.Sprintf("%d %s", d.times, d.words))
+	for _, d := range e.offences() {
+		list = append(list, fmt.Sprintf("%d %s", d.count, d.description))
 	}
-	return strings.Join(list, ", ") + ", " + e.span()
+	return strings.Join(list, ", ") + ", " + e.timeRange()
 }
 
-// stamp writes a time for people in other zones.
-func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+// formatUTC formats t in UTC, for recipients in other time zones.
+func formatUTC(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// span says when it happened.
-func (e *Evidence) span() string {
+// timeRange formats the period from the first to the last offence.
+func (e *Evidence) timeRange() string {
 	if !e.Last.After(e.First) {
-		return stamp(e.Last)
+		return formatUTC(e.Last)
 	}
-	return fmt.Sprintf("%s to %s", stamp(e.First), stamp(e.Last))
+	return fmt.Sprintf("%s to %s", formatUTC(e.First), formatUTC(e.Last))
 }

@@ -15,272 +15,278 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// Notice is a report to AbuseIPDB.
-type Notice struct {
+// IPReport is a report to AbuseIPDB.
+type IPReport struct {
 	Source     netip.Addr `json:"source"`
 	Categories string     `json:"categories"`
 	Comment    string     `json:"comment"`
-	Time       time.Time  `json:"time"` // of the last offence
-	Due        time.Time  `json:"due"`  // not before
+	Time       time.Time  `json:"time"` // time of the last offence
+	Due        time.Time  `json:"due"`  // earliest time to send the report
 }
 
-// NoticeOf returns the report about a source, or nil if there is too little evidence.
-func NoticeOf(e *Evidence, now time.Time) *Notice {
-	if !e.Enough() {
+// NewIPReport returns the AbuseIPDB report about a source, or nil if the evidence is insufficient.
+func NewIPReport(e *Evidence, now time.Time) *IPReport {
+	if !e.IsSufficient() {
 		return nil
 	}
 	var categories []string
-	for _, d := range e.deeds() {
+	for _, d := range e.offences() {
 		if !slices.Contains(categories, d.category) {
 			categories = append(categories, d.category)
 		}
 	}
-	return &Notice{
-		Source: e.Source, Categories: strings.Join(categories, ","), Comment: "Mail server: " + e.summary(), Time: e.Last, Due: now.Add(afterBlock),
+	return &IPReport{
+		Source: e.Source, Categories: strings.Join(categories, ","), Comment: "Mail server: " + e.summary(), Time: e.Last, Due: now.Add(reportDelay),
 	}
 }
 
-// Bounds of reports to AbuseIPDB. Its free accounts have 1000 a day.
+// These constants limit reports to AbuseIPDB, which allows free accounts 1000 reports a day.
 const (
-	MostNotices = 500 // a day
-	mostWaiting = 1000
-	oncePer     = 24 * time.Hour
-	tooOld      = 24 * time.Hour
+	MaxReportsPerDay  = 500
+	maxQueuedReports  = 1000
+	minReportInterval = 24 * time.Hour
+	maxReportAge      = 24 * time.Hour
 
-	// afterBlock is how long a report waits: meanwhile the members of a cluster see who of them was the first to block the source, and
-	// people can unblock it.
-	afterBlock = 2 * time.Minute
+	// reportDelay is how long a report is held. The delay lets the nodes of a cluster agree on which of them blocked
+	// the source first, and lets an operator unblock it.
+	reportDelay = 2 * time.Minute
 
-	longestLimit = 24 * time.Hour // AbuseIPDB counts by day
+	maxRateLimitWait = 24 * time.Hour // AbuseIPDB's rate limits are per day
 
-	firstPause = 5 * time.Minute // after a failure; doubled each time
-	lastPause  = 6 * time.Hour
+	minBackoff = 5 * time.Minute // doubles with each consecutive failure
+	maxBackoff = 6 * time.Hour
 )
 
-// Receiver gets the reports. *AbuseIPDB is one.
-type Receiver interface {
-	Report(context.Context, *Notice) error
-	TakeBack(context.Context, netip.Addr) error
+// A ReportService accepts and withdraws reports. *AbuseIPDB implements it.
+type ReportService interface {
+	Report(context.Context, *IPReport) error
+	Withdraw(context.Context, netip.Addr) error
 }
 
-// Rules say whom strangers may hear of.
-type Rules struct {
-	May    func(netip.Addr) bool                       // asked before a report is sent; false: it is dropped
-	Undone func(a netip.Addr, reported time.Time) bool // a person has let the source in since then
+// Policy decides which reports an Outbox sends or withdraws.
+type Policy struct {
+	// MayReport is called just before a report is sent. If it returns false, the report is dropped.
+	MayReport func(netip.Addr) bool
+	// UnblockedSince reports whether an operator has unblocked the source since it was reported.
+	UnblockedSince func(a netip.Addr, reported time.Time) bool
 }
 
-// Outbox has the reports that wait for AbuseIPDB, and knows those of the last day. Its methods may be called at the same time.
+// Outbox queues reports for AbuseIPDB and records which addresses were reported in the last day. It is safe for
+// concurrent use.
 type Outbox struct {
-	to    Receiver
-	rules Rules
+	service ReportService
+	policy  Policy
 
-	mu    sync.Mutex // guards the fields below
-	box   box
-	pause time.Duration // after the last failure
-	rests time.Time     // nothing is sent before. A restart ends it: the fault may be mended
-	why   string
-	holds time.Time // nothing is taken back before
-	dirty bool
+	mu      sync.Mutex // guards the fields below
+	state   outboxState
+	backoff time.Duration // delay after the last failure
+	// retryAt is the end of the backoff. It is not persisted, because the problem may have been fixed before a restart.
+	retryAt    time.Time
+	lastError  string
+	withdrawAt time.Time // earliest time for the next withdrawal
+	dirty      bool
 }
 
-// box is what is stored.
-type box struct {
-	Waiting []*Notice                `json:"waiting,omitempty"` // the oldest first
-	Done    map[netip.Addr]time.Time `json:"done,omitempty"`
-	Limit   time.Time                `json:"limit,omitzero"` // AbuseIPDB does not want to be told before
+// outboxState is the persistent part of an Outbox.
+type outboxState struct {
+	Queue            []*IPReport              `json:"waiting,omitempty"` // queued reports, oldest first
+	ReportedAt       map[netip.Addr]time.Time `json:"done,omitempty"`
+	RateLimitedUntil time.Time                `json:"limit,omitzero"` // end of AbuseIPDB's rate limit
 }
 
-// NewOutbox returns an outbox. saved is what Save returned before the restart.
-func NewOutbox(to Receiver, rules Rules, saved []byte) *Outbox {
-	o := &Outbox{to: to, rules: rules}
-	if json.Unmarshal(saved, &o.box) != nil {
-		o.box = box{}
+// NewOutbox returns an Outbox. saved is the result of Save before the last restart.
+func NewOutbox(service ReportService, policy Policy, saved []byte) *Outbox {
+	o := &Outbox{service: service, policy: policy}
+	if json.Unmarshal(saved, &o.state) != nil {
+		o.state = outboxState{}
 	}
-	if o.box.Done == nil {
-		o.box.Done = map[netip.Addr]time.Time{}
+	if o.state.ReportedAt == nil {
+		o.state.ReportedAt = map[netip.Addr]time.Time{}
 	}
 	return o
 }
 
-// Add takes a report. It is dropped if the address was reported in the last day, or waits already.
-func (o *Outbox) Add(n *Notice, now time.Time) {
+// Add queues a report. It drops the report if the address is already queued or was reported in the last day.
+func (o *Outbox) Add(n *IPReport, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if t, ok := o.box.Done[n.Source]; ok && now.Sub(t) < oncePer || len(o.box.Waiting) >= mostWaiting {
+	if t, ok := o.state.ReportedAt[n.Source]; ok && now.Sub(t) < minReportInterval || len(o.state.Queue) >= maxQueuedReports {
 		return
 	}
-	for _, w := range o.box.Waiting {
+	for _, w := range o.state.Queue {
 		if w.Source == n.Source {
 			return
 		}
 	}
-	o.box.Waiting = append(o.box.Waiting, n)
+	o.state.Queue = append(o.state.Queue, n)
 	o.dirty = true
 }
 
-// Step takes a wrong report back, or else sends the next one that is due. It returns false if there is nothing to do now.
+// Step withdraws one mistaken report, or else sends the next report that is due. It returns false if there is nothing
+// to do now.
 func (o *Outbox) Step(ctx context.Context, now time.Time) bool {
-	if a, ok := o.wrong(now); ok {
-		err := o.to.TakeBack(ctx, a)
-		o.tookBack(a, err, now)
+	if a, ok := o.nextWithdrawal(now); ok {
+		err := o.service.Withdraw(ctx, a)
+		o.recordWithdrawal(a, err, now)
 		return err == nil
 	}
-	n := o.next(now)
+	n := o.nextDue(now)
 	if n == nil {
 		return false
 	}
-	if !o.rules.May(n.Source) {
+	if !o.policy.MayReport(n.Source) {
 		o.drop(n)
 		return true
 	}
-	err := o.to.Report(ctx, n)
+	err := o.service.Report(ctx, n)
 	if ctx.Err() != nil {
-		return false // the agent stops
+		return false // the agent is shutting down
 	}
-	o.result(n, err, now)
+	o.recordResult(n, err, now)
 	return true
 }
 
-// wrong returns a source that was reported in the last day, and that a person has let in since then.
-func (o *Outbox) wrong(now time.Time) (netip.Addr, bool) {
+// nextWithdrawal returns a source that was reported in the last day and that an operator has since unblocked.
+func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 	o.mu.Lock()
-	done := maps.Clone(o.box.Done)
-	if left := o.holds.Sub(now); left > 0 && left <= longestLimit {
+	done := maps.Clone(o.state.ReportedAt)
+	if left := o.withdrawAt.Sub(now); left > 0 && left <= maxRateLimitWait {
 		done = nil
 	}
 	o.mu.Unlock()
 	for a, t := range done {
-		if o.rules.Undone(a, t) {
+		if o.policy.UnblockedSince(a, t) {
 			return a, true
 		}
 	}
 	return netip.Addr{}, false
 }
 
-// tookBack notes what came of it. AbuseIPDB takes back few reports a day.
-func (o *Outbox) tookBack(a netip.Addr, err error, now time.Time) {
+// recordWithdrawal records the result of a withdrawal request. AbuseIPDB allows only a few of them a day.
+func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var later *fetch.Later
+	var rateLimit *fetch.Later
 	switch {
 	case err == nil:
-		delete(o.box.Done, a)
+		delete(o.state.ReportedAt, a)
 		o.dirty = true
-	case errors.As(err, &later):
-		o.holds = later.Until
+	case errors.As(err, &rateLimit):
+		o.withdrawAt = rateLimit.Until
 	default:
-		o.holds = now.Add(firstPause)
+		o.withdrawAt = now.Add(minBackoff)
 	}
 }
 
-func (o *Outbox) next(now time.Time) *Notice {
+func (o *Outbox) nextDue(now time.Time) *IPReport {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.tidyLocked(now)
-	for len(o.box.Waiting) > 0 && now.Sub(o.box.Waiting[0].Due) >= tooOld {
-		o.box.Waiting, o.dirty = o.box.Waiting[1:], true
+	o.expireLocked(now)
+	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].Due) >= maxReportAge {
+		o.state.Queue, o.dirty = o.state.Queue[1:], true
 	}
-	if len(o.box.Waiting) == 0 || now.Before(o.box.Waiting[0].Due) || now.Before(o.restsLocked()) || len(o.box.Done) >= MostNotices {
+	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].Due) || now.Before(o.pausedUntilLocked()) || len(o.state.ReportedAt) >= MaxReportsPerDay {
 		return nil
 	}
-	return o.box.Waiting[0]
+	return o.state.Queue[0]
 }
 
-// tidyLocked forgets reports after a day. A time that is too far away was noted while the clock was wrong.
-func (o *Outbox) tidyLocked(now time.Time) {
-	for a, t := range o.box.Done {
+// expireLocked removes the records of sent reports after a day. It also clamps times that are too far in the future,
+// which were recorded while the clock was wrong.
+func (o *Outbox) expireLocked(now time.Time) {
+	for a, t := range o.state.ReportedAt {
 		if t.After(now) {
-			o.box.Done[a], o.dirty = now, true
-		} else if now.Sub(t) >= oncePer {
-			delete(o.box.Done, a)
+			o.state.ReportedAt[a], o.dirty = now, true
+		} else if now.Sub(t) >= minReportInterval {
+			delete(o.state.ReportedAt, a)
 		}
 	}
-	for _, n := range o.box.Waiting {
-		if n.Due.Sub(now) > afterBlock {
-			n.Due, o.dirty = now.Add(afterBlock), true
+	for _, n := range o.state.Queue {
+		if n.Due.Sub(now) > reportDelay {
+			n.Due, o.dirty = now.Add(reportDelay), true
 		}
 	}
-	if o.box.Limit.Sub(now) > longestLimit {
-		o.box.Limit, o.dirty = now.Add(longestLimit), true
+	if o.state.RateLimitedUntil.Sub(now) > maxRateLimitWait {
+		o.state.RateLimitedUntil, o.dirty = now.Add(maxRateLimitWait), true
 	}
-	if o.rests.Sub(now) > lastPause {
-		o.rests = now.Add(lastPause)
+	if o.retryAt.Sub(now) > maxBackoff {
+		o.retryAt = now.Add(maxBackoff)
 	}
 }
 
-func (o *Outbox) drop(n *Notice) {
+func (o *Outbox) drop(n *IPReport) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.dropLocked(n)
 }
 
-// dropLocked takes n out. Only Step does that, so it is still the first.
-func (o *Outbox) dropLocked(n *Notice) {
-	if len(o.box.Waiting) > 0 && o.box.Waiting[0] == n {
-		o.box.Waiting, o.dirty = o.box.Waiting[1:], true
+// dropLocked removes n from the queue. Only Step removes reports, so n is still at the head.
+func (o *Outbox) dropLocked(n *IPReport) {
+	if len(o.state.Queue) > 0 && o.state.Queue[0] == n {
+		o.state.Queue, o.dirty = o.state.Queue[1:], true
 	}
 }
 
-// result notes what came of a report.
-func (o *Outbox) result(n *Notice, err error, now time.Time) {
+// recordResult updates the queue and the backoff after an attempt to send n.
+func (o *Outbox) recordResult(n *IPReport, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var (
-		later *fetch.Later
-		never refused
+		rateLimit *fetch.Later
+		permanent permanentError
 	)
 	switch {
-	case err == nil, errors.Is(err, ErrRepeated):
-		o.box.Done[n.Source] = now
+	case err == nil, errors.Is(err, ErrDuplicateReport):
+		o.state.ReportedAt[n.Source] = now
 		o.dropLocked(n)
-		o.pause = 0
-	case errors.As(err, &never):
+		o.backoff = 0
+	case errors.As(err, &permanent):
 		o.dropLocked(n)
-	case errors.As(err, &later):
-		o.box.Limit, o.dirty = later.Until, true
+	case errors.As(err, &rateLimit):
+		o.state.RateLimitedUntil, o.dirty = rateLimit.Until, true
 	default:
-		o.pause = min(max(2*o.pause, firstPause), lastPause)
-		o.rests, o.why = now.Add(o.pause), hint.Text(err)
+		o.backoff = min(max(2*o.backoff, minBackoff), maxBackoff)
+		o.retryAt, o.lastError = now.Add(o.backoff), hint.Text(err)
 	}
 }
 
-// restsLocked returns until when nothing is sent.
-func (o *Outbox) restsLocked() time.Time {
-	if o.box.Limit.After(o.rests) {
-		return o.box.Limit
+// pausedUntilLocked returns the time before which no report may be sent.
+func (o *Outbox) pausedUntilLocked() time.Time {
+	if o.state.RateLimitedUntil.After(o.retryAt) {
+		return o.state.RateLimitedUntil
 	}
-	return o.rests
+	return o.retryAt
 }
 
-// State is how the reports fare.
-type State struct {
-	Sent, Waiting int       // Sent in the last day
-	Problem       string    // why nothing is sent now
-	Next          time.Time // when it is tried again
-	Limit         bool      // the problem is the limit of the day, and no fault
+// OutboxStatus summarizes the delivery of reports to AbuseIPDB.
+type OutboxStatus struct {
+	Sent, Waiting int       // reports sent in the last day, and reports queued
+	Problem       string    // reason why sending is paused
+	NextAttempt   time.Time // time of the next attempt
+	RateLimited   bool      // the pause is due to the daily limit, not an error
 }
 
-// State returns how the reports fare.
-func (o *Outbox) State(now time.Time) State {
+// Status returns the counters of the outbox and the reason for any pause.
+func (o *Outbox) Status(now time.Time) OutboxStatus {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	s := State{Waiting: len(o.box.Waiting)}
-	switch rests := o.restsLocked(); {
-	case !now.Before(rests):
-	case rests.Equal(o.box.Limit):
-		s.Problem, s.Next, s.Limit = "the limit of the day is reached", rests, true
+	s := OutboxStatus{Waiting: len(o.state.Queue)}
+	switch pausedUntil := o.pausedUntilLocked(); {
+	case !now.Before(pausedUntil):
+	case pausedUntil.Equal(o.state.RateLimitedUntil):
+		s.Problem, s.NextAttempt, s.RateLimited = "the limit of the day is reached", pausedUntil, true
 	default:
-		s.Problem, s.Next = o.why, rests
+		s.Problem, s.NextAttempt = o.lastError, pausedUntil
 	}
-	for _, t := range o.box.Done {
-		if now.Sub(t) < oncePer {
+	for _, t := range o.state.ReportedAt {
+		if now.Sub(t) < minReportInterval {
 			s.Sent++
 		}
 	}
 	return s
 }
 
-// Save returns what is to be kept over a restart, if it has changed since the last call.
+// Save returns the encoded state of the outbox. It returns false if the state has not changed since the last call.
 func (o *Outbox) Save() ([]byte, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -288,6 +294,6 @@ func (o *Outbox) Save() ([]byte, bool) {
 		return nil, false
 	}
 	o.dirty = false
-	b, err := json.Marshal(o.box)
+	b, err := json.Marshal(o.state)
 	return b, err == nil
 }

@@ -23,37 +23,37 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Reporter writes to abuse desks when somebody asks for it. abuseipdb_report.go reports to AbuseIPDB.
+// Reporter mails abuse reports at an operator's request. It also reports to AbuseIPDB; see abuseipdb_report.go.
 type Reporter struct {
-	o        Options
+	opts     Options
 	From     Sender
-	contacts *Contacts
-	diary    *Diary
-	service  *AbuseIPDB // nil without a key
-	Outbox   *Outbox    // nil unless it is reported there
+	contacts *ContactFinder
+	limiter  *MailLimiter
+	service  *AbuseIPDB // nil without an API key
+	Outbox   *Outbox    // nil unless reporting to AbuseIPDB is enabled
 
 	mu     sync.Mutex
-	drafts []draft // the newest last
+	drafts []draft // previewed mails, newest last
 }
 
-// draft is a mail that was shown, and can be sent as it is.
+// A draft is a report mail that the operator has previewed and that can be sent unchanged.
 type draft struct {
-	name   string
-	spam   bool // it is about a mail that somebody got, and the source need not be blocked
-	source netip.Addr
-	letter *Letter
+	name         string
+	isSpamReport bool // reports a received spam message, so the source need not be blocked
+	source       netip.Addr
+	message      *Message
 }
 
 const (
-	draftFor  = 10 * time.Minute
+	draftTTL  = 10 * time.Minute
 	maxDrafts = 20
 
-	contactsKey = "report contacts"
-	diaryKey    = "report diary"
-	outboxKey   = "report outbox"
+	contactsKey    = "report contacts"
+	mailLimiterKey = "report diary"
+	outboxKey      = "report outbox"
 )
 
-// Options of New.
+// Options holds the dependencies of a Reporter.
 type Options struct {
 	Config   *config.Config
 	Node     string
@@ -61,19 +61,22 @@ type Options struct {
 	Table    *block.Table
 	State    *store.Writer
 	Warnings *health.Warnings
-	Off      func() bool                                             // reports whether the shield is switched off
-	Known    func(netip.Addr) bool                                   // reports whether mail of a source was accepted, or is expected
-	Evidence func(source netip.Addr, blocked bool) *control.Evidence // of this host: what led to the block, or what is known now; nil if there is none
+	Off      func() bool           // reports whether filtering is switched off
+	Known    func(netip.Addr) bool // reports whether a source is a known sender
+	// Evidence returns this host's evidence against a source: the evidence for its block if blocked is set, and
+	// otherwise the current evidence. It returns nil if there is none.
+	Evidence func(source netip.Addr, blocked bool) *control.Evidence
 }
 
+// New returns a Reporter and restores its state.
 func New(o Options) (*Reporter, error) {
-	k, r := o.State, &Reporter{o: o}
+	k, r := o.State, &Reporter{opts: o}
 	c := o.Config.Report
 	r.From = Sender{Address: c.From, Name: c.Name, Signature: c.Signature}
-	r.diary = NewDiary(k.Saved(diaryKey))
-	k.Register(diaryKey, r.diary.Save)
+	r.limiter = NewMailLimiter(k.Saved(mailLimiterKey))
+	k.Register(mailLimiterKey, r.limiter.Save)
 	var err error
-	if r.contacts, err = NewContacts(r.texts, control.AgentName(), RegistryURLs, k.Saved(contactsKey)); err != nil {
+	if r.contacts, err = NewContactFinder(r.lookupTXT, control.AgentName(), RDAPBootstrapURL, k.Saved(contactsKey)); err != nil {
 		return nil, err
 	}
 	k.Register(contactsKey, r.contacts.Save)
@@ -81,9 +84,9 @@ func New(o Options) (*Reporter, error) {
 	return r, nil
 }
 
-// texts asks the DNS for the TXT records of a name.
-func (r *Reporter) texts(ctx context.Context, name string) (list []string, err error) {
-	a, err := r.o.Resolver.Lookup(ctx, name, dns.TypeTXT)
+// lookupTXT returns the TXT records of a DNS name.
+func (r *Reporter) lookupTXT(ctx context.Context, name string) (list []string, err error) {
+	a, err := r.opts.Resolver.Lookup(ctx, name, dns.TypeTXT)
 	if err != nil {
 		return nil, err
 	}
@@ -95,78 +98,79 @@ func (r *Reporter) texts(ctx context.Context, name string) (list []string, err e
 	return list, nil
 }
 
-func refuseReport(hint, format string, args ...any) error {
+func conflictError(hint, format string, args ...any) error {
 	return &control.Error{Status: http.StatusConflict, Text: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-// mayReport says why others must not hear of a source from this host, if that is so. spam says that a person here holds a spam from there.
-func (r *Reporter) mayReport(a netip.Addr, spam bool, now time.Time) error {
+// checkReportable returns an error if this host must not report a. spam is true if the report is about a spam message
+// that a local user received.
+func (r *Reporter) checkReportable(a netip.Addr, spam bool, now time.Time) error {
 	p := netip.PrefixFrom(a, a.BitLen())
 	if slices.ContainsFunc(block.BuiltinNever(false), func(n block.Never) bool { return n.Prefix.Contains(a) }) {
-		return refuseReport("nobody outside can stop it: look for the machine in your own networks", "%s is no address of the Internet", a)
+		return conflictError("nobody outside can stop it: look for the machine in your own networks", "%s is no address of the Internet", a)
 	}
-	if slices.ContainsFunc(r.o.Config.DNS.Own, func(own netip.Prefix) bool { return own.Contains(a) }) {
-		return refuseReport("talk to the customer who has it: a report would harm the name of your own network", "%s is one of your own addresses", a)
+	if slices.ContainsFunc(r.opts.Config.DNS.Own, func(own netip.Prefix) bool { return own.Contains(a) }) {
+		return conflictError("talk to the customer who has it: a report would harm the name of your own network", "%s is one of your own addresses", a)
 	}
 	if spam {
 		return nil
 	}
-	if x := r.o.Table.Decide(p, now); !x.Drop {
-		return refuseReport("`mxshieldctl why "+a.String()+"` says more", "%s is not blocked: only attackers are reported", a)
+	if x := r.opts.Table.Decide(p, now); !x.Drop {
+		return conflictError("`mxshieldctl why "+a.String()+"` says more", "%s is not blocked: only attackers are reported", a)
 	}
-	if r.o.Known(a) {
-		return refuseReport("write to its postmaster instead: it may be a mail server with one bad user", "%s is a known sender", a)
+	if r.opts.Known(a) {
+		return conflictError("write to its postmaster instead: it may be a mail server with one bad user", "%s is a known sender", a)
 	}
-	if first := FirstBlock(r.o.Table.About(p), now); first.Origin != "" && first.Origin != r.o.Node {
-		return refuseReport("run it there: that host has the evidence", "%s was blocked by %.64s first, which reports it", a, first.Origin)
+	if first := FirstBlock(r.opts.Table.About(p), now); first.Origin != "" && first.Origin != r.opts.Node {
+		return conflictError("run it there: that host has the evidence", "%s was blocked by %.64s first, which reports it", a, first.Origin)
 	}
 	return nil
 }
 
-// mayWrite says why another member of the cluster writes to the network of a, if that is so: the one that was the first to block somebody
-// there. So a desk gets one mail from the whole cluster.
-func (r *Reporter) mayWrite(a netip.Addr, now time.Time) error {
-	blocks, _ := r.o.Table.Inside(Network(a), 0, now)
+// checkResponsibleNode returns an error if another node is responsible for reporting the network of a. The responsible
+// node is the first that blocked a source in that network, so the abuse contact gets one mail from the whole cluster.
+func (r *Reporter) checkResponsibleNode(a netip.Addr, now time.Time) error {
+	blocks, _ := r.opts.Table.Inside(Network(a), 0, now)
 	first := FirstBlock(blocks, now)
-	if first.Origin == "" || first.Origin == r.o.Node {
+	if first.Origin == "" || first.Origin == r.opts.Node {
 		return nil
 	}
-	who := control.ShortPrefix(first.Prefix)
-	return refuseReport("`mxshieldctl report "+first.Prefix.Addr().String()+"` there writes the mail", "%.64s writes to the network %s: it was the first to block somebody there, %s", first.Origin, Network(a), who)
+	blocked := control.ShortPrefix(first.Prefix)
+	return conflictError("`mxshieldctl report "+first.Prefix.Addr().String()+"` there writes the mail", "%.64s writes to the network %s: it was the first to block somebody there, %s", first.Origin, Network(a), blocked)
 }
 
-// FirstBlock returns the oldest block that was made because of evidence. All members of a cluster have the same entries, so they agree on
-// it, and its origin reports the source.
-func FirstBlock(about []block.Entry, now time.Time) (first block.Entry) {
-	var opened block.Stamp // blocks from before are over
-	for _, e := range about {
+// FirstBlock returns the oldest active block that is based on evidence. Its origin is the node that reports the source.
+// All nodes have the same entries, so they agree on the result.
+func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
+	var unblockedAt block.Stamp // latest unblock, which cancels earlier blocks
+	for _, e := range entries {
 		if e.Opens() {
-			opened = max(opened, e.Stamp)
+			unblockedAt = max(unblockedAt, e.Stamp)
 		}
 	}
-	about = slices.DeleteFunc(about, func(e block.Entry) bool {
-		return !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !e.Until.After(now) || e.Stamp < opened
+	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
+		return !e.Automatic() || e.Local || e.List != 0 || e.Cause == block.Feed || !e.Until.After(now) || e.Stamp < unblockedAt
 	})
-	if len(about) == 0 {
+	if len(entries) == 0 {
 		return first
 	}
-	return slices.MinFunc(about, func(a, b block.Entry) int {
+	return slices.MinFunc(entries, func(a, b block.Entry) int {
 		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Origin, b.Origin))
 	})
 }
 
-// evidence returns what this host saw a source do: what led to its block, or else what is known of it now. What led to a block that is over, or
-// that a person has undone, does not count any more.
+// evidence returns the evidence that led to the active block of a, or else the current evidence. Evidence for a block
+// that has expired or was removed by an operator is not used.
 func (r *Reporter) evidence(a netip.Addr, now time.Time) *Evidence {
-	e := r.o.Evidence(a, FirstBlock(r.o.Table.About(r.prefixOf(a)), now).Origin != "")
+	e := r.opts.Evidence(a, FirstBlock(r.opts.Table.About(r.sourcePrefix(a)), now).Origin != "")
 	if e == nil {
 		return &Evidence{Source: a}
 	}
-	return outsideEvidence(a, e)
+	return redactEvidence(a, e)
 }
 
-// outsideEvidence leaves out of the evidence what others must not see.
-func outsideEvidence(a netip.Addr, e *control.Evidence) *Evidence {
+// redactEvidence converts e, omitting everything that third parties must not see.
+func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 	x := &Evidence{Source: a, First: e.First, Last: e.Last, Counts: map[maillog.Kind]uint32{}}
 	for name, n := range e.Counts {
 		if k, ok := maillog.ParseKind(name); ok {
@@ -181,42 +185,42 @@ func outsideEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 	return x
 }
 
-// Write writes a mail, and keeps it for send.
+// DraftReport composes a report mail about a and stores it as a draft for Send.
 func (r *Reporter) Write(ctx context.Context, a netip.Addr, to string, now time.Time) (x control.AbuseReport, err error) {
-	if err := r.mayAsk(); err != nil {
+	if err := r.checkSenderConfigured(); err != nil {
 		return x, err
 	}
-	if err := cmp.Or(r.mayReport(a, false, now), r.mayWrite(a, now)); err != nil {
+	if err := cmp.Or(r.checkReportable(a, false, now), r.checkResponsibleNode(a, now)); err != nil {
 		return x, err
 	}
 	e := r.evidence(a, now)
-	if !e.Enough() {
-		return x, refuseReport("reports have only what this host has seen itself, and nobody is reported for a mistyped address", "there is too little evidence of our own against %s", a)
+	if !e.IsSufficient() {
+		return x, conflictError("reports have only what this host has seen itself, and nobody is reported for a mistyped address", "there is too little evidence of our own against %s", a)
 	}
 	contact, err := r.contact(ctx, a, to, now)
 	if err != nil {
 		return x, err
 	}
-	same := func(o netip.Addr) bool { return to != "" || r.contacts.Same(ctx, contact.Address, o, now) }
-	l, err := Write(e, r.neighbours(a, same, now), r.From, contact.Address, now)
+	same := func(o netip.Addr) bool { return to != "" || r.contacts.HasContact(ctx, contact.Address, o, now) }
+	l, err := ComposeReport(e, r.neighbourEvidence(a, same, now), r.From, contact.Address, now)
 	if err != nil {
 		return x, err
 	}
-	return r.show(a, l, contact, false, now), nil
+	return r.previewDraft(a, l, contact, false, now), nil
 }
 
-// mayAsk says why nobody can be written to, if that is so.
-func (r *Reporter) mayAsk() error {
+// checkSenderConfigured returns an error if the config has no sender address for reports.
+func (r *Reporter) checkSenderConfigured() error {
 	if r.From.Address == "" {
-		return refuseReport("report: {from: abuse@example.org} in the config names a mailbox that a person reads, and a restart of the agent", "nobody would read the answer of the abuse desk")
+		return conflictError("report: {from: abuse@example.org} in the config names a mailbox that a person reads, and a restart of the agent", "nobody would read the answer of the abuse desk")
 	}
 	return nil
 }
 
-// contact returns the abuse desk of a source, or to if it is set.
+// contact returns the address to if it is set, and otherwise looks up the abuse contact of a.
 func (r *Reporter) contact(ctx context.Context, a netip.Addr, to string, now time.Time) (Contact, error) {
 	if to == "" {
-		defer r.o.State.ScheduleCommit()
+		defer r.opts.State.ScheduleCommit()
 		return r.contacts.Find(ctx, a, now)
 	}
 	if !IsMailAddress(to) {
@@ -225,50 +229,52 @@ func (r *Reporter) contact(ctx context.Context, a netip.Addr, to string, now tim
 	return Contact{Address: to}, nil
 }
 
-// show keeps a mail for Send, and returns it for people.
-func (r *Reporter) show(a netip.Addr, l *Letter, contact Contact, spam bool, now time.Time) control.AbuseReport {
-	x := reportOf(a, l)
-	x.By, x.Draft = contact.By, r.remember(a, spam, l)
-	if f := r.diary.Full(Sent{Source: a, To: l.To, Time: now}); f != nil {
-		x.Earlier = mustWait(a, l.To, f).Error()
+// previewDraft stores a mail as a draft for Send and returns its preview for the operator.
+func (r *Reporter) previewDraft(a netip.Addr, l *Message, contact Contact, spam bool, now time.Time) control.AbuseReport {
+	x := toAPIReport(a, l)
+	x.By, x.Draft = contact.Provider, r.addDraft(a, spam, l)
+	if f := r.limiter.Check(SentMail{Source: a, To: l.To, Time: now}); f != nil {
+		x.Earlier = mailLimitError(a, l.To, f).Error()
 	}
 	return x
 }
 
-// WriteSpam writes a mail about a spam that somebody here got at a time, and keeps it for Send. lines are what others may read of it.
+// DraftSpamReport composes a report mail about a spam message that a local user received at the given time, and stores
+// it as a draft for Send. lines are the redacted header lines of the spam.
 func (r *Reporter) WriteSpam(ctx context.Context, a netip.Addr, at time.Time, lines []string, to string, now time.Time) (x control.AbuseReport, err error) {
-	if err := cmp.Or(r.mayAsk(), r.mayReport(a, true, now)); err != nil {
+	if err := cmp.Or(r.checkSenderConfigured(), r.checkReportable(a, true, now)); err != nil {
 		return x, err
 	}
 	contact, err := r.contact(ctx, a, to, now)
 	if err != nil {
 		return x, err
 	}
-	l, err := WriteSpam(a, at, lines, r.From, contact.Address, now)
+	l, err := ComposeSpamReport(a, at, lines, r.From, contact.Address, now)
 	if err != nil {
 		return x, err
 	}
-	return r.show(a, l, contact, true, now), nil
+	return r.previewDraft(a, l, contact, true, now), nil
 }
 
-// maxNeighbours bounds the attackers that a mail names besides the one that it is about.
+// maxNeighbours limits the number of additional attackers that a report mail lists.
 const maxNeighbours = 20
 
-// neighbours returns what other attackers of a's network did, the newest first. same says whether they have the same abuse desk: a small provider
-// need not hear of the customers of another one.
-func (r *Reporter) neighbours(a netip.Addr, same func(netip.Addr) bool, now time.Time) (list []*Evidence) {
-	asked := 0
-	blocks, _ := r.o.Table.Inside(Network(a), 10*maxNeighbours, now)
+// neighbourEvidence returns the evidence against other attackers in the network of a, newest first. same reports
+// whether an address has the same abuse contact, so that a small provider is not notified about another provider's
+// customers.
+func (r *Reporter) neighbourEvidence(a netip.Addr, same func(netip.Addr) bool, now time.Time) (list []*Evidence) {
+	lookups := 0
+	blocks, _ := r.opts.Table.Inside(Network(a), 10*maxNeighbours, now)
 	for _, b := range blocks {
 		o := b.Prefix.Addr()
-		if b.Prefix != r.prefixOf(o) || b.Prefix.Contains(a) || r.mayReport(o, false, now) != nil {
+		if b.Prefix != r.sourcePrefix(o) || b.Prefix.Contains(a) || r.checkReportable(o, false, now) != nil {
 			continue
 		}
 		e := r.evidence(o, now)
-		if !e.Enough() {
+		if !e.IsSufficient() {
 			continue
 		}
-		if asked++; asked > maxNeighbours {
+		if lookups++; lookups > maxNeighbours {
 			break
 		}
 		if same(o) {
@@ -278,30 +284,30 @@ func (r *Reporter) neighbours(a netip.Addr, same func(netip.Addr) bool, now time
 	return list
 }
 
-func reportOf(a netip.Addr, l *Letter) control.AbuseReport {
+func toAPIReport(a netip.Addr, l *Message) control.AbuseReport {
 	lines := strings.Split(strings.TrimSuffix(l.Text, "\n"), "\n")
 	return control.AbuseReport{Address: a, From: l.From.Address, To: l.To, Subject: l.Subject, Lines: lines, XARF: l.XARF}
 }
 
-// mustWait says why no mail about a may go out now.
-func mustWait(a netip.Addr, to string, f *Full) error {
+// mailLimitError returns an error that explains which limit prevents a mail about a.
+func mailLimitError(a netip.Addr, to string, f *MailUsage) error {
 	switch {
-	case !f.Last.Time.IsZero():
-		return refuseReport("a network gets one mail in 24 hours", "the network %s got a mail at %s, about %s", Network(a), control.LocalTime(f.Last.Time), f.Last.Source)
-	case f.To >= MostToOne:
-		return refuseReport("wait until tomorrow", "%s got %d mails in the last 24 hours, which is the limit", to, f.To)
+	case !f.NetworkMail.Time.IsZero():
+		return conflictError("a network gets one mail in 24 hours", "the network %s got a mail at %s, about %s", Network(a), control.LocalTime(f.NetworkMail.Time), f.NetworkMail.Source)
+	case f.ContactCount >= MaxMailsPerContact:
+		return conflictError("wait until tomorrow", "%s got %d mails in the last 24 hours, which is the limit", to, f.ContactCount)
 	}
-	return refuseReport("wait until tomorrow", "%d mails went out in the last 24 hours, which is the limit", f.All)
+	return conflictError("wait until tomorrow", "%d mails went out in the last 24 hours, which is the limit", f.TotalCount)
 }
 
-// remember keeps a mail until it is sent or too old, and returns its name.
-func (r *Reporter) remember(a netip.Addr, spam bool, l *Letter) string {
+// addDraft stores a mail until it is sent or expires, and returns the draft's name.
+func (r *Reporter) addDraft(a netip.Addr, spam bool, l *Message) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.drafts) >= maxDrafts {
 		r.drafts = slices.Delete(r.drafts, 0, 1)
 	}
-	name := NewName()
+	name := NewRandomID()
 	r.drafts = append(r.drafts, draft{name, spam, a, l})
 	return name
 }
@@ -310,40 +316,40 @@ func (r *Reporter) remember(a netip.Addr, spam bool, l *Letter) string {
 func (r *Reporter) findDraft(name string, now time.Time) (draft, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.name == name && now.Sub(d.letter.Time) < draftFor })
+	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.name == name && now.Sub(d.message.Time) < draftTTL })
 	if i < 0 {
 		return draft{}, false
 	}
 	return r.drafts[i], true
 }
 
-// Send sends a mail that write has shown.
-func (r *Reporter) Send(ctx context.Context, who, name string, now time.Time) (x control.AbuseReport, err error) {
+// Send sends the named draft.
+func (r *Reporter) Send(ctx context.Context, operator, name string, now time.Time) (x control.AbuseReport, err error) {
 	d, ok := r.findDraft(name, now)
 	if !ok {
-		return x, refuseReport("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
+		return x, conflictError("`mxshieldctl report ADDR --send` writes it anew", "the mail was written too long ago")
 	}
-	if err := r.mayReport(d.source, d.spam, now); err != nil { // it may have been unblocked since
+	if err := r.checkReportable(d.source, d.isSpamReport, now); err != nil { // the source may have been unblocked since
 		return x, err
 	}
-	if f := r.diary.Note(Sent{Source: d.source, To: d.letter.To, Time: now}); f != nil {
-		return x, mustWait(d.source, d.letter.To, f)
+	if f := r.limiter.Reserve(SentMail{Source: d.source, To: d.message.To, Time: now}); f != nil {
+		return x, mailLimitError(d.source, d.message.To, f)
 	}
-	says, err := notify.Deliver(ctx, r.o.Config.MailServer(), d.letter.From.Address, d.letter.To, d.letter.Mail())
-	if err != nil && ctx.Err() != nil { // it may have taken the mail
-		return x, refuseReport("look into the mail server's log before you send it again", "the mail server did not say in time whether it took the mail")
+	reply, err := notify.Deliver(ctx, r.opts.Config.MailServer(), d.message.From.Address, d.message.To, d.message.Encode())
+	if err != nil && ctx.Err() != nil { // the MTA may have accepted the mail
+		return x, conflictError("look into the mail server's log before you send it again", "the mail server did not say in time whether it took the mail")
 	}
 	if err != nil {
-		r.diary.Forget(d.source)
-		return x, &control.Error{Status: http.StatusBadGateway, Text: "the mail was not sent: " + err.Error(), Hint: "notify.smtp in the config names the mail server; it has to take mail from " + d.letter.From.Address}
+		r.limiter.Release(d.source)
+		return x, &control.Error{Status: http.StatusBadGateway, Text: "the mail was not sent: " + err.Error(), Hint: "notify.smtp in the config names the mail server; it has to take mail from " + d.message.From.Address}
 	}
-	r.o.State.ByHand(who, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.letter.To)
-	r.o.State.ScheduleCommit()
-	x = reportOf(d.source, d.letter)
-	x.Sent, x.Says = now.UTC(), notify.Clean(says, 200)
+	r.opts.State.ByHand(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
+	r.opts.State.ScheduleCommit()
+	x = toAPIReport(d.source, d.message)
+	x.Sent, x.Says = now.UTC(), notify.Clean(reply, 200)
 	return x, nil
 }
 
-func (r *Reporter) prefixOf(a netip.Addr) netip.Prefix {
-	return block.SourceOf(a, r.o.Config.Block.IPv6Prefix)
+func (r *Reporter) sourcePrefix(a netip.Addr) netip.Prefix {
+	return block.SourceOf(a, r.opts.Config.Block.IPv6Prefix)
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
 
-type faultyReceiver struct{ fault tasktest.Fault }
+type faultyService struct{ fault tasktest.Fault }
 
-func (r *faultyReceiver) Report(context.Context, *Notice) error {
+func (r *faultyService) Report(context.Context, *IPReport) error {
 	r.fault.Check()
 	return nil
 }
 
-func (r *faultyReceiver) TakeBack(context.Context, netip.Addr) error { return nil }
+func (r *faultyService) Withdraw(context.Context, netip.Addr) error { return nil }
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -27,18 +27,18 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		to := new(faultyReceiver)
-		r.Outbox = NewOutbox(to, Rules{
-			May: func(netip.Addr) bool { return true }, Undone: func(netip.Addr, time.Time) bool { return false },
+		to := new(faultyService)
+		r.Outbox = NewOutbox(to, Policy{
+			MayReport: func(netip.Addr) bool { return true }, UnblockedSince: func(netip.Addr, time.Time) bool { return false },
 		}, nil)
-		r.Outbox.Add(&Notice{Source: netip.MustParseAddr("198.18.0.1"), Due: time.Now()}, time.Now())
+		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), Due: time.Now()}, time.Now())
 
 		to.fault.Arm()
 		tasktest.Start(t, r.Run).WantPanic()
 
 		tasktest.Start(t, r.Run)
 		time.Sleep(time.Minute)
-		if s := r.Outbox.State(time.Now()); s.Sent != 1 || s.Waiting != 0 {
+		if s := r.Outbox.Status(time.Now()); s.Sent != 1 || s.Waiting != 0 {
 			t.Errorf("state after the restart: %+v", s)
 		}
 	})

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// xarfVersion is that of the schemas: https://github.com/xarf/xarf-spec/tree/main/schemas/v4, xarf-core.json and
-// types/connection-login-attack.json.
+// xarfVersion is the version of the XARF schemas xarf-core.json and types/connection-login-attack.json at
+// https://github.com/xarf/xarf-spec/tree/main/schemas/v4.
 const xarfVersion = "4.2.0"
 
 type xarfContact struct {
@@ -26,33 +26,33 @@ type xarfEvidence struct {
 }
 
 type xarfReport struct {
-	Version   string         `json:"xarf_version"`
-	ID        string         `json:"report_id"`
-	Time      time.Time      `json:"timestamp"`
-	Reporter  xarfContact    `json:"reporter"`
-	Sender    xarfContact    `json:"sender"`
-	Source    string         `json:"source_identifier"`
-	Port      uint16         `json:"source_port"`
-	Category  string         `json:"category"`
-	Type      string         `json:"type"`
-	Protocol  string         `json:"protocol"`
-	FirstSeen time.Time      `json:"first_seen"`
-	LastSeen  time.Time      `json:"last_seen"`
-	SeenBy    string         `json:"evidence_source"`
-	Evidence  []xarfEvidence `json:"evidence"`
+	Version        string         `json:"xarf_version"`
+	ID             string         `json:"report_id"`
+	Time           time.Time      `json:"timestamp"`
+	Reporter       xarfContact    `json:"reporter"`
+	Sender         xarfContact    `json:"sender"`
+	Source         string         `json:"source_identifier"`
+	Port           uint16         `json:"source_port"`
+	Category       string         `json:"category"`
+	Type           string         `json:"type"`
+	Protocol       string         `json:"protocol"`
+	FirstSeen      time.Time      `json:"first_seen"`
+	LastSeen       time.Time      `json:"last_seen"`
+	EvidenceSource string         `json:"evidence_source"`
+	Evidence       []xarfEvidence `json:"evidence"`
 }
 
-// xarf returns the report for machines, or nil if the log does not have what it needs. That is the case for spam: the schema wants the
-// sender's address, which we do not pass on. Of a login it wants the port of the source, without which a provider cannot find the
-// customer behind a shared address.
-func xarf(e *Evidence, from Sender) []byte {
+// encodeXARF returns the machine-readable report, or nil if required data is missing. Spam is never reported in XARF,
+// because the schema requires the sender address, which is not disclosed. For a login attack the schema requires the
+// source port, which a provider needs to identify the customer behind a shared address.
+func encodeXARF(e *Evidence, from Sender) []byte {
 	at := -1
 	var lines []string
 	for i, x := range e.Lines {
 		if !x.Login {
 			continue
 		}
-		lines = append(lines, stamp(x.Time)+" "+x.Text)
+		lines = append(lines, formatUTC(x.Time)+" "+x.Text)
 		if x.Port != 0 {
 			at = i
 		}
@@ -61,26 +61,26 @@ func xarf(e *Evidence, from Sender) []byte {
 		return nil
 	}
 	_, domain, _ := strings.Cut(from.Address, "@")
-	we := xarfContact{Org: from.Name, Contact: from.Address, Domain: domain}
-	if we.Org == "" {
-		we.Org = domain
+	reporter := xarfContact{Org: from.Name, Contact: from.Address, Domain: domain}
+	if reporter.Org == "" {
+		reporter.Org = domain
 	}
 	b, err := json.MarshalIndent(xarfReport{
-		Version: xarfVersion, ID: uuid(), Time: e.Lines[at].Time.UTC(), Reporter: we, Sender: we,
+		Version: xarfVersion, ID: newUUID(), Time: e.Lines[at].Time.UTC(), Reporter: reporter, Sender: reporter,
 		Source: e.Source.String(), Port: e.Lines[at].Port, Category: "connection", Type: "login_attack", Protocol: "tcp",
-		FirstSeen: e.First.UTC(), LastSeen: e.Last.UTC(), SeenBy: "automated_filter",
+		FirstSeen: e.First.UTC(), LastSeen: e.Last.UTC(), EvidenceSource: "automated_filter",
 		Evidence: []xarfEvidence{{"text/plain", "lines of the mail server's log", base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n"))}},
 	}, "", "  ")
 	if err != nil {
-		return nil // a year that JSON cannot write: the text has it all
+		return nil // the year is out of range for JSON; the text part suffices
 	}
 	return append(b, '\n')
 }
 
-// uuid returns a random UUID (RFC 9562, version 4).
-func uuid() string {
+// newUUID returns a random UUID (RFC 9562, version 4).
+func newUUID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
+	_, _ = rand.Read(b[:]) // rand.Read never fails
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

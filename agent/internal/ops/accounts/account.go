@@ -7,84 +7,87 @@ import (
 	"unicode"
 )
 
-// An account is a name that somebody has logged in to. Its fields are stored as JSON. Times are seconds since 1970.
+// An account is a name with at least one successful login. It is stored as JSON. Times are Unix times in seconds.
 type account struct {
-	Name    string    `json:"name"`
-	Also    []string  `json:"also,omitempty"` // see twins
-	First   uint32    `json:"first"`
-	Last    uint32    `json:"last"`
-	Places  []place   `json:"places,omitempty"`
-	Failing []failing `json:"failing,omitempty"`
-	More    *window   `json:"more,omitempty"`  // networks that no longer have a place
-	Guess   *guess    `json:"guess,omitempty"` // only as it is stored
+	Name            string           `json:"name"`
+	Aliases         []string         `json:"also,omitempty"` // other login names; see aliasDetector
+	FirstLogin      uint32           `json:"first"`
+	LastLogin       uint32           `json:"last"`
+	Networks        []loginNetwork   `json:"places,omitempty"`
+	FailingNetworks []failingNetwork `json:"failing,omitempty"`
+	Evicted         *distinctWindow  `json:"more,omitempty"`  // networks that were evicted from Networks
+	Attack          *attack          `json:"guess,omitempty"` // set only while saving and restoring
 
-	today, new uint32 // a day, and how many new networks it had
+	currentDay, newNetworksToday uint32 // a day number, and the new networks on that day
 }
 
-// A place is a network from which somebody logs in to an account.
-type place struct {
-	Source source `json:"source"` // the last one
-	First  uint32 `json:"first"`
-	Last   uint32 `json:"last"`
-	Days   uint32 `json:"days"`
-	Doubt  bool   `json:"doubt,omitempty"` // one of too many that were new on a day: it speaks for nobody else
+// A loginNetwork is a network with successful logins to an account.
+type loginNetwork struct {
+	Source     source `json:"source"` // most recent source in the network
+	FirstLogin uint32 `json:"first"`
+	LastLogin  uint32 `json:"last"`
+	ActiveDays uint32 `json:"days"`
+	// Untrusted is set if the account had too many new networks on one day. Such a network earns no trust for other
+	// accounts.
+	Untrusted bool `json:"doubt,omitempty"`
 
 	indexed bool
 }
 
-// failing is a network from which logins to an account fail.
-type failing struct {
-	Source source `json:"source"` // the last one
-	Since  uint32 `json:"since"`
-	Last   uint32 `json:"last"`
-	Times  uint32 `json:"times"`
-	Known  bool   `json:"known,omitempty"` // somebody logs in from that network
+// A failingNetwork is a network with failed logins to an account.
+type failingNetwork struct {
+	Source      source `json:"source"` // most recent source in the network
+	Since       uint32 `json:"since"`
+	LastFailure uint32 `json:"last"`
+	Count       uint32 `json:"times"`
+	Known       bool   `json:"known,omitempty"` // the network also has successful logins
 }
 
-// place returns the place of an account in the network of a source, nil if there is none.
-func (a *account) place(s source) *place {
-	for i := range a.Places {
-		if a.Places[i].Source.network() == s.network() {
-			return &a.Places[i]
+// findNetwork returns the account's record for the network of s, or nil if there is none.
+func (a *account) findNetwork(s source) *loginNetwork {
+	for i := range a.Networks {
+		if a.Networks[i].Source.network() == s.network() {
+			return &a.Networks[i]
 		}
 	}
 	return nil
 }
 
-// left says whether somebody logged in from the network of a source before others took its place.
-func (a *account) left(s source, at uint32) bool {
-	return a.More != nil && a.More.has(s.networkHash(), at)
+// hasEvictedNetwork reports whether the network of s had successful logins but was evicted from the account's list.
+func (a *account) hasEvictedNetwork(s source, at uint32) bool {
+	return a.Evicted != nil && a.Evicted.has(s.networkHash(), at)
 }
 
-// failed notes that logins have failed.
-func (a *account) failed(s source, n int, at uint32, known bool) {
-	i := slices.IndexFunc(a.Failing, func(f failing) bool { return f.Source.network() == s.network() })
+// recordFailures records n failed logins from s.
+func (a *account) recordFailures(s source, n int, at uint32, known bool) {
+	i := slices.IndexFunc(a.FailingNetworks, func(f failingNetwork) bool { return f.Source.network() == s.network() })
 	if i < 0 {
-		if len(a.Failing) >= maxFailing && !a.makeRoom(known) {
+		if len(a.FailingNetworks) >= maxFailingNetworks && !a.evictFailingNetwork(known) {
 			return
 		}
-		i = len(a.Failing)
-		a.Failing = append(a.Failing, failing{Since: at})
+		i = len(a.FailingNetworks)
+		a.FailingNetworks = append(a.FailingNetworks, failingNetwork{Since: at})
 	}
-	f := &a.Failing[i]
-	if at > f.Last+newMatter {
-		f.Since, f.Times = at, 0
+	f := &a.FailingNetworks[i]
+	if at > f.LastFailure+failureStreakGap {
+		f.Since, f.Count = at, 0
 	}
-	f.Source, f.Last, f.Known = s, max(f.Last, at), known
-	f.Times += uint32(n)
+	f.Source, f.LastFailure, f.Known = s, max(f.LastFailure, at), known
+	f.Count += uint32(n)
 }
 
-// makeRoom forgets the oldest stranger. A known network that fails is somebody's saved password, and no stranger pushes it out.
-func (a *account) makeRoom(forKnown bool) bool {
+// evictFailingNetwork removes the oldest unknown network and reports whether it made room. Failures from a known
+// network indicate an outdated saved password, so only another known network may evict them.
+func (a *account) evictFailingNetwork(forKnown bool) bool {
 	oldest := -1
-	for i, f := range a.Failing {
-		if !f.Known && (oldest < 0 || f.Last < a.Failing[oldest].Last) {
+	for i, f := range a.FailingNetworks {
+		if !f.Known && (oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure) {
 			oldest = i
 		}
 	}
 	if oldest < 0 && forKnown {
-		for i, f := range a.Failing {
-			if oldest < 0 || f.Last < a.Failing[oldest].Last {
+		for i, f := range a.FailingNetworks {
+			if oldest < 0 || f.LastFailure < a.FailingNetworks[oldest].LastFailure {
 				oldest = i
 			}
 		}
@@ -92,96 +95,96 @@ func (a *account) makeRoom(forKnown bool) bool {
 	if oldest < 0 {
 		return false
 	}
-	a.Failing = slices.Delete(a.Failing, oldest, oldest+1)
+	a.FailingNetworks = slices.Delete(a.FailingNetworks, oldest, oldest+1)
 	return true
 }
 
-// people are all accounts.
-type people struct {
-	shards   [shards]shard
-	known    int
-	span     uint32            // of account.More
-	alias    map[string]string // another name of an account -> its name
-	sources  map[source]int    // how many accounts log in from a source
-	networks map[source]crowd  // ... from a network, but for the places in doubt
+// An accountSet holds all accounts, indexed by name, source and network.
+type accountSet struct {
+	shards        [numShards]shard
+	count         int
+	evictedWindow uint32                  // window length of account.Evicted, in seconds
+	aliases       map[string]string       // maps an alias to the account's name
+	sources       map[source]int          // number of accounts that log in from each source
+	networks      map[source]networkUsers // accounts per network, excluding untrusted records
 }
 
-// A crowd is who logs in from a network.
-type crowd struct {
-	accounts int
-	since    uint32
+// networkUsers records how many accounts log in from a network, and since when.
+type networkUsers struct {
+	accounts   int
+	firstLogin uint32
 }
 
-const shards = 256
+const numShards = 256
 
-// A shard is what is stored together.
+// A shard is a group of accounts that is saved as one record.
 type shard struct {
-	of      map[string]*account
-	unsaved bool
-	urgent  bool   // the next Save must have it
-	saved   uint32 // when it was saved last
-	pause   uint32 // seconds until it is saved again
+	accounts     map[string]*account
+	dirty        bool
+	urgent       bool   // the next Save must include the shard
+	lastSaved    uint32 // Unix time of the last save
+	saveInterval uint32 // minimum number of seconds between saves
 }
 
-func (p *people) init(keep uint32) {
-	p.span = min(keep, knownSpan) / 2
-	p.alias, p.sources, p.networks = map[string]string{}, map[source]int{}, map[source]crowd{}
+func (p *accountSet) init(retention uint32) {
+	p.evictedWindow = min(retention, knownNetworkTTL) / 2
+	p.aliases, p.sources, p.networks = map[string]string{}, map[source]int{}, map[source]networkUsers{}
 }
 
-func (p *people) shard(name string) *shard {
+func (p *accountSet) shard(name string) *shard {
 	h := fnv.New32a()
 	h.Write([]byte(name))
-	return &p.shards[h.Sum32()%shards]
+	return &p.shards[h.Sum32()%numShards]
 }
 
-// find returns the account with a name, nil if nobody has logged in to it.
-func (p *people) find(name string) *account {
-	if as, ok := p.alias[name]; ok {
+// find returns the account with the given name or alias, or nil if the name has no successful login.
+func (p *accountSet) find(name string) *account {
+	if as, ok := p.aliases[name]; ok {
 		name = as
 	}
-	return p.shard(name).of[name]
+	return p.shard(name).accounts[name]
 }
 
-// add adds an account, in the place of the one without a login for the longest time if there are too many.
-func (p *people) add(a *account) {
+// add inserts an account. If its shard is full, the account with the oldest last login is evicted.
+func (p *accountSet) add(a *account) {
 	x := p.shard(a.Name)
-	if x.of == nil {
-		x.of = map[string]*account{}
+	if x.accounts == nil {
+		x.accounts = map[string]*account{}
 	}
-	if len(x.of) >= maxAccounts/shards {
+	if len(x.accounts) >= maxAccounts/numShards {
 		var oldest *account
-		for _, o := range x.of {
-			if oldest == nil || o.Last < oldest.Last {
+		for _, o := range x.accounts {
+			if oldest == nil || o.LastLogin < oldest.LastLogin {
 				oldest = o
 			}
 		}
 		p.remove(oldest)
 	}
-	x.of[a.Name], x.unsaved = a, true
-	p.known++
-	for _, also := range a.Also {
-		p.alias[also] = a.Name
+	x.accounts[a.Name], x.dirty = a, true
+	p.count++
+	for _, alias := range a.Aliases {
+		p.aliases[alias] = a.Name
 	}
-	for i := range a.Places {
-		p.index(&a.Places[i], true)
+	for i := range a.Networks {
+		p.setIndexed(&a.Networks[i], true)
 	}
 }
 
-func (p *people) remove(a *account) {
+func (p *accountSet) remove(a *account) {
 	x := p.shard(a.Name)
-	delete(x.of, a.Name)
-	x.unsaved = true
-	p.known--
-	for _, also := range a.Also {
-		delete(p.alias, also)
+	delete(x.accounts, a.Name)
+	x.dirty = true
+	p.count--
+	for _, alias := range a.Aliases {
+		delete(p.aliases, alias)
 	}
-	for i := range a.Places {
-		p.index(&a.Places[i], false)
+	for i := range a.Networks {
+		p.setIndexed(&a.Networks[i], false)
 	}
 }
 
-// index counts a place among those from which somebody logs in, or no longer.
-func (p *people) index(x *place, on bool) {
+// setIndexed adds x to the per-source and per-network counts, or removes it from them.
+func (p *accountSet) setIndexed(x *loginNetwork, on bool) {
 	if x.indexed == on {
 		return
 	}
@@ -193,7 +196,7 @@ func (p *people) index(x *place, on bool) {
 	if p.sources[x.Source] += n; p.sources[x.Source] <= 0 {
 		delete(p.sources, x.Source)
 	}
-	if x.Doubt {
+	if x.Untrusted {
 		return
 	}
 	network := x.Source.network()
@@ -202,96 +205,97 @@ func (p *people) index(x *place, on bool) {
 		delete(p.networks, network)
 		return
 	}
-	if c.since == 0 || x.First < c.since {
-		c.since = x.First
+	if c.firstLogin == 0 || x.FirstLogin < c.firstLogin {
+		c.firstLogin = x.FirstLogin
 	}
 	p.networks[network] = c
 }
 
-// leave makes room for another place. Some accounts have hundreds, such as a login that all tills of a chain of shops share.
-func (p *people) leave(a *account, at uint32) {
+// evictNetwork moves the account's least recently used network into its sketch of evicted networks. Some accounts have
+// hundreds of networks, such as a login shared by all tills of a retail chain.
+func (p *accountSet) evictNetwork(a *account, at uint32) {
 	oldest := 0
-	for i := range a.Places {
-		if a.Places[i].Last < a.Places[oldest].Last {
+	for i := range a.Networks {
+		if a.Networks[i].LastLogin < a.Networks[oldest].LastLogin {
 			oldest = i
 		}
 	}
-	x := &a.Places[oldest]
-	if a.More == nil {
-		a.More = &window{span: p.span}
+	x := &a.Networks[oldest]
+	if a.Evicted == nil {
+		a.Evicted = &distinctWindow{periodSeconds: p.evictedWindow}
 	}
-	if within(x.Last, at, 2*p.span) {
-		a.More.add(x.Source.networkHash(), at)
+	if isRecent(x.LastLogin, at, 2*p.evictedWindow) {
+		a.Evicted.add(x.Source.networkHash(), at)
 	}
-	p.index(x, false)
-	a.Places = slices.Delete(a.Places, oldest, oldest+1)
+	p.setIndexed(x, false)
+	a.Networks = slices.Delete(a.Networks, oldest, oldest+1)
 }
 
-// visit notes a login, and says whether its network is new for the account.
-func (p *people) visit(a *account, s source, at uint32) (isNew bool) {
-	x := a.place(s)
+// recordLogin records a successful login and reports whether its network is new for the account.
+func (p *accountSet) recordLogin(a *account, s source, at uint32) (isNew bool) {
+	x := a.findNetwork(s)
 	if x == nil {
-		isNew = !a.left(s, at)
-		if len(a.Places) >= maxPlaces {
-			p.leave(a, at)
+		isNew = !a.hasEvictedNetwork(s, at)
+		if len(a.Networks) >= maxLoginNetworks {
+			p.evictNetwork(a, at)
 		}
-		if a.today != at/day {
-			a.today, a.new = at/day, 0
+		if a.currentDay != at/day {
+			a.currentDay, a.newNetworksToday = at/day, 0
 		}
-		a.new++
-		a.Places = append(a.Places, place{Source: s, First: at, Doubt: a.new > newNetworksADay})
-		x = &a.Places[len(a.Places)-1]
+		a.newNetworksToday++
+		a.Networks = append(a.Networks, loginNetwork{Source: s, FirstLogin: at, Untrusted: a.newNetworksToday > maxNewNetworksPerDay})
+		x = &a.Networks[len(a.Networks)-1]
 	}
-	p.index(x, false)
-	if at/day > x.Last/day {
-		x.Days++
-		x.Doubt = x.Doubt && x.Days < 2
+	p.setIndexed(x, false)
+	if at/day > x.LastLogin/day {
+		x.ActiveDays++
+		x.Untrusted = x.Untrusted && x.ActiveDays < 2
 	}
-	x.Source, x.Last = s, max(x.Last, at)
-	p.index(x, true)
-	a.Last = max(a.Last, at)
-	if a.First == 0 || at < a.First {
-		a.First = at
+	x.Source, x.LastLogin = s, max(x.LastLogin, at)
+	p.setIndexed(x, true)
+	a.LastLogin = max(a.LastLogin, at)
+	if a.FirstLogin == 0 || at < a.FirstLogin {
+		a.FirstLogin = at
 	}
-	p.shard(a.Name).unsaved = true
+	p.shard(a.Name).dirty = true
 	return isNew
 }
 
-// sweep forgets what is older than keep, and who logged in from where longer ago than a place is known.
-func (p *people) sweep(x *shard, now, keep uint32) {
-	for _, a := range x.of {
-		old := func(at uint32) bool { return !within(at, now, keep) }
-		was := len(a.Places) + len(a.Failing)
-		for i := range a.Places {
-			if !within(a.Places[i].Last, now, min(keep, knownSpan)) {
-				p.index(&a.Places[i], false)
+// sweep deletes a shard's records that are older than retention, and removes networks from the index after knownNetworkTTL.
+func (p *accountSet) sweep(x *shard, now, retention uint32) {
+	for _, a := range x.accounts {
+		old := func(at uint32) bool { return !isRecent(at, now, retention) }
+		was := len(a.Networks) + len(a.FailingNetworks)
+		for i := range a.Networks {
+			if !isRecent(a.Networks[i].LastLogin, now, min(retention, knownNetworkTTL)) {
+				p.setIndexed(&a.Networks[i], false)
 			}
 		}
-		a.Places = slices.DeleteFunc(a.Places, func(x place) bool { return old(x.Last) })
-		a.Failing = slices.DeleteFunc(a.Failing, func(f failing) bool { return old(f.Last) })
-		if a.More != nil {
-			number := a.More.Number
-			if a.More.len(now) == 0 {
-				a.More = nil
+		a.Networks = slices.DeleteFunc(a.Networks, func(x loginNetwork) bool { return old(x.LastLogin) })
+		a.FailingNetworks = slices.DeleteFunc(a.FailingNetworks, func(f failingNetwork) bool { return old(f.LastFailure) })
+		if a.Evicted != nil {
+			number := a.Evicted.Period
+			if a.Evicted.len(now) == 0 {
+				a.Evicted = nil
 			}
-			x.unsaved = x.unsaved || a.More == nil || a.More.Number != number
+			x.dirty = x.dirty || a.Evicted == nil || a.Evicted.Period != number
 		}
-		if len(a.Places) == 0 {
+		if len(a.Networks) == 0 {
 			p.remove(a)
-		} else if len(a.Places)+len(a.Failing) != was {
-			x.unsaved = true
+		} else if len(a.Networks)+len(a.FailingNetworks) != was {
+			x.dirty = true
 		}
 	}
 }
 
-// clean returns a login name as accounts are found by it, empty if it can be none.
-func clean(login []byte) string {
-	if len(login) == 0 || len(login) > maxName {
+// normalizeLogin returns the canonical form of a login name, or "" if the name is invalid.
+func normalizeLogin(login []byte) string {
+	if len(login) == 0 || len(login) > maxNameLen {
 		return ""
 	}
 	name := strings.ToLower(strings.TrimSpace(string(login)))
 	if strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		return "" // it would change the terminals and messages that it is written to
+		return "" // control characters could manipulate terminals and notifications
 	}
 	return name
 }

@@ -8,104 +8,106 @@ import (
 )
 
 const (
-	maxQueue   = 2000    // ids of messages in a case, the newest
-	entryLasts = 7 * day // how long a login from a new network is a case
+	maxQueueIDs       = 2000    // queue IDs per case; the newest are retained
+	newNetworkCaseTTL = 7 * day // how long a case about a new network stays open
 )
 
-// Open opens a case, or renews the open one of the same login and kind. Since is its time. It says whether the case is new.
-func (b *Tracker) Open(c control.AccountCase) (isNew bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	var news News
-	b.openCase(c, &news)
-	return len(news.Cases) > 0
+// Open opens a case at the time c.Since, or updates the open case with the same login and kind. It reports whether the
+// case is new.
+func (tr *Tracker) Open(c control.AccountCase) (isNew bool) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	var result Result
+	tr.openCase(c, &result)
+	return len(result.Cases) > 0
 }
 
-// Close closes the open case of a login, if there is one of that kind.
-func (b *Tracker) Close(login, kind string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if c := b.openOne(b.nameOf(login), kind); c != nil {
-		c.Done, b.unsaved = true, true
+// Close closes the login's open case of the given kind, if there is one.
+func (tr *Tracker) Close(login, kind string) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if c := tr.findOpenCase(tr.canonicalName(login), kind); c != nil {
+		c.Done, tr.metadataDirty = true, true
 	}
 }
 
-// nameOf returns the name under which an account is known.
-func (b *Tracker) nameOf(login string) string {
-	name := clean([]byte(login))
-	if a := b.people.find(name); a != nil {
+// canonicalName returns the primary name of the account with the given login.
+func (tr *Tracker) canonicalName(login string) string {
+	name := normalizeLogin([]byte(login))
+	if a := tr.accounts.find(name); a != nil {
 		return a.Name
 	}
 	return name
 }
 
-func (b *Tracker) openOne(name, kind string) *control.AccountCase {
-	for i := range b.cases {
-		if c := &b.cases[i]; !c.Done && c.Login == name && c.Kind == kind {
+func (tr *Tracker) findOpenCase(name, kind string) *control.AccountCase {
+	for i := range tr.cases {
+		if c := &tr.cases[i]; !c.Done && c.Login == name && c.Kind == kind {
 			return c
 		}
 	}
 	return nil
 }
 
-func (b *Tracker) openCase(c control.AccountCase, news *News) {
-	if c.Login = b.nameOf(c.Login); c.Login == "" {
+func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
+	if c.Login = tr.canonicalName(c.Login); c.Login == "" {
 		return
 	}
-	b.unsaved = true
-	c.Queue = messageIDs(c.Queue)
-	if was := b.openOne(c.Login, c.Kind); was != nil {
+	tr.metadataDirty = true
+	c.Queue = validQueueIDs(c.Queue)
+	if was := tr.findOpenCase(c.Login, c.Kind); was != nil {
 		was.Text, was.Place = cmp.Or(c.Text, was.Text), cmp.Or(c.Place, was.Place)
 		for _, id := range c.Queue {
 			if !slices.Contains(was.Queue, id) {
 				was.Queue = append(was.Queue, id)
 			}
 		}
-		was.Queue = slices.Delete(was.Queue, 0, max(0, len(was.Queue)-maxQueue))
+		was.Queue = slices.Delete(was.Queue, 0, max(0, len(was.Queue)-maxQueueIDs))
 		return
 	}
-	if len(b.cases) >= maxCases {
-		i := b.leastUseful()
-		b.cases = slices.Delete(b.cases, i, i+1)
+	if len(tr.cases) >= maxCases {
+		i := tr.caseToEvict()
+		tr.cases = slices.Delete(tr.cases, i, i+1)
 	}
-	c.Queue = slices.Clone(c.Queue[max(0, len(c.Queue)-maxQueue):])
-	b.cases = append(b.cases, c)
-	news.Cases = append(news.Cases, c)
+	c.Queue = slices.Clone(c.Queue[max(0, len(c.Queue)-maxQueueIDs):])
+	tr.cases = append(tr.cases, c)
+	result.Cases = append(result.Cases, c)
 }
 
-// leastUseful returns the case that goes if there are too many. Attackers can open as many as they like about guesses, and must not hide others.
-func (b *Tracker) leastUseful() int {
-	i := slices.IndexFunc(b.cases, func(c control.AccountCase) bool { return c.Done })
+// caseToEvict returns the index of the case to drop when the list is full. Attackers can open any number of brute-force
+// cases, which must not displace other cases.
+func (tr *Tracker) caseToEvict() int {
+	i := slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Done })
 	if i < 0 {
-		i = slices.IndexFunc(b.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
+		i = slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
 	}
 	return max(i, 0)
 }
 
-// sweepCases closes those about guesses that are over, and forgets what is too old.
-func (b *Tracker) sweepCases(now uint32) {
-	for i := range b.cases {
-		c := &b.cases[i]
+// sweepCases closes the cases that have ended and deletes those older than the retention period.
+func (tr *Tracker) sweepCases(now uint32) {
+	for i := range tr.cases {
+		c := &tr.cases[i]
 		over := false
 		switch c.Kind {
 		case control.CaseGuessed:
-			t := b.tallies.find(c.Login)
-			over = t == nil || !t.guess.on(now)
+			t := tr.failures.find(c.Login)
+			over = t == nil || !t.attack.isActive(now)
 		case control.CaseNewNetwork:
-			over = !within(unix(c.Since), now, entryLasts)
+			over = !isRecent(unixSeconds(c.Since), now, newNetworkCaseTTL)
 		}
 		if over && !c.Done {
-			c.Done, b.unsaved = true, true
+			c.Done, tr.metadataDirty = true, true
 		}
 	}
-	was := len(b.cases)
-	b.cases = slices.DeleteFunc(b.cases, func(c control.AccountCase) bool { return !within(unix(c.Since), now, b.keep) })
-	b.unsaved = b.unsaved || len(b.cases) != was
+	was := len(tr.cases)
+	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return !isRecent(unixSeconds(c.Since), now, tr.retention) })
+	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != was
 }
 
-func (b *Tracker) forgetCases(name string) bool {
-	was := len(b.cases)
-	b.cases = slices.DeleteFunc(b.cases, func(c control.AccountCase) bool { return c.Login == name })
-	b.unsaved = b.unsaved || len(b.cases) != was
-	return len(b.cases) != was
+func (tr *Tracker) forgetCases(name string) bool {
+	was := len(tr.cases)
+	tr.cases = slices.DeleteFunc(tr.cases, func(c control.AccountCase) bool { return c.Login == name })
+	tr.metadataDirty = tr.metadataDirty || len(tr.cases) != was
+	return len(tr.cases) != was
 }

@@ -5,42 +5,43 @@ import (
 	"strings"
 )
 
-// Forget deletes what is known of a login. It returns the names that were deleted, which are at least the given one.
-func (b *Tracker) Forget(login string) (names []string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	name := clean([]byte(login))
+// Forget deletes all records of a login. It returns the deleted names, which always include the given one.
+func (tr *Tracker) Forget(login string) (names []string) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	name := normalizeLogin([]byte(login))
 	names = []string{name}
-	if a := b.people.find(name); a != nil {
-		names = append([]string{a.Name}, a.Also...)
-		b.people.remove(a)
-		b.people.shard(a.Name).urgent = true
+	if a := tr.accounts.find(name); a != nil {
+		names = append([]string{a.Name}, a.Aliases...)
+		tr.accounts.remove(a)
+		tr.accounts.shard(a.Name).urgent = true
 	}
 	for _, name := range names {
-		b.tallies.forget(name)
-		b.forgetCases(name)
+		tr.failures.forget(name)
+		tr.forgetCases(name)
 	}
-	b.tries, b.twins = nil, twins{}
+	tr.attempts, tr.aliases = nil, aliasDetector{}
 	return names
 }
 
-// forgotten stands in a text where a login was.
-const forgotten = "(forgotten)"
+// redactedLogin replaces a login name in redacted text.
+const redactedLogin = "(forgotten)"
 
-// Without returns a text without these logins. A login that is a part of a longer name stays.
+// RedactLogins replaces the given logins in text with a placeholder. It leaves a login that is part of a longer name
+// unchanged.
 func Without(text string, logins []string) string {
 	logins = slices.Clone(logins)
 	slices.SortFunc(logins, func(a, b string) int { return len(b) - len(a) })
 	for _, login := range logins {
-		text = without(text, login)
+		text = redactLogin(text, login)
 	}
 	return text
 }
 
-func without(text, login string) string {
+func redactLogin(text, login string) string {
 	lower := strings.ToLower(text)
-	if login == "" || len(lower) != len(text) { // some letters change their length: nothing can be found by its place
-		return strings.ReplaceAll(text, login, forgotten)
+	if login == "" || len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
+		return strings.ReplaceAll(text, login, redactedLogin)
 	}
 	var b strings.Builder
 	for {
@@ -51,20 +52,21 @@ func without(text, login string) string {
 		}
 		end := i + len(login)
 		b.WriteString(text[:i])
-		if i > 0 && inName(text[i-1]) || goesOn(text[end:]) {
+		if i > 0 && isNameChar(text[i-1]) || continuesName(text[end:]) {
 			b.WriteString(text[i:end])
 		} else {
-			b.WriteString(forgotten)
+			b.WriteString(redactedLogin)
 		}
 		text, lower = text[end:], lower[end:]
 	}
 }
 
-// goesOn says whether a name goes on with this text. A full stop may end a sentence.
-func goesOn(text string) bool {
-	return text != "" && (text[0] != '.' && inName(text[0]) || text[0] == '.' && len(text) > 1 && inName(text[1]))
+// continuesName reports whether text is the continuation of a preceding name. A dot counts only if a name character
+// follows, because it may end a sentence.
+func continuesName(text string) bool {
+	return text != "" && (text[0] != '.' && isNameChar(text[0]) || text[0] == '.' && len(text) > 1 && isNameChar(text[1]))
 }
 
-func inName(c byte) bool {
+func isNameChar(c byte) bool {
 	return c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80 || strings.IndexByte("@._+-", c) >= 0
 }

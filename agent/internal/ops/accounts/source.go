@@ -6,23 +6,24 @@ import (
 	"time"
 )
 
-// A source is the upper half of an IPv6 address, or an IPv4 address behind v4mark, which begins no IPv6 network.
+// A source is the upper 64 bits of an IPv6 address, or an IPv4 address combined with ipv4Tag. No IPv6 network begins
+// with that tag.
 type source uint64
 
-const v4mark = 0xffff << 32
+const ipv4Tag = 0xffff << 32
 
 func sourceOf(a netip.Addr) source {
 	if a = a.Unmap(); a.Is4() {
 		b := a.As4()
-		return v4mark | source(binary.BigEndian.Uint32(b[:]))
+		return ipv4Tag | source(binary.BigEndian.Uint32(b[:]))
 	}
 	b := a.As16()
 	return source(binary.BigEndian.Uint64(b[:]))
 }
 
-func (s source) is4() bool { return s>>32 == v4mark>>32 }
+func (s source) is4() bool { return s>>32 == ipv4Tag>>32 }
 
-// network is the source whose lower bits are 0.
+// network returns s with the bits below its /24 or /48 cleared.
 func (s source) network() source {
 	if s.is4() {
 		return s &^ 0xff
@@ -30,7 +31,8 @@ func (s source) network() source {
 	return s &^ 0xffff
 }
 
-// networkHash is the same after a restart. It spreads neighbours (Knuth's multiplicative hashing, twice).
+// networkHash returns a hash of the network of s that is stable across restarts. It applies Knuth's multiplicative
+// hashing twice to spread adjacent networks.
 func (s source) networkHash() uint64 {
 	const golden = 0x9e3779b97f4a7c15
 	x := uint64(s.network()) * golden
@@ -58,15 +60,16 @@ func (s source) networkPrefix() netip.Prefix {
 	return netip.PrefixFrom(s.network().addr(), 48)
 }
 
-// unix returns t in seconds since 1970.
-func unix(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), 1<<32-1<<24)) }
+// unixSeconds returns t as a Unix time in seconds, clamped to a positive uint32.
+func unixSeconds(t time.Time) uint32 { return uint32(min(max(t.Unix(), 1), 1<<32-1<<24)) }
 
-func when(sec uint32) time.Time {
+func timeFromUnix(sec uint32) time.Time {
 	if sec == 0 {
 		return time.Time{}
 	}
 	return time.Unix(int64(sec), 0).UTC()
 }
 
-// within says whether something happened in the last span seconds. A wall clock that was wrong may have put it into the future.
-func within(at, now, span uint32) bool { return at != 0 && at <= now+hour && now < at+span }
+// isRecent reports whether at lies in the last span seconds. It rejects times more than an hour in the future, which
+// come from a wrong wall clock.
+func isRecent(at, now, span uint32) bool { return at != 0 && at <= now+hour && now < at+span }

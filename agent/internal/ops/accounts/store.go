@@ -9,71 +9,72 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// The book is stored as JSON: the accounts in parts, and the rest.
+// A Tracker is stored as JSON, with one record per shard of accounts and one record of metadata.
 const (
-	restName    = "accounts/rest"
-	savedAtOnce = 8  // parts, so that no write is long
-	savedEvery  = 60 // seconds at least between two writes of the same part: each login changes one
+	metadataKey      = "accounts/rest"
+	maxShardsPerSave = 8  // limits the duration of a write
+	minSaveInterval  = 60 // seconds between writes of a shard, which every login changes
 
-	// A part of a large site has 100 kB, and all parts change each minute. So a part waits the longer the larger it is, and all together
-	// write 16 kB a second. But a guess must be stored again before it ends.
-	savedBytes  = 64 // of a part in a second
-	savedLatest = hour / 2
+	// On a large site a shard has 100 kB, and all shards change every minute. The save interval therefore grows with
+	// the size of the shard, so that all shards together write 16 kB a second. It is capped because an attack must be
+	// saved again before it expires.
+	saveBytesPerSecond = 64 // average write rate of one shard
+	maxSaveInterval    = hour / 2
 )
 
-type rest struct {
-	Began uint32                `json:"began"`
-	Cases []control.AccountCase `json:"cases,omitempty"`
+type storedMetadata struct {
+	FirstLogin uint32                `json:"began"`
+	Cases      []control.AccountCase `json:"cases,omitempty"`
 }
 
-func partName(n int) string { return fmt.Sprintf("accounts/%02x", n) }
+func shardKey(n int) string { return fmt.Sprintf("accounts/%02x", n) }
 
-// Save calls put for what has changed, for Restore. A val of nil means that nothing is left of it. Each call saves only some, unless Hurry
-// was called.
-func (b *Tracker) Save(put func(name string, val []byte), now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	at := unix(now)
+// Save calls put for changed records, which Restore can load. A nil val deletes the record. Each call saves only some
+// of the changes, unless ForceSave was called.
+func (tr *Tracker) Save(put func(name string, val []byte), now time.Time) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	at := unixSeconds(now)
 	saved := 0
-	first := b.saved
-	for i := range shards {
-		n := (first + i) % shards
-		if x := &b.people.shards[n]; x.unsaved && (x.urgent || b.hurry || saved < savedAtOnce && !within(x.saved, at, x.pause)) {
-			x.unsaved, x.urgent, x.saved = false, false, at
+	first := tr.nextSave
+	for i := range numShards {
+		n := (first + i) % numShards
+		if x := &tr.accounts.shards[n]; x.dirty && (x.urgent || tr.forceSave || saved < maxShardsPerSave && !isRecent(x.lastSaved, at, x.saveInterval)) {
+			x.dirty, x.urgent, x.lastSaved = false, false, at
 			saved++
-			v := b.pack(x)
-			x.pause = min(max(savedEvery, uint32(len(v)/savedBytes)), savedLatest)
-			put(partName(n), v)
-			b.saved = n + 1
+			v := tr.encodeShard(x)
+			x.saveInterval = min(max(minSaveInterval, uint32(len(v)/saveBytesPerSecond)), maxSaveInterval)
+			put(shardKey(n), v)
+			tr.nextSave = n + 1
 		}
 	}
-	if b.unsaved {
-		b.unsaved = false
-		v, err := json.Marshal(rest{b.began, b.cases})
+	if tr.metadataDirty {
+		tr.metadataDirty = false
+		v, err := json.Marshal(storedMetadata{tr.firstLogin, tr.cases})
 		if err == nil {
-			put(restName, v)
+			put(metadataKey, v)
 		}
 	}
 }
 
-// Hurry makes the next calls of Save save all.
-func (b *Tracker) Hurry() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.hurry = true
+// ForceSave makes all later calls of Save write every change.
+func (tr *Tracker) Hurry() {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.forceSave = true
 }
 
-func (b *Tracker) pack(x *shard) []byte {
-	if len(x.of) == 0 {
+func (tr *Tracker) encodeShard(x *shard) []byte {
+	if len(x.accounts) == 0 {
 		return nil
 	}
-	list := make([]*account, 0, len(x.of))
-	for name, a := range x.of {
-		a.Guess = nil
-		if c := b.tallies.accounts.Get(name); c != nil && c.Value.guess.Since != 0 {
-			g := c.Value.guess
+	list := make([]*account, 0, len(x.accounts))
+	for name, a := range x.accounts {
+		a.Attack = nil
+		if c := tr.failures.accounts.Get(name); c != nil && c.Value.attack.Since != 0 {
+			g := c.Value.attack
 			g.Sources = max(g.Sources, uint32(c.Value.sources.count))
-			a.Guess = &g
+			a.Attack = &g
 		}
 		list = append(list, a)
 	}
@@ -84,40 +85,41 @@ func (b *Tracker) pack(x *shard) []byte {
 	return v
 }
 
-// Restore takes in what Save gave to put. saved returns it by name, nil if there is none. If a part is damaged, the others are taken in.
-func (b *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// Restore loads the records that Save wrote. saved returns a record by name, or nil if there is none. If a record is
+// damaged, Restore loads the others and returns an error.
+func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
 	read := func(name string, to any) (damaged bool) {
 		if v := saved(name); v != nil {
 			if e := json.Unmarshal(v, to); e != nil {
 				err, damaged = fmt.Errorf("what was stored of accounts cannot be read: %w", e), true
 			}
 		}
-		return damaged // the next Save replaces it, or each start would tell of it
+		return damaged // the next Save replaces a damaged record, so it is reported only once
 	}
-	var r rest
-	b.unsaved = read(restName, &r)
-	b.began, b.cases = r.Began, r.Cases
-	for n := range shards {
+	var r storedMetadata
+	tr.metadataDirty = read(metadataKey, &r)
+	tr.firstLogin, tr.cases = r.FirstLogin, r.Cases
+	for n := range numShards {
 		var list []*account
-		damaged := read(partName(n), &list)
-		list = slices.DeleteFunc(list, func(a *account) bool { return a == nil || a.Name == "" || b.people.find(a.Name) != nil })
+		damaged := read(shardKey(n), &list)
+		list = slices.DeleteFunc(list, func(a *account) bool { return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil })
 		for _, a := range list {
-			if a.More != nil {
-				a.More.span = b.people.span
+			if a.Evicted != nil {
+				a.Evicted.periodSeconds = tr.accounts.evictedWindow
 			}
-			b.people.add(a)
-			if a.Guess != nil && a.Guess.on(unix(now)) {
-				b.tallies.of(a.Name, true, max(1, int(a.Guess.Failures))).guess = *a.Guess
+			tr.accounts.add(a)
+			if a.Attack != nil && a.Attack.isActive(unixSeconds(now)) {
+				tr.failures.add(a.Name, true, max(1, int(a.Attack.Failures))).attack = *a.Attack
 			}
-			a.Guess = nil
+			a.Attack = nil
 		}
-		b.people.shards[n].unsaved = damaged
+		tr.accounts.shards[n].dirty = damaged
 	}
-	for i := range b.people.shards {
-		b.people.sweep(&b.people.shards[i], unix(now), b.keep)
+	for i := range tr.accounts.shards {
+		tr.accounts.sweep(&tr.accounts.shards[i], unixSeconds(now), tr.retention)
 	}
-	b.sweepCases(unix(now))
+	tr.sweepCases(unixSeconds(now))
 	return err
 }

@@ -10,178 +10,182 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Tracker is what is known of all accounts. It is safe for concurrent use.
+// A Tracker records the successful and failed logins of all accounts. It is safe for concurrent use.
 type Tracker struct {
-	markOf func(login string) Mark // nil without a cluster
+	hashLogin func(recordLogin string) LoginHash // nil without a cluster
 
-	mu      sync.Mutex
-	seed    maphash.Seed
-	keep    uint32 // seconds
-	began   uint32 // the first login that was ever noted
-	people  people
-	tallies tallies
-	tries   tries
-	twins   twins
-	members members
-	cases   []control.AccountCase
-	swept   int  // the next shard to sweep
-	saved   int  // the next shard to save
-	unsaved bool // cases or began
-	hurry   bool // Save must save all
+	mu            sync.Mutex
+	seed          maphash.Seed
+	retention     uint32 // retention period in seconds
+	firstLogin    uint32 // time of the first login ever recorded
+	accounts      accountSet
+	failures      failureTable
+	attempts      attemptLimiter
+	aliases       aliasDetector
+	peers         peerReports
+	cases         []control.AccountCase
+	nextSweep     int  // index of the next shard to sweep
+	nextSave      int  // index of the next shard to save
+	metadataDirty bool // cases or firstLogin changed since the last Save
+	forceSave     bool // Save must write every change
 }
 
-// New returns a book that forgets persons after keep.
-func New(keep time.Duration) *Tracker {
-	b := &Tracker{seed: maphash.MakeSeed(), keep: uint32(keep / time.Second)}
-	b.people.init(b.keep)
-	return b
+// New returns a Tracker that deletes personal data after the given retention period.
+func New(retention time.Duration) *Tracker {
+	tr := &Tracker{seed: maphash.MakeSeed(), retention: uint32(retention / time.Second)}
+	tr.accounts.init(tr.retention)
+	return tr
 }
 
-// NewShared is like New, for a node of a cluster. markOf returns the hash by which all nodes know a login.
-func NewShared(keep time.Duration, markOf func(login string) Mark) *Tracker {
-	b := New(keep)
-	b.markOf = markOf
-	return b
+// NewShared is like New, for a node of a cluster. hashLogin returns the hash by which all nodes refer to a login.
+func NewShared(retention time.Duration, hashLogin func(login string) LoginHash) *Tracker {
+	tr := New(retention)
+	tr.hashLogin = hashLogin
+	return tr
 }
 
-func (b *Tracker) hash(x uint64) uint64 { return maphash.Comparable(b.seed, x) }
+func (tr *Tracker) hash(x uint64) uint64 { return maphash.Comparable(tr.seed, x) }
 
-// News is what somebody must be told or kept away because of an event. Most events have none.
-type News struct {
-	Stop  []netip.Addr          // sources that get no further try for a Pause
-	From  int                   // from about how many addresses the password is guessed
-	Cases []control.AccountCase // that were opened
+// Result lists the blocks and notifications that an event requires. It is empty for most events.
+type Result struct {
+	Stop  []netip.Addr          // sources to block for BlockDuration
+	From  int                   // estimated number of addresses in the attack
+	Cases []control.AccountCase // newly opened cases
 }
 
-// Note takes in an event that was read at now.
-func (b *Tracker) Note(e *maillog.Event, now time.Time) (news News) {
+// Observe records a login event that was read at now.
+func (tr *Tracker) Note(e *maillog.Event, now time.Time) (result Result) {
 	switch e.Kind {
-	case maillog.AuthSuccess, maillog.Other: // an Other with a Login is a failure whose name another program had not told
+	// An Other event with a Login supplies the name for a failure that another program logged without it.
+	case maillog.AuthSuccess, maillog.Other:
 	case maillog.AuthFailure:
 		if e.Untried {
-			return news
+			return result
 		}
 	default:
-		return news
+		return result
 	}
-	name := clean(e.Login)
+	name := normalizeLogin(e.Login)
 	if name == "" {
-		return news
+		return result
 	}
-	read := unix(now)
+	read := unixSeconds(now)
 	at := read
 	if !e.Time.IsZero() {
-		at = min(at, unix(e.Time))
+		at = min(at, unixSeconds(e.Time))
 	}
-	if !within(at, read, b.keep) {
-		return news
+	if !isRecent(at, read, tr.retention) {
+		return result
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
 	s := sourceOf(e.Source)
 	if e.Kind == maillog.AuthSuccess {
-		b.login(name, s, at, &news)
+		tr.recordLogin(name, s, at, &result)
 	} else {
-		b.failure(name, s, max(e.Count, 1), at, &news)
+		tr.recordFailures(name, s, max(e.Count, 1), at, &result)
 	}
 	if read-at > uint32(Pause/time.Second) {
-		return News{} // an old log is read
+		return Result{} // the event comes from an old log
 	}
-	return news
+	return result
 }
 
-// login notes that somebody has logged in.
-func (b *Tracker) login(name string, s source, at uint32, news *News) {
-	if b.began == 0 || at < b.began {
-		b.began, b.unsaved = at, true
+// recordLogin records a successful login, and opens a case if it comes from a new network during an attack.
+func (tr *Tracker) recordLogin(name string, s source, at uint32, result *Result) {
+	if tr.firstLogin == 0 || at < tr.firstLogin {
+		tr.firstLogin, tr.metadataDirty = at, true
 	}
-	a := b.people.find(name)
+	a := tr.accounts.find(name)
 	isFirst := a == nil
 	if isFirst {
 		a = &account{Name: name}
-		b.people.add(a)
-		b.tallies.adopt(name)
+		tr.accounts.add(a)
+		tr.failures.promote(name)
 	}
-	t := b.tallies.find(a.Name)
-	isNew := b.people.visit(a, s, at)
-	delete(b.tries, b.try(a.Name, s))
-	if isNew && t != nil && t.guess.on(at) && (!isFirst || at > b.began+learning) && !b.isCommon(a, s, t.guess.Since, at) {
-		b.openCase(control.AccountCase{
-			Login: a.Name, Kind: control.CaseNewNetwork, Since: when(at),
+	t := tr.failures.find(a.Name)
+	isNew := tr.accounts.recordLogin(a, s, at)
+	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
+	if isNew && t != nil && t.attack.isActive(at) && (!isFirst || at > tr.firstLogin+learningPeriod) && !tr.isSharedNetwork(a, s, t.attack.Since, at) {
+		tr.openCase(control.AccountCase{
+			Login: a.Name, Kind: control.CaseNewNetwork, Since: timeFromUnix(at),
 			Text: "somebody logged in from " + s.networkPrefix().String() + ", where nobody had logged in to this account, while its password was guessed",
-		}, news)
+		}, result)
 	}
-	b.twins.login(&b.people, a, s, at)
+	tr.aliases.observeLogin(&tr.accounts, a, s, at)
 }
 
-// isCommon says whether several other people have logged in from a network since before a guess, or for long: a mobile network, or an office.
-// Everybody comes there one day. Whoever has found many passwords and uses them from one network cannot make it common so soon.
-func (b *Tracker) isCommon(a *account, s source, guessed, now uint32) bool {
-	c := b.people.networks[s.network()]
-	return b.others(a, s) >= manyPeople && (c.since < guessed || c.since+learning < now)
+// isSharedNetwork reports whether several other accounts have logged in from the network of s since before the attack,
+// or for a long time. That indicates a mobile network or an office, which any user may visit. An attacker who uses many
+// stolen passwords from one network cannot meet the condition so quickly.
+func (tr *Tracker) isSharedNetwork(a *account, s source, attackStart, now uint32) bool {
+	c := tr.accounts.networks[s.network()]
+	return tr.countOtherAccounts(a, s) >= sharedSourceAccounts && (c.firstLogin < attackStart || c.firstLogin+learningPeriod < now)
 }
 
-func (b *Tracker) try(name string, s source) try { return try{maphash.String(b.seed, name), s} }
+func (tr *Tracker) attemptKeyFor(name string, s source) attemptKey {
+	return attemptKey{maphash.String(tr.seed, name), s}
+}
 
-// failure notes that logins have failed.
-func (b *Tracker) failure(name string, s source, n int, at uint32, news *News) {
-	a := b.people.find(name)
+// recordFailures records n failed logins and adds the resulting blocks and cases to result.
+func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, result *Result) {
+	a := tr.accounts.find(name)
 	if a != nil {
 		name = a.Name
 	}
-	t := b.tallies.of(name, a != nil, n)
-	was := t.guess.on(at)
-	kind := b.speaksFor(a, s, t.guess.since(at), at)
+	t := tr.failures.add(name, a != nil, n)
+	was := t.attack.isActive(at)
+	kind := tr.trustLevel(a, s, t.attack.activeSince(at), at)
 	if a != nil {
-		a.failed(s, n, at, kind != stranger)
-		b.people.shard(name).unsaved = true
+		a.recordFailures(s, n, at, kind != trustNone)
+		tr.accounts.shard(name).dirty = true
 	}
-	if kind != ownPlace {
-		b.failed(t, name, s, at)
+	if kind != trustOwnNetwork {
+		tr.countUntrustedFailure(t, name, s, at)
 	}
-	if !t.guess.on(at) {
+	if !t.attack.isActive(at) {
 		return
 	}
-	t.guess.Failures += uint32(n)
-	news.From = t.from(at)
-	if b.tries.use(b.try(name, s), kind, n, at) {
-		b.stop(s, news)
+	t.attack.Failures += uint32(n)
+	result.From = t.sourceCount(at)
+	if tr.attempts.consume(tr.attemptKeyFor(name, s), kind, n, at) {
+		tr.requestBlock(s, result)
 	}
 	if was {
 		return
 	}
-	for _, e := range t.early { // they have had their guess
-		if within(e.at, at, hour) && e.source != s && b.speaksFor(a, e.source, 0, at) == stranger {
-			b.stop(e.source, news)
+	for _, e := range t.early { // the earlier sources have had their one guess
+		if isRecent(e.at, at, hour) && e.source != s && tr.trustLevel(a, e.source, 0, at) == trustNone {
+			tr.requestBlock(e.source, result)
 		}
 	}
-	t.early, t.next = nil, 0
+	t.early, t.oldestEarly = nil, 0
 	if a != nil {
-		b.people.shard(name).urgent = true
-		b.openCase(control.AccountCase{Login: name, Kind: control.CaseGuessed, Since: when(at), Text: guessedText}, news)
+		tr.accounts.shard(name).urgent = true
+		tr.openCase(control.AccountCase{Login: name, Kind: control.CaseGuessed, Since: timeFromUnix(at), Text: attackCaseText}, result)
 	}
 }
 
-// guessedText has no number: it would be another one each minute.
-const guessedText = "its password is guessed from many addresses"
+// attackCaseText omits the number of addresses, which would change every minute.
+const attackCaseText = "its password is guessed from many addresses"
 
-// stop keeps a source from further tries, unless many people log in from it.
-func (b *Tracker) stop(s source, news *News) {
-	if b.people.sources[s] < manyPeople {
-		news.Stop = append(news.Stop, s.addr())
+// requestBlock adds s to the sources to block, unless many accounts log in from it.
+func (tr *Tracker) requestBlock(s source, result *Result) {
+	if tr.accounts.sources[s] < sharedSourceAccounts {
+		result.Stop = append(result.Stop, s.addr())
 	}
 }
 
-// Tick does what time brings: guesses end, and what is too old is forgotten. Call it once a minute.
-func (b *Tracker) Tick(now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	at := unix(now)
-	b.tallies.fade(at)
-	b.members.sweep(at)
-	b.sweepCases(at)
-	for range shards / 16 {
-		b.people.sweep(&b.people.shards[b.swept], at, b.keep)
-		b.swept = (b.swept + 1) % shards
+// Tick ends expired attacks and deletes old records. Call it once a minute.
+func (tr *Tracker) Tick(now time.Time) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	at := unixSeconds(now)
+	tr.failures.decay(at)
+	tr.peers.sweep(at)
+	tr.sweepCases(at)
+	for range numShards / 16 {
+		tr.accounts.sweep(&tr.accounts.shards[tr.nextSweep], at, tr.retention)
+		tr.nextSweep = (tr.nextSweep + 1) % numShards
 	}
 }

@@ -6,152 +6,152 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// An account is a login, a machine that sends without a login, or the user of a program on this host.
+// An account is a login, a machine that sends mail without authentication, or the local user of a program on this host.
 type account struct {
-	homes  homes
-	tools  tools
-	born   uint32 // when it was first seen
-	seen   uint32 // when it last sent or logged in, in seconds since 1970
-	sender *sender
+	networks  usualNetworks
+	clients   mailClients
+	firstSeen uint32 // Unix time when the account was first seen
+	lastSeen  uint32 // Unix time of the last message or login
+	sender    *sender
 }
 
-// young reports whether an account still shows its networks.
-func (a *account) young(now uint32) bool { return now-a.born <= homeDays*day }
+// isLearning reports whether the account is so new that its usual networks are still being learned.
+func (a *account) isLearning(now uint32) bool { return now-a.firstSeen <= networkLearningDays*day }
 
-const periods = 6 // in which the time is divided after which data is forgotten
+const numPeriods = 6 // the retention time is divided into this many periods
 
-// A tally counts how often a sign was looked for, and how often it was there.
-type tally struct{ Of, Is uint8 }
+// A signalRate counts how often a signal was checked and how often it was present.
+type signalRate struct{ Total, Hits uint8 }
 
-func (t *tally) halve() { t.Of, t.Is = t.Of-t.Of/2, t.Is-t.Is/2 }
+func (t *signalRate) halve() { t.Total, t.Hits = t.Total-t.Total/2, t.Hits-t.Hits/2 }
 
-func (t *tally) count(is bool) {
-	if t.Of == math.MaxUint8 {
+func (t *signalRate) count(present bool) {
+	if t.Total == math.MaxUint8 {
 		t.halve()
 	}
-	t.Of++
-	if is {
-		t.Is++
+	t.Total++
+	if present {
+		t.Hits++
 	}
 }
 
-// habits are what an account did in some time.
-type habits struct {
-	Tallies [counted]tally
-	Busiest uint32 // most recipients in an hour
-	Hours   uint32 // bit n: it sent at n o'clock UTC
+// A profile summarizes an account's sending behaviour over some period.
+type profile struct {
+	Rates       [numRateSignals]signalRate
+	PeakPerHour uint32 // maximum number of recipients in an hour
+	ActiveHours uint32 // bit n is set if the account sent mail in hour n UTC
 }
 
-func (h *habits) add(o *habits) {
-	for i := range h.Tallies {
-		t, x := &h.Tallies[i], &o.Tallies[i]
-		for int(t.Of)+int(x.Of) > math.MaxUint8 {
+func (p *profile) add(o *profile) {
+	for i := range p.Rates {
+		t, x := &p.Rates[i], &o.Rates[i]
+		for int(t.Total)+int(x.Total) > math.MaxUint8 {
 			t.halve()
 			x.halve()
 		}
-		t.Of, t.Is = t.Of+x.Of, t.Is+x.Is
+		t.Total, t.Hits = t.Total+x.Total, t.Hits+x.Hits
 	}
-	h.Busiest = max(h.Busiest, o.Busiest)
-	h.Hours |= o.Hours
+	p.PeakPerHour = max(p.PeakPerHour, o.PeakPerHour)
+	p.ActiveHours |= o.ActiveHours
 }
 
-// A sender is an account that sends mail.
+// A sender holds the baseline and the anomaly score of an account that sends mail.
 type sender struct {
-	Past    [periods]habits // of the days before today
-	Period  uint32          // number of the newest of them, since 1970
-	Day     uint16          // today
-	Today   habits
-	Readers sketch.Hashes128   // to whom it wrote today
-	Hour    uint32             // the present one, since 1970
-	Before  uint32             // recipients in the hour before
-	Within  uint32             // recipients in the present hour
-	Points  [signCount]float32 // what speaks for somebody else
-	Faded   uint32             // when the points last became less with time, in seconds since 1970
-	Alarmed uint32             // since when somebody else seems to use it; 0: nobody does
+	History         [numPeriods]profile // profiles of the days before today, by period
+	Period          uint32              // number of the newest period since the Unix epoch
+	Day             uint16              // current day since the Unix epoch
+	Today           profile
+	RecipientsToday sketch.Hashes128    // recipients seen today
+	Hour            uint32              // current hour since the Unix epoch
+	PrevHourCount   uint32              // recipients in the previous hour
+	HourCount       uint32              // recipients in the current hour
+	Points          [numSignals]float32 // anomaly score of each signal
+	DecayedAt       uint32              // Unix time of the last score decay
+	AlarmedAt       uint32              // Unix time when the alarm was raised, or 0 if there is none
 }
 
-// usual returns the habits of all the past that is remembered.
-func (s *sender) usual() (all habits) {
-	for i := range s.Past {
-		p := s.Past[i]
+// baseline returns the combined profile of all retained periods.
+func (s *sender) baseline() (all profile) {
+	for i := range s.History {
+		p := s.History[i]
 		all.add(&p)
 	}
 	return all
 }
 
-// sum returns the points of all signs.
-func (s *sender) sum() (n float64) {
+// totalPoints returns the sum of the positive scores of all signals.
+func (s *sender) totalPoints() (n float64) {
 	for _, p := range s.Points {
 		n += max(float64(p), 0)
 	}
 	return n
 }
 
-// add adds points for a sign, within its bounds.
-func (s *sender) add(x sign, points float64) {
-	s.Points[x] = float32(min(max(float64(s.Points[x])+points, -signs[x].credit), signs[x].most))
+// addPoints adds to the score of a signal, within the signal's bounds.
+func (s *sender) addPoints(x signal, points float64) {
+	s.Points[x] = float32(min(max(float64(s.Points[x])+points, -signalModel[x].maxCredit), signalModel[x].maxPoints))
 }
 
-// fade forgets points with time.
-func (s *sender) fade(now uint32) {
-	if s.Faded == 0 || now < s.Faded {
-		s.Faded = now
+// decay reduces the scores according to their half-life, and ends the alarm when the total is low enough.
+func (s *sender) decay(now uint32) {
+	if s.DecayedAt == 0 || now < s.DecayedAt {
+		s.DecayedAt = now
 		return
 	}
-	if now-s.Faded < 600 {
+	if now-s.DecayedAt < 600 {
 		return
 	}
-	left := float32(math.Exp2(-float64(now-s.Faded) / (halfLife * 3600)))
+	left := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * 3600)))
 	for i := range s.Points {
 		s.Points[i] *= left
 	}
-	s.Faded = now
-	if s.sum() < overPoints {
-		s.Alarmed = 0
+	s.DecayedAt = now
+	if s.totalPoints() < alarmEndPoints {
+		s.AlarmedAt = 0
 	}
 }
 
-// away reports whether the account is used from new networks these days.
-func (s *sender) away() bool { return s.elsewhere() >= awayPoints }
+// isRoaming reports whether the account has recently been used from new networks.
+func (s *sender) isRoaming() bool { return s.networkPoints() >= minRoamingPoints }
 
-// elsewhere returns the points for new networks.
-func (s *sender) elsewhere() float64 {
-	return max(float64(s.Points[newNet]), 0) + max(float64(s.Points[moved]), 0)
+// networkPoints returns the part of the score that is due to new networks.
+func (s *sender) networkPoints() float64 {
+	return max(float64(s.Points[sigNewProvider]), 0) + max(float64(s.Points[sigNewNetwork]), 0)
 }
 
-// rush weighs how many times more recipients there are than in the busiest hour before.
-func (s *sender) rush(times float64) {
-	if times > 1 {
-		s.Points[busy] = max(s.Points[busy], float32(min(signs[busy].bit*math.Log2(times), signs[busy].most)))
+// scoreVolume scores the ratio of the current hourly recipient count to the account's previous peak.
+func (s *sender) scoreVolume(ratio float64) {
+	if ratio > 1 {
+		s.Points[sigHighVolume] = max(s.Points[sigHighVolume], float32(min(signalModel[sigHighVolume].pointsPerBit*math.Log2(ratio), signalModel[sigHighVolume].maxPoints)))
 	}
 }
 
-// recipient counts one more recipient, and returns how many there were in the last sixty minutes, about. first says that it is the
-// first one in an hour of the clock.
-func (s *sender) recipient(now uint32) (lately uint32, first bool) {
+// countRecipient counts a recipient and returns the approximate number of recipients in the last 60 minutes. first
+// reports whether this is the first recipient in the current clock hour.
+func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 	hour := now / 3600
-	first = hour > s.Hour || s.Within == 0
+	first = hour > s.Hour || s.HourCount == 0
 	switch {
 	case hour == s.Hour+1:
-		s.Before, s.Within, s.Hour = s.Within, 0, hour
+		s.PrevHourCount, s.HourCount, s.Hour = s.HourCount, 0, hour
 	case hour > s.Hour, hour+1 < s.Hour:
-		s.Before, s.Within, s.Hour = 0, 0, hour
+		s.PrevHourCount, s.HourCount, s.Hour = 0, 0, hour
 	}
-	s.Within++
-	s.Today.Busiest = max(s.Today.Busiest, s.Within)
-	return s.Within + uint32(uint64(s.Before)*uint64(3600-now%3600)/3600), first
+	s.HourCount++
+	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.HourCount)
+	return s.HourCount + uint32(uint64(s.PrevHourCount)*uint64(3600-now%3600)/3600), first
 }
 
-// odd reports whether an account never sent at a time of day, nor an hour before or after.
-func odd(hours, now uint32) bool {
+// isUnusualHour reports whether the bitmap hours lacks the hour now and both adjacent hours.
+func isUnusualHour(hours, now uint32) bool {
 	near := uint32(1)<<(now%24) | 1<<((now+1)%24) | 1<<((now+23)%24)
 	return hours&near == 0
 }
 
-// expire forgets the periods that are too old.
+// expire clears the profiles of periods older than the retention time.
 func (s *sender) expire(period uint32) {
-	for n := min(int(period)-int(s.Period), periods); n > 0; n-- {
-		s.Past[(int(period)-n+1)%periods] = habits{}
+	for n := min(int(period)-int(s.Period), numPeriods); n > 0; n-- {
+		s.History[(int(period)-n+1)%numPeriods] = profile{}
 	}
 	s.Period = max(s.Period, period)
 }

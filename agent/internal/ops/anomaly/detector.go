@@ -1,16 +1,17 @@
-// Package anomaly finds accounts that somebody else uses, by the mail that they send. It compares each account with its own past: how
-// many recipients it has in an hour, how many of them are strangers here, how many fail, from which networks it logs in, and when.
+// Package anomaly detects compromised accounts by the mail that they send. It compares each account with its own
+// baseline: the number of recipients per hour, the share of recipients that are new to this host, the share that fail,
+// the networks that it logs in from, and the time of day.
 //
-//	b := anomaly.New(anomaly.Options{Seed: seed, Keep: 30 * 24 * time.Hour})
-//	b.Login(name, client, at)                       // for each login
-//	if alarm, ok := b.Sent(&outgoing); ok { ... }   // for what became of each recipient of a message of our own
-//	b.Tick(now)                                     // every minute
+//	d := anomaly.New(anomaly.Options{Seed: seed, Keep: 30 * 24 * time.Hour})
+//	d.ObserveLogin(name, client, at)                       // for each login
+//	if alarm, ok := d.ObserveDelivery(&out); ok { ... }    // for each delivery result of outgoing mail
+//	d.Tick(now)                                            // every minute
 //
-// An account is a login, a machine that sends without one, such as a web server, or the user of a program on this host. The file signs.go
-// has the model.
+// An account is a login, a machine that sends without authentication, such as a web server, or the local user of a
+// program on this host. The scoring model is in signals.go.
 //
-// What is known of an account ends after Keep. Nothing that it does becomes its habit before the next day, and nothing that it does
-// during an alarm.
+// An account's data is deleted after Options.Keep. Its activity joins the baseline only on the next day, and not during
+// an alarm.
 package anomaly
 
 import (
@@ -25,112 +26,113 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-const day = 24 * 3600 // seconds
+const day = 24 * 3600 // in seconds
 
 // Options configure a Detector.
 type Options struct {
-	Seed uint64        // of the hashes; it must stay the same as long as Restore gets what Save returned
-	Keep time.Duration // after which data of accounts is forgotten
+	Seed uint64        // hash seed; must not change between Save and Restore
+	Keep time.Duration // retention time of account data
 }
 
-// Detector is what is known of all accounts. It is safe for concurrent use.
+// A Detector holds the baselines and anomaly scores of all accounts. It is safe for concurrent use.
 type Detector struct {
-	seed uint64
-	span uint32 // seconds in a period
+	seed          uint64
+	periodSeconds uint32 // length of a period in seconds
 
-	mu       sync.Mutex
-	people   people
-	site     site
-	written  written
-	refusals refusals
-	late     recent // recipients whose message was deferred
-	failures recent // recipients that failed, with the account
-	suspects map[uint64]*suspect
-	hurry    bool // Save must save all
+	mu         sync.Mutex
+	accounts   accountSet
+	site       siteBaseline
+	recipients recipientSet
+	rejections domainRejections
+	deferred   recentSet // pairs of message and recipient that were deferred
+	failures   recentSet // pairs of account and recipient that failed
+	suspects   map[uint64]*suspect
+	forceSave  bool // Save must write every change
 }
 
-// New returns a Detector that knows nobody.
+// New returns an empty Detector.
 func New(o Options) *Detector {
-	keep := max(o.Keep, periods*time.Hour)
+	keep := max(o.Keep, numPeriods*time.Hour)
 	return &Detector{
-		seed: o.Seed, span: uint32(keep / time.Second / periods), people: people{room: Max / shards},
-		site: newSite(), suspects: map[uint64]*suspect{},
+		seed: o.Seed, periodSeconds: uint32(keep / time.Second / numPeriods), accounts: accountSet{shardCapacity: MaxAccounts / numShards},
+		site: newSiteBaseline(), suspects: map[uint64]*suspect{},
 	}
 }
 
-// key returns the hash of an account.
-func (b *Detector) key(kind maillog.WriterKind, name string) uint64 {
+// accountKey returns the seeded hash that identifies an account.
+func (d *Detector) accountKey(kind maillog.WriterKind, name string) uint64 {
 	h := sha256.New()
-	_, _ = h.Write(binary.LittleEndian.AppendUint64([]byte{byte(kind)}, b.seed))
+	_, _ = h.Write(binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed))
 	_, _ = h.Write([]byte(strings.ToLower(name)))
 	return binary.LittleEndian.Uint64(h.Sum(nil))
 }
 
-// Login notes that somebody has logged in.
-func (b *Detector) Login(name string, client netip.Addr, at time.Time) {
+// ObserveLogin records a successful login.
+func (d *Detector) Login(name string, client netip.Addr, at time.Time) {
 	if name == "" || !client.IsValid() || at.Unix() <= 0 {
 		return
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	now := uint32(at.Unix())
-	a := b.people.get(b.key(maillog.ByLogin, name), now)
-	b.turn(a, now)
-	a.seen = max(a.seen, now)
-	b.visit(a, client, now)
+	a := d.accounts.getOrCreate(d.accountKey(maillog.ByLogin, name), now)
+	d.advance(a, now)
+	a.lastSeen = max(a.lastSeen, now)
+	d.recordNetwork(a, client, now)
 }
 
-// Sent notes what became of a recipient. It returns an alarm if this record shows that somebody else uses the account.
-func (b *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
-	name := nameOf(o)
+// ObserveDelivery records the delivery result for one recipient. It returns an alarm if this result shows that the
+// account is compromised.
+func (d *Detector) Sent(o *maillog.Outgoing) (alarm Alarm, ok bool) {
+	name := senderName(o)
 	if name == "" || o.Time.Unix() <= 0 {
 		return alarm, false
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	now := uint32(o.Time.Unix())
-	b.written.turn(now, b.span)
-	first, key := b.first(o), b.key(o.Writer, name)
+	d.recipients.advance(now, d.periodSeconds)
+	first, key := d.isFirstResult(o), d.accountKey(o.Writer, name)
 	if !first && o.Result == maillog.Deferred {
-		b.waits(key, o)
+		d.recordDeferred(key, o)
 		return alarm, false
 	}
-	a := b.people.get(key, now)
-	b.turn(a, now)
-	a.seen = max(a.seen, now)
+	a := d.accounts.getOrCreate(key, now)
+	d.advance(a, now)
+	a.lastSeen = max(a.lastSeen, now)
 	if a.sender == nil {
-		b.begin(a, now)
+		d.initSender(a, now)
 	}
 	if o.Writer == maillog.ByLogin && o.Client.IsValid() {
-		b.visit(a, o.Client, now)
+		d.recordNetwork(a, o.Client, now)
 	}
-	firstTool := o.Tool != 0 && now-a.born > day && a.tools.none(uint16(now/day))
-	own := a.tools.use(o.Tool, uint16(now/day))
-	if inner(o.Client) { // a webmail server writes for its thieves as for the owners
-		firstTool, own = false, false
+	isFirstClient := o.Tool != 0 && now-a.firstSeen > day && a.clients.noneBefore(uint16(now/day))
+	knownClient := a.clients.record(o.Tool, uint16(now/day))
+	if isInternal(o.Client) { // a webmail server looks the same for attackers and owners
+		isFirstClient, knownClient = false, false
 	}
-	b.result(key, a, o, now)
+	d.scoreResult(key, a, o, now)
 	if first {
-		b.recipient(a, o, now)
+		d.scoreRecipient(a, o, now)
 	}
 	s := a.sender
-	own = own || firstTool && s.elsewhere() <= 0 // he seldom writes, and is at home
-	x := b.suspect(key, s, o, name)
-	x.note(o, s, first, !b.written.known(recipientOf(o)))
-	limit := b.limit(a, o, now)
-	if own && o.Writer == maillog.ByLogin && x.strange <= oneMailing {
-		limit += toolPoints
+	knownClient = knownClient || isFirstClient && s.networkPoints() <= 0 // an infrequent sender on a usual network
+	x := d.suspectFor(key, s, o, name)
+	x.record(o, s, first, !d.recipients.isKnown(recipientHash(o)))
+	limit := d.alarmThreshold(a, o, now)
+	if knownClient && o.Writer == maillog.ByLogin && x.newRecipients <= maxMailingSize {
+		limit += knownClientMargin
 	}
-	if s.Alarmed != 0 || s.sum() < limit || own && len(x.queue) <= fewMessages {
+	if s.AlarmedAt != 0 || s.totalPoints() < limit || knownClient && len(x.queueIDs) <= maxBccMessages {
 		return alarm, false
 	}
-	s.Alarmed = now
-	b.people.urgent(key)
+	s.AlarmedAt = now
+	d.accounts.markUrgent(key)
 	return x.alarm(s), true
 }
 
-// nameOf returns the name of who sent a message.
-func nameOf(o *maillog.Outgoing) string {
+// senderName returns the name of the account that sent a message.
+func senderName(o *maillog.Outgoing) string {
 	switch {
 	case o.Writer == maillog.ByNobody:
 		return ""
@@ -140,166 +142,169 @@ func nameOf(o *maillog.Outgoing) string {
 	return string(o.Name)
 }
 
-// begin makes a sender of an account. Its logins of today count as if they came after its first mail.
-func (b *Detector) begin(a *account, now uint32) {
-	a.sender = &sender{Day: uint16(now / day), Period: now / b.span, Hour: now / 3600, Faded: now}
-	if b.site.Born == 0 {
-		b.site.Born = now
+// initSender sets up the sending state of an account. Today's logins are scored as if they had followed its first
+// message.
+func (d *Detector) initSender(a *account, now uint32) {
+	a.sender = &sender{Day: uint16(now / day), Period: now / d.periodSeconds, Hour: now / 3600, DecayedAt: now}
+	if d.site.FirstMailAt == 0 {
+		d.site.FirstMailAt = now
 	}
-	for _, is := range a.homes.fresh(a.sender.Day) {
-		b.arrive(a, now, is)
+	for _, is := range a.networks.noveltiesToday(a.sender.Day) {
+		d.scoreNetwork(a, now, is)
 	}
 }
 
-// visit notes from where an account is used. Our own networks are never new: a webmail server or an office gets other addresses for all its
-// people at once.
-func (b *Detector) visit(a *account, client netip.Addr, now uint32) {
-	first, is := a.homes.visit(networkOf(client), uint16(now/day))
-	if inner(client) {
-		is = known
+// recordNetwork records the network from which an account is used. Internal networks never count as new, because a
+// webmail server or an office changes its address for all users at once.
+func (d *Detector) recordNetwork(a *account, client netip.Addr, now uint32) {
+	first, is := a.networks.record(networkOf(client), uint16(now/day))
+	if isInternal(client) {
+		is = knownNetwork
 	}
 	if first && a.sender != nil {
-		b.arrive(a, now, is)
+		d.scoreNetwork(a, now, is)
 	}
 }
 
-// inner says that an address is of this host or of its private network.
-func inner(a netip.Addr) bool {
+// isInternal reports whether a is a loopback or private address.
+func isInternal(a netip.Addr) bool {
 	a = a.Unmap()
 	return a.IsLoopback() || a.IsPrivate()
 }
 
-// arrive counts the first use of a network today. A young account still shows where it is at home.
-func (b *Detector) arrive(a *account, now uint32, is newness) {
+// scoreNetwork scores the first use of a network today. An account that is still learning its usual networks gets only
+// a few points.
+func (d *Detector) scoreNetwork(a *account, now uint32, is novelty) {
 	s := a.sender
-	if !a.young(now) {
-		b.weigh(s, newNet, is == newRegion)
+	if !a.isLearning(now) {
+		d.scoreSignal(s, sigNewProvider, is == newRegion)
 		if is != newRegion {
-			b.weigh(s, moved, is == newPlace)
+			d.scoreSignal(s, sigNewNetwork, is == newInRegion)
 		}
 		return
 	}
-	s.Today.Tallies[newNet].count(is == newRegion)
-	s.Today.Tallies[moved].count(is == newPlace)
+	s.Today.Rates[sigNewProvider].count(is == newRegion)
+	s.Today.Rates[sigNewNetwork].count(is == newInRegion)
 	if is == newRegion {
-		s.add(newNet, youngNet)
+		s.addPoints(sigNewProvider, learningNetworkPoints)
 	}
 }
 
-// result weighs whether a recipient got the message.
-func (b *Detector) result(key uint64, a *account, o *maillog.Outgoing, now uint32) {
+// scoreResult scores whether a recipient accepted the message.
+func (d *Detector) scoreResult(key uint64, a *account, o *maillog.Outgoing, now uint32) {
 	if o.Result == maillog.Deferred || o.Result == maillog.Unwelcome {
-		return // neither says anything about the recipient
+		return // neither result indicates whether the recipient exists
 	}
-	fails := failsFor(o)
-	if b.written.known(recipientOf(o)) {
-		b.refusals.note(o.Domain, fails, now)
-	} else if !fails || !b.refusals.all(o.Domain, now) && !b.failsAgain(key, o) {
-		b.weigh(a.sender, failed, fails)
+	fails := isDeliveryFailure(o)
+	if d.recipients.isKnown(recipientHash(o)) {
+		d.rejections.record(o.Domain, fails, now)
+	} else if !fails || !d.rejections.rejectsAll(o.Domain, now) && !d.isRepeatedFailure(key, o) {
+		d.scoreSignal(a.sender, sigDeliveryFailure, fails)
 	}
 }
 
-func failsFor(o *maillog.Outgoing) bool {
+func isDeliveryFailure(o *maillog.Outgoing) bool {
 	return o.Result == maillog.Bounced || o.Result == maillog.Refused
 }
 
-// recipient weighs one more recipient.
-func (b *Detector) recipient(a *account, o *maillog.Outgoing, now uint32) {
+// scoreRecipient scores one more recipient for time of day, volume and novelty.
+func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
 	s := a.sender
-	usual := s.usual()
-	lately, first := s.recipient(now)
+	usual := s.baseline()
+	lastHour, first := s.countRecipient(now)
 	if first {
-		if usual.Hours != 0 {
-			b.weigh(s, oddHour, odd(usual.Hours, now/3600))
+		if usual.ActiveHours != 0 {
+			d.scoreSignal(s, sigUnusualHour, isUnusualHour(usual.ActiveHours, now/3600))
 		}
-		s.Today.Hours |= 1 << (now / 3600 % 24)
+		s.Today.ActiveHours |= 1 << (now / 3600 % 24)
 	}
-	s.rush(float64(lately) / b.busiest(&usual))
-	to := recipientOf(o)
-	if bit := uint64(to) << 32; !s.Readers.Has(bit) { // a conversation counts once a day
-		s.Readers.Add(bit)
-		strange := !b.written.known(to)
-		b.weigh(s, stranger, strange)
-		if s.away() && !a.young(now) {
-			b.weigh(s, afar, strange)
+	s.scoreVolume(float64(lastHour) / d.usualPeak(&usual))
+	to := recipientHash(o)
+	if bit := uint64(to) << 32; !s.RecipientsToday.Has(bit) { // each recipient counts once a day
+		s.RecipientsToday.Add(bit)
+		isNew := !d.recipients.isKnown(to)
+		d.scoreSignal(s, sigNewRecipient, isNew)
+		if s.isRoaming() && !a.isLearning(now) {
+			d.scoreSignal(s, sigRoamingRecipient, isNew)
 		}
 	}
-	if s.Alarmed == 0 {
-		b.written.add(to, uint16(now/day))
+	if s.AlarmedAt == 0 {
+		d.recipients.add(to, uint16(now/day))
 	}
 }
 
-// weigh counts a sign, and adds its points.
-func (b *Detector) weigh(s *sender, x sign, is bool) {
-	s.Today.Tallies[x].count(is)
-	of, there := signs[x].trust, signs[x].trust*b.site.Share[x]
-	for i := range s.Past {
-		t := s.Past[i].Tallies[x]
-		of, there = of+float64(t.Of), there+float64(t.Is)
+// scoreSignal counts one observation of a signal and adds its points.
+func (d *Detector) scoreSignal(s *sender, x signal, present bool) {
+	s.Today.Rates[x].count(present)
+	total, hits := signalModel[x].priorWeight, signalModel[x].priorWeight*d.site.Rates[x]
+	for i := range s.History {
+		t := s.History[i].Rates[x]
+		total, hits = total+float64(t.Total), hits+float64(t.Hits)
 	}
-	s.add(x, x.weigh(is, there/of))
+	s.addPoints(x, x.points(present, hits/total))
 }
 
-// limit returns how many points make an alarm.
-func (b *Detector) limit(a *account, o *maillog.Outgoing, now uint32) float64 {
+// alarmThreshold returns the score at which the account raises an alarm.
+func (d *Detector) alarmThreshold(a *account, o *maillog.Outgoing, now uint32) float64 {
 	limit := float64(alarmPoints)
 	switch {
 	case o.Writer != maillog.ByLogin:
-		limit -= programPoints
-	case !a.young(now):
-		limit += homePoints * max(0, 1-a.sender.elsewhere()/farPoints)
+		limit -= programDiscount
+	case !a.isLearning(now):
+		limit += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)
 	}
-	if now-b.site.Born < firstDays*day {
-		limit += firstPoints
+	if now-d.site.FirstMailAt < warmupDays*day {
+		limit += warmupMargin
 	}
 	return limit
 }
 
-// busiest returns how many recipients an account may have in an hour without anybody wondering.
-func (b *Detector) busiest(usual *habits) float64 {
-	if usual.Busiest == 0 {
-		return b.site.Busiest
+// usualPeak returns the number of recipients per hour that is unremarkable for an account with the given baseline.
+func (d *Detector) usualPeak(usual *profile) float64 {
+	if usual.PeakPerHour == 0 {
+		return d.site.PeakPerHour
 	}
-	return max(float64(usual.Busiest), leastBusy)
+	return max(float64(usual.PeakPerHour), minPeakPerHour)
 }
 
-// turn brings an account to the present. What it did on an earlier day becomes its habit, unless somebody else did it.
-func (b *Detector) turn(a *account, now uint32) {
-	b.expire(a, now)
+// advance updates an account to the time now. The activity of an earlier day joins the baseline, unless the account is
+// considered compromised.
+func (d *Detector) advance(a *account, now uint32) {
+	d.expire(a, now)
 	s := a.sender
 	if s == nil {
 		return
 	}
-	s.fade(now)
+	s.decay(now)
 	today := uint16(now / day)
 	if today <= s.Day {
 		return
 	}
-	period := uint32(s.Day) * day / b.span
+	period := uint32(s.Day) * day / d.periodSeconds
 	switch {
-	case s.Alarmed != 0 && now-s.Alarmed < learnAfter:
-		a.homes.forgetSince(uint16(s.Alarmed / day))
-		a.tools.forget(0, uint16(s.Alarmed/day))
-	case now/b.span-period < periods:
+	case s.AlarmedAt != 0 && now-s.AlarmedAt < alarmAcceptanceDelay:
+		a.networks.forgetSince(uint16(s.AlarmedAt / day))
+		a.clients.forget(0, uint16(s.AlarmedAt/day))
+	case now/d.periodSeconds-period < numPeriods:
 		h := s.Today
-		s.Past[period%periods].add(&h)
-		b.site.learn(&s.Today)
+		s.History[period%numPeriods].add(&h)
+		d.site.learn(&s.Today)
 	}
-	s.Day, s.Today, s.Readers = today, habits{}, [2]uint64{}
+	s.Day, s.Today, s.RecipientsToday = today, profile{}, [2]uint64{}
 }
 
-// expire forgets what is too old.
-func (b *Detector) expire(a *account, now uint32) {
-	if keep := periods * b.span; now > keep {
+// expire deletes the account's data that is older than the retention time.
+func (d *Detector) expire(a *account, now uint32) {
+	if keep := numPeriods * d.periodSeconds; now > keep {
 		oldest := uint16((now - keep + day - 1) / day)
-		a.homes.forget(oldest)
-		a.tools.forget(oldest, math.MaxUint16)
-		a.born = max(a.born, now-keep)
+		a.networks.expire(oldest)
+		a.clients.forget(oldest, math.MaxUint16)
+		a.firstSeen = max(a.firstSeen, now-keep)
 	}
 	if a.sender != nil {
-		a.sender.expire(now / b.span)
+		a.sender.expire(now / d.periodSeconds)
 	}
 }
 
-// recipientOf returns a shorter hash of a recipient.
-func recipientOf(o *maillog.Outgoing) uint32 { return uint32(o.To * 0x9e3779b97f4a7c15 >> 32) }
+// recipientHash returns a 32-bit hash of the recipient.
+func recipientHash(o *maillog.Outgoing) uint32 { return uint32(o.To * 0x9e3779b97f4a7c15 >> 32) }

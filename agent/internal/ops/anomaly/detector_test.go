@@ -13,138 +13,139 @@ import (
 )
 
 var (
-	start = time.Date(2026, time.November, 2, 9, 0, 0, 0, time.UTC)
-	home1 = netip.MustParseAddr("203.0.113.7")
+	testStart = time.Date(2026, time.November, 2, 9, 0, 0, 0, time.UTC)
+	homeAddr  = netip.MustParseAddr("203.0.113.7")
 )
 
-const keep = 30 * 24 * time.Hour
+const testRetention = 30 * 24 * time.Hour
 
-// outbox writes messages with one recipient.
-type outbox struct {
-	b    *Detector
-	n    uint64
-	tool uint16
+// A testSender feeds single-recipient messages to a Detector.
+type testSender struct {
+	detector     *Detector
+	messageCount uint64
+	mailClient   uint16
 }
 
-func (x *outbox) send(at time.Time, name string, from netip.Addr, to int, r maillog.Result) (Alarm, bool) {
-	x.n++
-	return x.b.Sent(&maillog.Outgoing{
-		Time: at, Writer: maillog.ByLogin, Name: []byte(name), Client: from, Queue: fmt.Appendf(nil, "4Zk%dz", x.n), Message: x.n * 0x9e3779b97f4a7c15,
-		To: uint64(to+1) * 0xff51afd7ed558ccd, Domain: 1, Result: r, Tool: x.tool,
+func (x *testSender) send(at time.Time, name string, from netip.Addr, to int, r maillog.Result) (Alarm, bool) {
+	x.messageCount++
+	return x.detector.Sent(&maillog.Outgoing{
+		Time: at, Writer: maillog.ByLogin, Name: []byte(name), Client: from, Queue: fmt.Appendf(nil, "4Zk%dz", x.messageCount), Message: x.messageCount * 0x9e3779b97f4a7c15,
+		To: uint64(to+1) * 0xff51afd7ed558ccd, Domain: 1, Result: r, Tool: x.mailClient,
 	})
 }
 
-// live lets somebody write to five friends on each of some days.
-func (x *outbox) live(t *testing.T, name string, days int) {
+// buildBaseline sends mail to the same five recipients on each of the given number of days.
+func (x *testSender) buildBaseline(t *testing.T, name string, days int) {
 	t.Helper()
 	for d := range days {
 		for i := range 5 {
-			if a, ok := x.send(start.AddDate(0, 0, d), name, home1, i, maillog.Sent); ok {
+			if a, ok := x.send(testStart.AddDate(0, 0, d), name, homeAddr, i, maillog.Sent); ok {
 				t.Fatalf("day %d: %+v", d, a)
 			}
 		}
 	}
 }
 
-// spam sends from a botnet until there is an alarm, at most 50 messages, of which two in five fail.
-func (x *outbox) spam(at time.Time, name string) (Alarm, bool) {
+// spam sends up to 50 messages from a botnet, stopping at the first alarm. Two in five bounce.
+func (x *testSender) spam(at time.Time, name string) (Alarm, bool) {
 	for i := range 50 {
 		r := maillog.Sent
 		if i%5 < 2 {
 			r = maillog.Bounced
 		}
-		if a, ok := x.send(at.Add(time.Duration(i)*time.Second), name, netip.AddrFrom4([4]byte{byte(50 + i%9), 1, 1, 1}), 1000+int(x.n), r); ok {
+		if a, ok := x.send(at.Add(time.Duration(i)*time.Second), name, netip.AddrFrom4([4]byte{byte(50 + i%9), 1, 1, 1}), 1000+int(x.messageCount), r); ok {
 			return a, true
 		}
 	}
 	return Alarm{}, false
 }
 
-// TestAlarm: the alarm says what changed and names the messages, it comes once, and it ends when the account behaves.
-func TestAlarm(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
-	x.live(t, "anna", 12)
-	at := start.AddDate(0, 0, 12)
+// An alarm describes the change and lists the messages. It is raised once, and ends when the abuse stops.
+func TestAlarmIsRaisedOnceAndExpires(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
+	x.buildBaseline(t, "anna", 12)
+	at := testStart.AddDate(0, 0, 12)
 	a, ok := x.spam(at, "anna")
 	if !ok || a.Name != "anna" || len(a.Queue) < 3 || !strings.Contains(a.Text, "in an hour, usually up to 5; 100% of them new here; ") || !strings.Contains(a.Text, "new networks") {
 		t.Fatalf("%v %+v", ok, a)
 	}
-	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.b.Hacked(at, "Anna") {
-		t.Error("a second alarm, or none any more")
+	if _, ok := x.spam(at.Add(time.Minute), "anna"); ok || !x.detector.Hacked(at, "Anna") {
+		t.Error("the alarm was raised twice or is no longer active")
 	}
-	if list := x.b.Alarms(at); len(list) != 1 || len(list[0].Queue) < 50 || len(x.b.Alarms(at)) != 0 {
+	if list := x.detector.Alarms(at); len(list) != 1 || len(list[0].Queue) < 50 || len(x.detector.Alarms(at)) != 0 {
 		t.Errorf("%+v", list)
 	}
-	if m := x.b.About(at, "anna"); m == nil || m.Usual != 5 || m.Points < m.Limit || len(m.Signs) < 3 {
+	if m := x.detector.About(at, "anna"); m == nil || m.Usual != 5 || m.Points < m.Limit || len(m.Signs) < 3 {
 		t.Errorf("%+v", m)
 	}
 	for d := range 4 {
-		for range shards / sweptAtOnce {
-			x.b.Tick(at.AddDate(0, 0, d+1))
+		for range numShards / shardsPerTick {
+			x.detector.Tick(at.AddDate(0, 0, d+1))
 		}
 	}
-	if x.b.Hacked(at.AddDate(0, 0, 4), "anna") {
-		t.Error("the alarm has no end")
+	if x.detector.Hacked(at.AddDate(0, 0, 4), "anna") {
+		t.Error("the alarm did not end")
 	}
 	if _, ok := x.spam(at.AddDate(0, 0, 5), "anna"); !ok {
-		t.Error("the first attack has become a habit")
+		t.Error("the first attack became part of the baseline")
 	}
 }
 
-// TestQueue: an alarm names the spam that waits in the queue, however much has been sent before, and what was deleted makes room for the rest.
-func TestQueue(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
-	x.live(t, "anna", 12)
-	at := start.AddDate(0, 0, 12)
+// An alarm lists the spam that is still queued, however much was delivered before. Messages that the MTA retries are
+// listed again.
+func TestAlarmListsQueuedMessages(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
+	x.buildBaseline(t, "anna", 12)
+	at := testStart.AddDate(0, 0, 12)
 	x.spam(at, "anna")
 	for i := range 1000 {
-		x.send(at, "anna", home1, 5000+i, maillog.Sent)
+		x.send(at, "anna", homeAddr, 5000+i, maillog.Sent)
 	}
-	first := x.n
+	first := x.messageCount
 	for i := range 3000 {
-		x.send(at, "anna", home1, 10_000+i, maillog.Deferred)
+		x.send(at, "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	ids := x.b.Alarms(at)[0].Queue
-	if len(ids) != maxQueue || ids[maxQueue-1] != fmt.Sprintf("4Zk%dz", x.n) {
+	ids := x.detector.Alarms(at)[0].Queue
+	if len(ids) != maxQueueIDs || ids[maxQueueIDs-1] != fmt.Sprintf("4Zk%dz", x.messageCount) {
 		t.Errorf("%d messages, the last is %s", len(ids), ids[len(ids)-1])
 	}
-	x.n = first
-	for i := range 1000 { // the mail server tries the oldest again
-		x.send(at.Add(time.Hour), "anna", home1, 10_000+i, maillog.Deferred)
+	x.messageCount = first
+	for i := range 1000 { // the MTA retries the oldest messages
+		x.send(at.Add(time.Hour), "anna", homeAddr, 10_000+i, maillog.Deferred)
 	}
-	if list := x.b.Alarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].Queue, fmt.Sprintf("4Zk%dz", first+1)) {
-		t.Error("those that were tried again are not named")
+	if list := x.detector.Alarms(at.Add(time.Hour)); len(list) != 1 || !slices.Contains(list[0].Queue, fmt.Sprintf("4Zk%dz", first+1)) {
+		t.Error("retried messages are not listed")
 	}
 }
 
-// TestForget: nothing is left of an account that is forgotten, or that has been quiet for as long as data is kept.
-func TestForget(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
-	x.live(t, "anna", 3)
-	x.live(t, "berta", 1)
-	x.b.Forget("ANNA")
-	if x.b.About(start, "anna") != nil || x.b.About(start, "berta") == nil {
-		t.Error("the wrong one was forgotten")
+// No data remains of an account that was deleted, or that was idle for the whole retention time.
+func TestForgetAndExpiryDeleteAccountData(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
+	x.buildBaseline(t, "anna", 3)
+	x.buildBaseline(t, "berta", 1)
+	x.detector.Forget("ANNA")
+	if x.detector.About(testStart, "anna") != nil || x.detector.About(testStart, "berta") == nil {
+		t.Error("Forget deleted the wrong account")
 	}
-	for range shards / sweptAtOnce {
-		x.b.Tick(start.Add(keep).AddDate(0, 0, 3))
+	for range numShards / shardsPerTick {
+		x.detector.Tick(testStart.Add(testRetention).AddDate(0, 0, 3))
 	}
-	if x.b.About(start, "berta") != nil {
+	if x.detector.About(testStart, "berta") != nil {
 		t.Error("berta is still known")
 	}
-	for i := range x.b.written.spans {
-		if len(x.b.written.spans[i].Layers) > 0 && i != int(x.b.written.period%periods) {
+	for i := range x.detector.recipients.filters {
+		if len(x.detector.recipients.filters[i].Layers) > 0 && i != int(x.detector.recipients.period%numPeriods) {
 			t.Error("recipients are still known")
 		}
 	}
 }
 
-// TestRestart: what was saved in parts is the same book again, and a damaged part costs only itself.
-func TestRestart(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
-	x.live(t, "anna", 12)
-	x.live(t, "berta", 12)
-	at := start.AddDate(0, 0, 12)
+// Restoring the saved records yields the same state, and a damaged record does not affect the others.
+func TestStateSurvivesRestart(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
+	x.buildBaseline(t, "anna", 12)
+	x.buildBaseline(t, "berta", 12)
+	at := testStart.AddDate(0, 0, 12)
 	if _, ok := x.spam(at, "anna"); !ok {
 		t.Fatal("no alarm")
 	}
@@ -156,25 +157,25 @@ func TestRestart(t *testing.T) {
 			}
 		})
 	}
-	save(x.b) // the alarm is in the first part
+	save(x.detector) // the first Save includes the alarm
 	restart := func() *Detector {
-		b := New(Options{Keep: keep})
+		b := New(Options{Keep: testRetention})
 		if err := b.Restore(func(name string) []byte { return state[name] }, at); err != nil {
 			t.Fatal(err)
 		}
 		return b
 	}
 	if !restart().Hacked(at, "anna") {
-		t.Error("an alarm would come twice")
+		t.Error("the alarm was lost and would be raised again")
 	}
-	x.b.Hurry()
-	save(x.b)
-	y := outbox{b: restart(), n: x.n}
-	if a, b := x.b.About(at, "berta"), y.b.About(at, "berta"); b == nil || a.Usual != b.Usual {
+	x.detector.Hurry()
+	save(x.detector)
+	y := testSender{detector: restart(), messageCount: x.messageCount}
+	if a, b := x.detector.About(at, "berta"), y.detector.About(at, "berta"); b == nil || a.Usual != b.Usual {
 		t.Errorf("%+v, after the restart %+v", a, b)
 	}
-	if to := recipientOf(&maillog.Outgoing{To: 0xff51afd7ed558ccd}); !y.b.written.known(to) {
-		t.Error("a friend is a stranger after the restart")
+	if to := recipientHash(&maillog.Outgoing{To: 0xff51afd7ed558ccd}); !y.detector.recipients.isKnown(to) {
+		t.Error("a known recipient is unknown after the restart")
 	}
 	if _, ok := y.spam(at, "berta"); !ok {
 		t.Error("no alarm after the restart")
@@ -183,7 +184,7 @@ func TestRestart(t *testing.T) {
 		whole := state[name]
 		for _, broken := range [][]byte{{}, whole[:1], whole[:len(whole)-1], append([]byte{9}, whole[1:]...)} {
 			state[name] = broken
-			b := New(Options{Keep: keep})
+			b := New(Options{Keep: testRetention})
 			_ = b.Restore(func(name string) []byte { return state[name] }, at)
 			b.Tick(at)
 		}
@@ -191,36 +192,36 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// TestBounds: a million accounts do not need more memory than Max, and those that send stay.
-func TestBounds(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
-	x.b.people.room = 8
-	for i := range 2 * shards {
-		x.send(start, fmt.Sprint("sender", i), home1, i, maillog.Sent)
+// The number of accounts stays within the limit, and accounts that send mail are evicted last.
+func TestAccountLimitEvictsNonSendersFirst(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
+	x.detector.accounts.shardCapacity = 8
+	for i := range 2 * numShards {
+		x.send(testStart, fmt.Sprint("sender", i), homeAddr, i, maillog.Sent)
 	}
-	for i := range 20 * shards {
-		x.b.Login(fmt.Sprint("reader", i), home1, start.Add(time.Hour))
+	for i := range 20 * numShards {
+		x.detector.Login(fmt.Sprint("reader", i), homeAddr, testStart.Add(time.Hour))
 	}
 	n, senders := 0, 0
-	for i := range x.b.people.shards {
-		for _, a := range x.b.people.shards[i].of {
+	for i := range x.detector.accounts.shards {
+		for _, a := range x.detector.accounts.shards[i].accounts {
 			if n++; a.sender != nil {
 				senders++
 			}
 		}
 	}
-	if n > 8*shards || senders < 2*shards*98/100 {
-		t.Errorf("%d accounts, %d of %d senders", n, senders, 2*shards)
+	if n > 8*numShards || senders < 2*numShards*98/100 {
+		t.Errorf("%d accounts, %d of %d senders", n, senders, 2*numShards)
 	}
 }
 
-// TestManyAtOnce: a hundred accounts are hacked in the same minute. They use the same networks and write to the same people, and do not vouch
-// for each other.
-func TestManyAtOnce(t *testing.T) {
-	x := outbox{b: New(Options{Keep: keep})}
+// A hundred accounts are compromised in the same minute. They share networks and recipients, but do not vouch for each
+// other.
+func TestSimultaneouslyCompromisedAccountsAreDetected(t *testing.T) {
+	x := testSender{detector: New(Options{Keep: testRetention})}
 	const accounts = 100
 	for i := range accounts {
-		x.live(t, fmt.Sprint("user", i), 12)
+		x.buildBaseline(t, fmt.Sprint("user", i), 12)
 	}
 	found := map[string]bool{}
 	for n := range 50 {
@@ -230,7 +231,7 @@ func TestManyAtOnce(t *testing.T) {
 				r = maillog.Bounced
 			}
 			from := netip.AddrFrom4([4]byte{byte(50 + (n+i)%9), 1, 1, 1})
-			if a, ok := x.send(start.AddDate(0, 0, 12).Add(time.Duration(n)*time.Second), fmt.Sprint("user", i), from, 1000+n, r); ok {
+			if a, ok := x.send(testStart.AddDate(0, 0, 12).Add(time.Duration(n)*time.Second), fmt.Sprint("user", i), from, 1000+n, r); ok {
 				found[a.Name] = true
 			}
 		}
@@ -240,21 +241,21 @@ func TestManyAtOnce(t *testing.T) {
 	}
 }
 
-// TestDamagedOnce: the next Save replaces what is damaged, so that only one start tells of it.
-func TestDamagedOnce(t *testing.T) {
-	for _, name := range []string{shardName(7), siteName, chunk{span: todaySpan}.name()} {
+// The next Save replaces a damaged record, so that only one start reports it.
+func TestDamagedRecordIsReportedOnce(t *testing.T) {
+	for _, name := range []string{shardKey(7), siteKey, chunk{slot: todaySlot}.name()} {
 		state := map[string][]byte{name: {9}}
 		restore := func() (*Detector, error) {
-			b := New(Options{Keep: keep})
-			return b, b.Restore(func(name string) []byte { return state[name] }, start)
+			b := New(Options{Keep: testRetention})
+			return b, b.Restore(func(name string) []byte { return state[name] }, testStart)
 		}
 		b, err := restore()
 		if err == nil {
-			t.Errorf("%s: damaged, and taken in", name)
+			t.Errorf("%s: the damaged record was accepted", name)
 		}
 		b.Save(func(name string, v []byte) { state[name] = v })
 		if _, err := restore(); err != nil {
-			t.Errorf("%s: %v at the next start too", name, err)
+			t.Errorf("%s: %v at the second start", name, err)
 		}
 	}
 }

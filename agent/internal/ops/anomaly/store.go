@@ -10,88 +10,89 @@ import (
 	"time"
 )
 
-// The book is stored in little endian:
+// A Detector is stored in little-endian byte order under these keys:
 //
-//	habits/NNN        version (2), and the accounts of a shard, each as stored and, if it sends, sender and tools. Version 1 had no tools
-//	habits/site       version (1), site
-//	habits/to/...     to whom mail went out, see chunk
+//	habits/NNN     version (2), then a storedAccount for each account of a shard, followed by its sender
+//	               and mail clients if it sends mail; version 1 had no mail clients
+//	habits/site    version (1), then the siteBaseline
+//	habits/to/...  the known recipients; see chunk
 const (
-	storeVersion = 1 // of site
-	shardVersion = 2
-	savedAtOnce  = 4  // shards, so that no write is long
-	chunksAtOnce = 32 // of 4 kB
-	siteName     = "habits/site"
+	siteVersion      = 1 // format version of the siteBaseline record
+	shardVersion     = 2
+	maxShardsPerSave = 4  // limits the duration of a write
+	maxChunksPerSave = 32 // each chunk has 4 kB
+	siteKey          = "habits/site"
 )
 
 var (
-	errStored = errors.New("what was stored of the habits of senders cannot be read")
-	order     = binary.LittleEndian
+	errCorruptState = errors.New("what was stored of the habits of senders cannot be read")
+	byteOrder       = binary.LittleEndian
 )
 
-// stored is an account in the state file.
-type stored struct {
-	Key        uint64
-	Homes      homes
-	Born, Seen uint32
-	Sends      bool
+// storedAccount is the fixed part of an account in the state file.
+type storedAccount struct {
+	Key                 uint64
+	Networks            usualNetworks
+	FirstSeen, LastSeen uint32
+	HasSender           bool
 }
 
-func shardName(n int) string { return fmt.Sprintf("habits/%03x", n) }
+func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 
-// Save calls put for what has changed, for Restore. A val of nil means that nothing is left of it. Each call saves only some, unless Hurry
-// was called.
-func (b *Detector) Save(put func(name string, val []byte)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	saved, first := 0, b.people.saved
-	for i := range shards {
-		n := (first + i) % shards
-		if x := &b.people.shards[n]; x.unsaved && (saved < savedAtOnce || x.urgent || b.hurry) {
-			x.unsaved, x.urgent = false, false
-			put(shardName(n), x.pack())
-			b.people.saved = n + 1
+// Save calls put for changed records, which Restore can load. A nil val deletes the record. Each call saves only some
+// of the changes, unless ForceSave was called.
+func (d *Detector) Save(put func(name string, val []byte)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	saved, first := 0, d.accounts.nextSave
+	for i := range numShards {
+		n := (first + i) % numShards
+		if x := &d.accounts.shards[n]; x.dirty && (saved < maxShardsPerSave || x.urgent || d.forceSave) {
+			x.dirty, x.urgent = false, false
+			put(shardKey(n), x.encode())
+			d.accounts.nextSave = n + 1
 			saved++
 		}
 	}
 	if saved > 0 {
-		put(siteName, pack([]byte{storeVersion}, &b.site))
+		put(siteKey, appendBinary([]byte{siteVersion}, &d.site))
 	}
-	b.written.save(put, b.hurry)
+	d.recipients.save(put, d.forceSave)
 }
 
-// Hurry makes the next calls of Save save all.
-func (b *Detector) Hurry() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.hurry = true
+// ForceSave makes all later calls of Save write every change.
+func (d *Detector) Hurry() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.forceSave = true
 }
 
-func pack(to []byte, x any) []byte {
-	to, err := binary.Append(to, order, x)
+func appendBinary(to []byte, x any) []byte {
+	to, err := binary.Append(to, byteOrder, x)
 	if err != nil {
-		panic(err) // a type without a fixed size
+		panic(err) // only a type without a fixed size causes an error
 	}
 	return to
 }
 
-func (x *shard) pack() []byte {
-	if len(x.of) == 0 {
+func (x *shard) encode() []byte {
+	if len(x.accounts) == 0 {
 		return nil
 	}
 	to := []byte{shardVersion}
-	for _, key := range slices.Sorted(maps.Keys(x.of)) {
-		a := x.of[key]
-		to = pack(to, &stored{key, a.homes, a.born, a.seen, a.sender != nil})
+	for _, key := range slices.Sorted(maps.Keys(x.accounts)) {
+		a := x.accounts[key]
+		to = appendBinary(to, &storedAccount{key, a.networks, a.firstSeen, a.lastSeen, a.sender != nil})
 		if a.sender != nil {
-			to = pack(pack(to, a.sender), &a.tools)
+			to = appendBinary(appendBinary(to, a.sender), &a.clients)
 		}
 	}
 	return to
 }
 
-// take reads a value from the beginning of b.
-func take(b *[]byte, x any) bool {
-	n, err := binary.Decode(*b, order, x)
+// decodeNext decodes x from the start of *b, advances *b, and reports whether it succeeded.
+func decodeNext(b *[]byte, x any) bool {
+	n, err := binary.Decode(*b, byteOrder, x)
 	if err != nil {
 		return false
 	}
@@ -99,63 +100,65 @@ func take(b *[]byte, x any) bool {
 	return true
 }
 
-func (x *shard) unpack(b []byte) bool {
+func (x *shard) decode(b []byte) bool {
 	if len(b) == 0 || b[0] == 0 || b[0] > shardVersion {
 		return false
 	}
 	version := b[0]
-	x.of = map[uint64]*account{}
+	x.accounts = map[uint64]*account{}
 	for b = b[1:]; len(b) > 0; {
-		var r stored
-		if !take(&b, &r) {
+		var r storedAccount
+		if !decodeNext(&b, &r) {
 			return false
 		}
-		a := &account{homes: r.Homes, born: r.Born, seen: r.Seen}
-		if r.Sends {
+		a := &account{networks: r.Networks, firstSeen: r.FirstSeen, lastSeen: r.LastSeen}
+		if r.HasSender {
 			a.sender = new(sender)
-			if !take(&b, a.sender) || !a.sender.sound() || version > 1 && !take(&b, &a.tools) {
+			if !decodeNext(&b, a.sender) || !a.sender.isValid() || version > 1 && !decodeNext(&b, &a.clients) {
 				return false
 			}
 		}
-		x.of[r.Key] = a
+		x.accounts[r.Key] = a
 	}
 	return true
 }
 
-// restore takes in what pack returned. The next Save replaces what is damaged, or each start would tell of it.
+// restore loads the output of encode and reports whether it was valid. A damaged shard is marked for the next Save, so
+// that only one start reports it.
 func (x *shard) restore(b []byte) bool {
-	if b == nil || x.unpack(b) {
+	if b == nil || x.decode(b) {
 		return true
 	}
-	x.of, x.unsaved = nil, true
+	x.accounts, x.dirty = nil, true
 	return false
 }
 
-// sound reports whether the numbers of a stored sender are numbers.
-func (s *sender) sound() bool {
+// isValid reports whether all scores of a restored sender are finite.
+func (s *sender) isValid() bool {
 	return !slices.ContainsFunc(s.Points[:], func(p float32) bool { return math.IsNaN(float64(p)) || math.IsInf(float64(p), 0) })
 }
 
-// Restore takes in what Save gave to put. saved returns it by name, nil if there is none. If a part is damaged, the others are taken in.
-func (b *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for n := range shards {
-		if x := &b.people.shards[n]; !x.restore(saved(shardName(n))) {
-			err = errStored
+// Restore loads the records that Save wrote. saved returns a record by name, or nil if there is none. If a record is
+// damaged, Restore loads the others and returns an error.
+func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for n := range numShards {
+		if x := &d.accounts.shards[n]; !x.restore(saved(shardKey(n))) {
+			err = errCorruptState
 		}
 	}
-	if v := saved(siteName); v != nil {
-		s := newSite()
-		if len(v) > 0 && v[0] == storeVersion && takeAll(v[1:], &s) && s.sound() {
-			b.site = s
+	if v := saved(siteKey); v != nil {
+		s := newSiteBaseline()
+		if len(v) > 0 && v[0] == siteVersion && decodeAll(v[1:], &s) && s.isValid() {
+			d.site = s
 		} else {
-			err = errStored
-			b.people.shards[0].unsaved = true // the site is saved with any shard
+			err = errCorruptState
+			d.accounts.shards[0].dirty = true // saving any shard also saves the site baseline
 		}
 	}
-	if !b.written.restore(saved, uint32(at.Unix()), b.span) {
-		err = errStored
+	if !d.recipients.restore(saved, uint32(at.Unix()), d.periodSeconds) {
+		err = errCorruptState
 	}
 	return err
 }

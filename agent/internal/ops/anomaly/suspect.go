@@ -10,165 +10,168 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A suspect is an account with some points, and what an alarm would say about it. An alarm has to name messages that came before it.
+// A suspect collects the details for an alarm about an account with an elevated score. Collection starts early, because
+// an alarm must list the messages that preceded it.
 type suspect struct {
-	kind     maillog.WriterKind
-	name     string
-	last     time.Time // of its records
-	readers  int       // recipients
-	strange  int       // to whom nobody here has written before
-	results  int       // recipients that got the message or did not
-	failed   int
-	networks int    // new ones
-	hour     uint32 // most recipients in an hour
-	usual    uint32 // ... before
-	odd      bool
-	places   map[string]int // from which a program sent, by recipients
-	queue    []string
-	to       []uint32 // recipients during the alarm, see Clear
-	late     bool     // the alarm came before a restart: what led to it is not known any more
-	news     bool     // since Alarms was called
+	kind            maillog.WriterKind
+	name            string
+	lastActive      time.Time // time of the latest delivery result
+	recipientCount  int
+	newRecipients   int // recipients that no local account has mailed before
+	finalResults    int // deliveries with a final result
+	failures        int
+	newNetworks     int
+	peakPerHour     uint32 // maximum number of recipients in an hour
+	baselinePeak    uint32 // the baseline's maximum of recipients in an hour
+	unusualHour     bool
+	paths           map[string]int // recipient count by path of the sending program
+	queueIDs        []string
+	alarmRecipients []uint32 // recipients during the alarm; see Detector.Clear
+	predatesRestart bool     // the alarm predates a restart, so its details are lost
+	updated         bool     // changed since the last call of UpdatedAlarms
 }
 
 const (
-	maxSuspects = 1 << 12
-	maxPlaces   = 100
-	maxQueue    = 2000          // ids of messages that an alarm names
-	maxSent     = 200           // ... before it names only those that still wait, which somebody has to delete
-	pause       = 6 * time.Hour // after which what an account sends has nothing to do with what it sent before
-	fromPoints  = 5             // that make an account a suspect
+	maxSuspects        = 1 << 12
+	maxPaths           = 100
+	maxQueueIDs        = 2000          // limits the queue IDs in an alarm
+	maxDeliveredIDs    = 200           // beyond this, only messages that are still queued are added for deletion
+	suspectIdleTimeout = 6 * time.Hour // idle time after which a suspect's details start afresh
+	minSuspectPoints   = 5             // score at which an account becomes a suspect
 )
 
-// Alarm says that somebody else seems to use an account.
+// An Alarm reports that an account appears to be compromised.
 type Alarm struct {
 	Kind  maillog.WriterKind
-	Name  string // login, address, local user or web site
-	Place string // the folder or the file from which a program sent most of it, if the log says so
+	Name  string // login, IP address, local user or web site
+	Place string // directory or script that sent most of the mail, if logged
 	Since time.Time
-	Text  string   // what changed
-	Queue []string // the mail server's ids of the messages, the oldest first
+	Text  string   // description of the changed behaviour
+	Queue []string // MTA queue IDs of the messages, oldest first
 }
 
-// suspect returns what an alarm would say about a sender. It keeps that only if the sender has some points.
-func (b *Detector) suspect(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
-	x := b.suspects[key]
-	if s.Alarmed == 0 && s.sum() < fromPoints {
-		delete(b.suspects, key)
+// suspectFor returns the suspect record of a sender. The record is retained only if the sender has an alarm or at least
+// minSuspectPoints.
+func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
+	x := d.suspects[key]
+	if s.AlarmedAt == 0 && s.totalPoints() < minSuspectPoints {
+		delete(d.suspects, key)
 		return &suspect{}
 	}
-	if x != nil && (s.Alarmed != 0 || o.Time.Sub(x.last) < pause) {
-		x.last = o.Time
+	if x != nil && (s.AlarmedAt != 0 || o.Time.Sub(x.lastActive) < suspectIdleTimeout) {
+		x.lastActive = o.Time
 		return x
 	}
-	if len(b.suspects) >= maxSuspects {
-		b.forgetSuspect()
+	if len(d.suspects) >= maxSuspects {
+		d.evictSuspect()
 	}
-	x = &suspect{kind: o.Writer, name: name, last: o.Time, late: s.Alarmed != 0}
-	b.suspects[key] = x
+	x = &suspect{kind: o.Writer, name: name, lastActive: o.Time, predatesRestart: s.AlarmedAt != 0}
+	d.suspects[key] = x
 	return x
 }
 
-// forgetSuspect makes room for another suspect.
-func (b *Detector) forgetSuspect() {
-	for k := range b.suspects {
-		if a := b.people.find(k); a == nil || a.sender == nil || a.sender.Alarmed == 0 {
-			delete(b.suspects, k)
+// evictSuspect removes a suspect without an alarm, or all suspects if each has one.
+func (d *Detector) evictSuspect() {
+	for k := range d.suspects {
+		if a := d.accounts.find(k); a == nil || a.sender == nil || a.sender.AlarmedAt == 0 {
+			delete(d.suspects, k)
 			return
 		}
 	}
-	clear(b.suspects)
+	clear(d.suspects)
 }
 
-// note counts a recipient, or what became of him.
-func (x *suspect) note(o *maillog.Outgoing, s *sender, first, strange bool) {
-	x.news = true
+// record adds a delivery result to the suspect's details.
+func (x *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
+	x.updated = true
 	if first {
-		x.readers++
-		if s.Alarmed != 0 && len(x.to) < maxQueue {
-			x.to = append(x.to, recipientOf(o))
+		x.recipientCount++
+		if s.AlarmedAt != 0 && len(x.alarmRecipients) < maxQueueIDs {
+			x.alarmRecipients = append(x.alarmRecipients, recipientHash(o))
 		}
-		if place := string(o.Place); place != "" && (x.places[place] > 0 || len(x.places) < maxPlaces) {
-			if x.places == nil {
-				x.places = map[string]int{}
+		if path := string(o.Place); path != "" && (x.paths[path] > 0 || len(x.paths) < maxPaths) {
+			if x.paths == nil {
+				x.paths = map[string]int{}
 			}
-			x.places[place]++
+			x.paths[path]++
 		}
-		if strange {
-			x.strange++
+		if isNew {
+			x.newRecipients++
 		}
 	}
 	if o.Result != maillog.Deferred && o.Result != maillog.Unwelcome {
-		x.results++
+		x.finalResults++
 	}
-	if failsFor(o) {
-		x.failed++
+	if isDeliveryFailure(o) {
+		x.failures++
 	}
-	x.networks = max(x.networks, int(s.Today.Tallies[newNet].Is+s.Today.Tallies[moved].Is))
-	x.hour = max(x.hour, s.Within)
-	usual := s.usual()
-	x.usual = usual.Busiest
-	x.odd = s.Points[oddHour] > 0
-	if strange {
-		x.message(string(o.Queue), s.Alarmed != 0 && o.Result == maillog.Deferred)
+	x.newNetworks = max(x.newNetworks, int(s.Today.Rates[sigNewProvider].Hits+s.Today.Rates[sigNewNetwork].Hits))
+	x.peakPerHour = max(x.peakPerHour, s.HourCount)
+	usual := s.baseline()
+	x.baselinePeak = usual.PeakPerHour
+	x.unusualHour = s.Points[sigUnusualHour] > 0
+	if isNew {
+		x.addQueueID(string(o.Queue), s.AlarmedAt != 0 && o.Result == maillog.Deferred)
 	}
 }
 
-// message notes the id of a message. waits says that it is in the queue during an alarm. Of too many the newest stay.
-func (x *suspect) message(id string, waits bool) {
-	if id == "" || len(x.queue) >= maxSent && !waits || slices.Contains(x.queue, id) {
+// addQueueID records the queue ID of a message. isQueued is true if the message is still queued during an alarm. When
+// the list is full, the oldest ID is dropped.
+func (x *suspect) addQueueID(id string, isQueued bool) {
+	if id == "" || len(x.queueIDs) >= maxDeliveredIDs && !isQueued || slices.Contains(x.queueIDs, id) {
 		return
 	}
-	if len(x.queue) >= maxQueue {
-		x.queue = slices.Delete(x.queue, 0, 1)
+	if len(x.queueIDs) >= maxQueueIDs {
+		x.queueIDs = slices.Delete(x.queueIDs, 0, 1)
 	}
-	x.queue = append(x.queue, id)
+	x.queueIDs = append(x.queueIDs, id)
 }
 
-// waits notes that a message is still in the queue, if somebody else uses the account.
-func (b *Detector) waits(key uint64, o *maillog.Outgoing) {
-	if x := b.suspects[key]; x != nil && b.alarmed(key, uint32(o.Time.Unix())) != nil && !b.written.known(recipientOf(o)) {
-		x.message(string(o.Queue), true)
-		x.news = true
+// recordDeferred records that a message is still queued, if its account has an active alarm.
+func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
+	if x := d.suspects[key]; x != nil && d.alarmedSender(key, uint32(o.Time.Unix())) != nil && !d.recipients.isKnown(recipientHash(o)) {
+		x.addQueueID(string(o.Queue), true)
+		x.updated = true
 	}
 }
 
-// alarm returns the alarm about a suspect.
+// alarm builds the Alarm from the suspect's details.
 func (x *suspect) alarm(s *sender) Alarm {
-	return Alarm{Kind: x.kind, Name: x.name, Place: x.place(), Since: time.Unix(int64(s.Alarmed), 0), Text: x.text(s), Queue: slices.Clone(x.queue)}
+	return Alarm{Kind: x.kind, Name: x.name, Place: x.mainPath(), Since: time.Unix(int64(s.AlarmedAt), 0), Text: x.describe(s), Queue: slices.Clone(x.queueIDs)}
 }
 
-// place returns from where more than half of the mail came.
-func (x *suspect) place() string {
-	for place, n := range x.places {
-		if 2*n > x.readers {
-			return place
+// mainPath returns the program path that sent to more than half of the recipients, or "" if there is none.
+func (x *suspect) mainPath() string {
+	for path, n := range x.paths {
+		if 2*n > x.recipientCount {
+			return path
 		}
 	}
 	return ""
 }
 
-// text says what changed.
-func (x *suspect) text(s *sender) string {
-	if x.late {
+// describe summarizes how the account's behaviour differs from its baseline.
+func (x *suspect) describe(s *sender) string {
+	if x.predatesRestart {
 		return ""
 	}
-	list := []string{hint.Count(int(x.hour), "recipient", "recipients") + " in an hour"}
+	list := []string{hint.Count(int(x.peakPerHour), "recipient", "recipients") + " in an hour"}
 	switch {
-	case x.usual > 0:
-		list[0] += fmt.Sprintf(", usually up to %d", x.usual)
+	case x.baselinePeak > 0:
+		list[0] += fmt.Sprintf(", usually up to %d", x.baselinePeak)
 	default:
 		list[0] += " from a new sender"
 	}
-	if s.Points[stranger] > 0 && x.readers > 0 {
-		list = append(list, fmt.Sprintf("%d%% of them new here", 100*x.strange/x.readers))
+	if s.Points[sigNewRecipient] > 0 && x.recipientCount > 0 {
+		list = append(list, fmt.Sprintf("%d%% of them new here", 100*x.newRecipients/x.recipientCount))
 	}
-	if x.failed > 0 && x.results > 0 {
-		list = append(list, fmt.Sprintf("%d%% bounced or refused", 100*x.failed/x.results))
+	if x.failures > 0 && x.finalResults > 0 {
+		list = append(list, fmt.Sprintf("%d%% bounced or refused", 100*x.failures/x.finalResults))
 	}
-	if x.networks > 0 {
-		list = append(list, "logins from "+hint.Count(x.networks, "new network", "new networks"))
+	if x.newNetworks > 0 {
+		list = append(list, "logins from "+hint.Count(x.newNetworks, "new network", "new networks"))
 	}
-	if x.odd {
+	if x.unusualHour {
 		list = append(list, "at an unusual hour")
 	}
 	return strings.Join(list, "; ")

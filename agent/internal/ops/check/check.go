@@ -31,63 +31,63 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Run prints what the agent would do with this config and why, and the warnings of the running agent. It returns the same as a Report, and
-// the errors that it has found. It changes nothing.
+// Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
+// returns the same information as a Report, and the errors that it found. It changes nothing.
 func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (Report, error) {
-	c := checkup{cfg: cfg, path: path}
+	c := checker{cfg: cfg, path: path}
 	c.print = func(name, format string, a ...any) {
 		line := fmt.Sprintf(format, a...)
 		c.report.add(name, line)
 		fmt.Fprintf(out, "%-12s %s\n", name, line)
 	}
-	running, runningErr := askAgent(ctx, cfg)
-	c.running = running
-	c.shield()
-	c.kernel()
+	running, runningErr := fetchAgentStatus(ctx, cfg)
+	c.agentStatus = running
+	c.checkDatapath()
+	c.checkKernel()
 	if cfg.Limits.Flood {
-		c.flood(ctx)
+		c.checkFloodProtection(ctx)
 	}
-	c.faults = append(c.faults, checkInputs(ctx, cfg, c.print))
-	c.score()
-	c.spared(ctx)
-	c.lists(ctx)
-	c.others()
-	c.faults = append(c.faults, notify.Check(ctx, c.cfg, c.path, c.print)...)
-	c.feeds(ctx)
-	c.firstLook()
+	c.errs = append(c.errs, checkInputs(ctx, cfg, c.print))
+	c.printScoring()
+	c.checkAllowlist(ctx)
+	c.checkDNSBLs(ctx)
+	c.checkIntegrations()
+	c.errs = append(c.errs, notify.Check(ctx, c.cfg, c.path, c.print)...)
+	c.checkFeeds(ctx)
+	c.printPreAccept()
 	if cfg.TellBlocked.On {
 		c.print("told", "%s", responder.AnswerPlan(ctx, cfg))
 	}
-	c.places()
-	c.fail2ban(ctx)
-	printRunning(running, runningErr, cfg, c.print)
-	c.faults = slices.DeleteFunc(c.faults, func(err error) bool { return err == nil })
-	switch n := len(c.faults); {
-	case n > 0: // the program ends with them
+	c.printPaths()
+	c.checkFail2ban(ctx)
+	printAgentStatus(running, runningErr, cfg, c.print)
+	c.errs = slices.DeleteFunc(c.errs, func(err error) bool { return err == nil })
+	switch n := len(c.errs); {
+	case n > 0: // the caller prints the errors and exits
 		c.print("result", "%s to fix:", hint.Count(n, "fault", "faults"))
-	case c.cannotLoad:
+	case c.cannotLoadBPF:
 		c.print("result", "the config is valid, but the agent cannot start here as this user: see the warnings about the kernel")
 	default:
 		c.report.CanStart = true
 		c.print("result", "good: the agent can start with this config")
 	}
-	return c.report, errors.Join(c.faults...)
+	return c.report, errors.Join(c.errs...)
 }
 
-// A checkup prints what the agent would do, part by part, and collects what is wrong.
-type checkup struct {
-	cfg    *config.Config
-	path   string
-	print  func(name, format string, a ...any)
-	faults []error // nil ones count for nothing
+// A checker prints what the agent would do, section by section, and collects errors.
+type checker struct {
+	cfg   *config.Config
+	path  string
+	print func(name, format string, a ...any)
+	errs  []error // nil elements are ignored
 
-	running    *control.Status // of the running agent; nil: none answers
-	report     Report
-	cannotLoad bool // this process could not load the BPF program
+	agentStatus   *control.Status // status of the running agent, or nil if none responds
+	report        Report
+	cannotLoadBPF bool // this process could not load the BPF program
 }
 
-// shield prints the config file, and which packets are checked.
-func (c *checkup) shield() {
+// checkDatapath prints the config path and which packets are filtered.
+func (c *checker) checkDatapath() {
 	if _, err := os.Stat(c.path); errors.Is(err, os.ErrNotExist) {
 		c.print("config", "%s does not exist: all defaults", c.path)
 	} else {
@@ -97,29 +97,29 @@ func (c *checkup) shield() {
 		c.print("mode", "dry run: nothing will be dropped")
 	}
 	plans, err := bpf.Plans(c.cfg.Interfaces, bpf.Mode(c.cfg.Attach))
-	c.faults = append(c.faults, err)
+	c.errs = append(c.errs, err)
 	for _, plan := range plans {
-		c.print("interface", "%s", planWords(plan))
+		c.print("interface", "%s", describePlan(plan))
 	}
-	c.ports()
+	c.printPorts()
 	if len(c.cfg.Exempt) > 0 {
 		c.print("exempt", "%v: packets to these local addresses are never dropped", c.cfg.Exempt)
 	}
 	for _, l := range []struct {
-		what      string
-		n, atOnce int
+		what     string
+		n, burst int
 	}{
 		{"from one source (IPv4 address, IPv6 /64)", c.cfg.Limits.SYNPerSource, bpf.SourceBurst * c.cfg.Limits.SYNPerSource},
 		{"from all sources together", c.cfg.Limits.SYNTotal, bpf.TotalBurst * c.cfg.Limits.SYNTotal},
 	} {
 		if l.n > 0 {
-			c.print("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.atOnce)
+			c.print("limit", "%s a second %s, %d at once after a pause; allowed sources and open sessions are not counted", hint.Count(l.n, "new connection", "new connections"), l.what, l.burst)
 		}
 	}
 }
 
-// spared prints who is never blocked.
-func (c *checkup) spared(ctx context.Context) {
+// checkAllowlist prints the sources that are never blocked.
+func (c *checker) checkAllowlist(ctx context.Context) {
 	nets, notes, err := mtaconf.MyNetworks(ctx, mtaconf.DiscoverOptions{})
 	if err != nil {
 		notes = append(notes, err.Error())
@@ -141,7 +141,7 @@ func (c *checkup) spared(ctx context.Context) {
 	}
 	_, found := c.cfg.Traps.Without(domains)
 	for _, domain := range found {
-		c.faults = append(c.faults, &config.Error{File: c.path, Text: allowlist.OwnTrap(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
+		c.errs = append(c.errs, &config.Error{File: c.path, Text: allowlist.OwnTrap(domain), Hint: fmt.Sprintf(allowlist.TrapHint, domain)})
 	}
 	c.print("own MXs", "never blocked automatically are those of: %s", cmp.Or(strings.Join(domains[:min(len(domains), 10)], ", "), "name them under own_domains"))
 	for _, n := range notes {
@@ -149,8 +149,8 @@ func (c *checkup) spared(ctx context.Context) {
 	}
 }
 
-// lists prints which DNS lists are asked.
-func (c *checkup) lists(ctx context.Context) {
+// checkDNSBLs prints which DNSBLs and DNSWLs are queried.
+func (c *checker) checkDNSBLs(ctx context.Context) {
 	if c.cfg.DNS.FindLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
 		s, err := mtareject.AskPostfix(ctx)
 		if err != nil {
@@ -165,17 +165,17 @@ func (c *checkup) lists(ctx context.Context) {
 	}
 	for _, l := range c.cfg.DNS.Lists {
 		c.print("list", "%s, at most %s a day", l.Name, hint.Count(l.Daily, "query", "queries"))
-		c.faults = append(c.faults, l.LoadKey())
+		c.errs = append(c.errs, l.LoadKey())
 	}
 }
 
-// others prints who gets data from the agent: the cluster, DNS clients and Prometheus.
-func (c *checkup) others() {
+// checkIntegrations prints the systems that receive data from the agent: peers, DNS clients, AbuseIPDB and Prometheus.
+func (c *checker) checkIntegrations() {
 	if cl := c.cfg.Cluster; cl != nil {
 		key := "no key, loopback only"
 		if cl.KeyFile != "" {
 			key = "key " + cl.KeyFile
-			c.faults = append(c.faults, gossip.CheckKeyFile(cl.KeyFile))
+			c.errs = append(c.errs, gossip.CheckKeyFile(cl.KeyFile))
 		}
 		c.print("cluster", "this host is %s; peers %s; %s", cl.Name, cmp.Or(strings.Join(cl.Peers, ", "), "none, others may name this host as theirs"), key)
 	}
@@ -184,16 +184,16 @@ func (c *checkup) others() {
 	}
 	if a := c.cfg.AbuseIPDB; a.KeyFile != "" {
 		_, err := privsep.ReadKeyFile(a.KeyFile)
-		c.faults = append(c.faults, err)
+		c.errs = append(c.errs, err)
 		c.print("abuseipdb", "key %s; new attackers are reported there: %s", a.KeyFile, map[bool]string{true: "yes", false: "no"}[a.Report && !c.cfg.DryRun])
 	}
 	if c.cfg.Metrics.IsValid() {
-		c.faults = append(c.faults, export.CheckMetrics(c.cfg.Metrics, control.Answers(c.cfg.Socket), c.print))
+		c.errs = append(c.errs, export.CheckMetrics(c.cfg.Metrics, control.Answers(c.cfg.Socket), c.print))
 	}
 }
 
-// firstLook prints what happens before a connection is accepted.
-func (c *checkup) firstLook() {
+// printPreAccept prints the checks that run before a connection is accepted.
+func (c *checker) printPreAccept() {
 	if c.cfg.DNS.BeforeAccept {
 		c.print("before", "%s", preaccept.Words(c.cfg.DNS.BeforePoints(c.cfg.Block.Threshold), c.cfg.DNS.Lists))
 		if c.cfg.DryRun {
@@ -202,8 +202,8 @@ func (c *checkup) firstLook() {
 	}
 }
 
-// places prints where the agent stores its data, and whether the shield is switched off.
-func (c *checkup) places() {
+// printPaths prints where the agent stores its data, and whether filtering is switched off.
+func (c *checker) printPaths() {
 	c.print("state", "%s", c.cfg.State)
 	c.print("socket", "%s", c.cfg.Socket)
 	c.print("pins", "%s", c.cfg.Pins)
@@ -212,22 +212,22 @@ func (c *checkup) places() {
 	}
 }
 
-// planWords describes how an interface would be shielded: "eth0: native XDP, else tcx".
-func planWords(plan bpf.Plan) string {
-	var ways []string
+// describePlan describes how the BPF program would be attached to an interface: "eth0: native XDP, else tcx".
+func describePlan(plan bpf.Plan) string {
+	var modes []string
 	if plan.Under != "" {
-		ways = append(ways, "native XDP on "+plan.Under+" under it")
+		modes = append(modes, "native XDP on "+plan.Under+" under it")
 	}
-	for _, way := range plan.Ways {
-		if way == bpf.Native && plan.Under != "" {
-			continue // a VLAN device has none
+	for _, mode := range plan.Ways {
+		if mode == bpf.Native && plan.Under != "" {
+			continue // a VLAN device does not support native XDP
 		}
-		ways = append(ways, map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}[way])
-		if ways[len(ways)-1] == "" {
-			ways[len(ways)-1] = string(way)
+		modes = append(modes, map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}[mode])
+		if modes[len(modes)-1] == "" {
+			modes[len(modes)-1] = string(mode)
 		}
 	}
-	text := plan.Interface + ": " + strings.Join(ways, ", else ")
+	text := plan.Interface + ": " + strings.Join(modes, ", else ")
 	if plan.Why != "" {
 		text += " (" + plan.Why + ")"
 	}
@@ -237,16 +237,16 @@ func planWords(plan bpf.Plan) string {
 	return text
 }
 
-// flood prints what limits.flood does, and whether it can.
-func (c *checkup) flood(ctx context.Context) {
+// checkFloodProtection prints what limits.flood does, and whether it can work on this host.
+func (c *checker) checkFloodProtection(ctx context.Context) {
 	c.print("flood", "%s", flood.Plan(os.ReadFile))
-	room, err := mtaconf.RoomAt(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
+	capacity, err := mtaconf.RoomAt(ctx, c.cfg.MXPorts, mtaconf.DiscoverOptions{})
 	if err != nil {
 		c.print("", "note: the mail server did not tell how many clients it serves; that is learnt: %s", hint.OneLine(err))
 	}
-	if why := flood.Unseen(c.cfg.MXPorts, room); why != "" {
+	if why := flood.Unseen(c.cfg.MXPorts, capacity); why != "" {
 		c.print("", "WARNING: %s", why)
-	} else if room.Limit > 0 {
-		c.print("", "%s serves %s at a time", room.Server, hint.Count(room.Limit, "client", "clients"))
+	} else if capacity.Limit > 0 {
+		c.print("", "%s serves %s at a time", capacity.Server, hint.Count(capacity.Limit, "client", "clients"))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-func TestPlanWords(t *testing.T) {
+func TestDescribePlanListsAttachModes(t *testing.T) {
 	const moment = "; on some drivers a first native attach takes the link down for a moment"
 	for _, c := range []struct {
 		plan bpf.Plan
@@ -18,13 +18,13 @@ func TestPlanWords(t *testing.T) {
 		{bpf.Plan{Interface: "v42", Under: "eth0", Ways: []bpf.Mode{bpf.Native, bpf.TCX}}, "v42: native XDP on eth0 under it, else tcx" + moment},
 		{bpf.Plan{Interface: "eth0", Ways: []bpf.Mode{bpf.Generic}}, "eth0: generic XDP"},
 	} {
-		if got := planWords(c.plan); got != c.want {
+		if got := describePlan(c.plan); got != c.want {
 			t.Errorf("%+v: %q, want %q", c.plan, got, c.want)
 		}
 	}
 }
 
-func TestMailJails(t *testing.T) {
+func TestMailJailsParsesFail2banStatus(t *testing.T) {
 	const status = "Status\n|- Number of jail:\t3\n`- Jail list:\tdovecot, postfix-sasl, sshd\n"
 	if got := mailJails(status); !slices.Equal(got, []string{"dovecot", "postfix-sasl"}) {
 		t.Errorf("got %q", got)

@@ -9,18 +9,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
 )
 
-// feeds prints which feeds the agent would get, and whether it would reach them. It asks for no list: that would count for the limits of
-// its publisher.
-func (c *checkup) feeds(ctx context.Context) {
-	faults := make([]error, len(c.cfg.Feeds))
-	var all sync.WaitGroup
-	for i := range c.cfg.Feeds { // at once: a server that hangs takes its time for each
-		all.Go(func() { faults[i] = feeds.Check(ctx, c.cfg.Feeds[i], control.AgentName()) })
+// checkFeeds prints which feeds the agent would download, and whether they are reachable. It does not download them,
+// because that would count against the publishers' rate limits.
+func (c *checker) checkFeeds(ctx context.Context) {
+	errs := make([]error, len(c.cfg.Feeds))
+	var wg sync.WaitGroup
+	for i := range c.cfg.Feeds { // check concurrently, so that timeouts do not add up
+		wg.Go(func() { errs[i] = feeds.Check(ctx, c.cfg.Feeds[i], control.AgentName()) })
 	}
-	all.Wait()
+	wg.Wait()
 	for i, f := range c.cfg.Feeds {
-		if err := faults[i]; err != nil {
-			c.faults = append(c.faults, fmt.Errorf("feed %s: %s: %w", f.Name, f.From(), err))
+		if err := errs[i]; err != nil {
+			c.errs = append(c.errs, fmt.Errorf("feed %s: %s: %w", f.Name, f.From(), err))
 			continue
 		}
 		c.print("feed", "%s, from %s", f.Name, f.From())

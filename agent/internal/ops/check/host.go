@@ -12,23 +12,23 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// kernel warns if this process could not load the program. That is no error, because check may run as another user than the service, or
-// while an image is built.
-func (c *checkup) kernel() {
+// checkKernel warns if this process could not load the BPF program. That is not an error, because the check may run as
+// a different user than the service, or during an image build.
+func (c *checker) checkKernel() {
 	if c.cfg.DryRun {
 		return
 	}
 	for _, err := range bpf.CheckHost(c.cfg.Pins) {
 		c.print("kernel", "WARNING: %s", hint.Text(err))
-		c.cannotLoad = true
+		c.cannotLoadBPF = true
 	}
 }
 
-// ports prints the protected ports.
-func (c *checkup) ports() {
+// printPorts prints the protected ports.
+func (c *checker) printPorts() {
 	p := datapath.PlanPorts(c.cfg)
-	if c.running != nil && !c.cfg.PortsNamed { // the agent also keeps the ports of a mailbox server that is stopped
-		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.running.Ports.Mailbox...))))
+	if c.agentStatus != nil && !c.cfg.PortsNamed { // the agent retains the ports of a stopped IMAP/POP3 server
+		p.Mailbox = slices.Compact(slices.Sorted(slices.Values(append(p.Mailbox, c.agentStatus.Ports.Mailbox...))))
 	}
 	c.report.Ports = &p
 	switch {
@@ -44,9 +44,9 @@ func (c *checkup) ports() {
 	}
 }
 
-// fail2ban names the active jails of fail2ban that close mail ports. `why` and `unblock` do not know their bans.
-func (c *checkup) fail2ban(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// checkFail2ban lists the active fail2ban jails for mail ports, because `why` and `unblock` do not cover their bans.
+func (c *checker) checkFail2ban(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	out, err := privsep.Command(ctx, "fail2ban-client", "status").Output()
 	if jails := mailJails(string(out)); err == nil && len(jails) > 0 {
@@ -55,7 +55,7 @@ func (c *checkup) fail2ban(ctx context.Context) {
 	}
 }
 
-// mailJails parses the output of `fail2ban-client status`.
+// mailJails returns the mail-related jails in the output of `fail2ban-client status`.
 func mailJails(status string) []string {
 	_, list, _ := strings.Cut(status, "Jail list:")
 	return slices.DeleteFunc(strings.Fields(strings.ReplaceAll(list, ",", " ")), func(jail string) bool { return !replay.IsMailJail(jail) })

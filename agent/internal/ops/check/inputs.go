@@ -23,7 +23,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 		in := inputs.OpenOne(l, tail.FileOptions{}, tail.JournalOptions{}, nil, nil)
 		p("input", "%s", in.ID())
 		checkInput(in, p)
-		checkHome(ctx, l.File, p)
+		checkProtectHome(ctx, l.File, p)
 		named, opened = append(named, in.ID()), append(opened, in)
 	}
 	found, err := tail.Discover(ctx, inputs.Where(cfg))
@@ -43,7 +43,7 @@ func checkInputs(ctx context.Context, cfg *config.Config, p func(name, format st
 	for i, in := range automatic {
 		p("input", "%s (%s)", in.ID(), found.Inputs[i].Why)
 		checkInput(in, p)
-		checkHome(ctx, found.Inputs[i].File, p)
+		checkProtectHome(ctx, found.Inputs[i].File, p)
 	}
 	inputs.CheckNames(ctx, opened, p)
 	inputs.CheckFormats(ctx, cfg, opened, p)
@@ -64,21 +64,23 @@ func checkInput(in tail.Input, p func(name, format string, a ...any)) {
 	}
 }
 
-// checkHome warns of a log that the service cannot read, although the person who runs check can.
-func checkHome(ctx context.Context, path string, p func(name, format string, a ...any)) {
+// checkProtectHome warns about a log in a home directory, which systemd's ProtectHome hides from the service although
+// the user who runs the check can read it.
+func checkProtectHome(ctx context.Context, path string, p func(name, format string, a ...any)) {
 	home := tail.HomeOf(path)
 	if path == "" || home == "" {
 		return
 	}
 	out, err := privsep.Command(ctx, "systemctl", "show", "--property=ProtectHome", "mxshield-agent.service").Output()
-	if set := strings.TrimSpace(string(out)); err == nil && (set == "ProtectHome=no" && installed(ctx) || set == "ProtectHome=read-only") {
+	if set := strings.TrimSpace(string(out)); err == nil && (set == "ProtectHome=no" && isUnitInstalled(ctx) || set == "ProtectHome=read-only") {
 		return
 	}
 	p("", "note: %s", tail.HomeHint(home))
 }
 
-// installed reports whether systemd knows the unit. For unknown units systemd shows the defaults.
-func installed(ctx context.Context) bool {
+// isUnitInstalled reports whether systemd has loaded the agent's unit. For an unknown unit, systemd shows default
+// properties.
+func isUnitInstalled(ctx context.Context) bool {
 	out, err := privsep.Command(ctx, "systemctl", "show", "--property=LoadState", "mxshield-agent.service").Output()
 	return err == nil && strings.TrimSpace(string(out)) == "LoadState=loaded"
 }

@@ -12,7 +12,7 @@ import (
 
 // Report is the output of `check -o json`.
 type Report struct {
-	OK       bool              `json:"ok"`        // there are no errors
+	OK       bool              `json:"ok"`        // no errors were found
 	CanStart bool              `json:"can_start"` // OK, and this user could load the BPF program; false with --config-only
 	Errors   []control.Error   `json:"errors"`
 	Warnings []string          `json:"warnings"`
@@ -21,7 +21,7 @@ type Report struct {
 	Sections []Section         `json:"sections"` // the lines of the text output
 }
 
-// A Section is one name of the text output with its lines.
+// A Section is one heading of the text output with its lines.
 type Section struct {
 	Name  string   `json:"name"`
 	Lines []string `json:"lines"`

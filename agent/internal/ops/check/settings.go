@@ -12,15 +12,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// score prints when and for how long a source is blocked.
-func (c *checkup) score() {
+// printScoring prints when and for how long a source is blocked.
+func (c *checker) printScoring() {
 	s := c.cfg.Settings()
 	c.report.Settings = &s
 	c.print("block", "%s", &s)
 	now := time.Now()
 	switch _, err := os.Stat(c.cfg.State); {
-	case c.running != nil && c.running.Settings != nil:
-		s.NewInstallation = c.running.Settings.NewInstallation
+	case c.agentStatus != nil && c.agentStatus.Settings != nil:
+		s.NewInstallation = c.agentStatus.Settings.NewInstallation
 	case errors.Is(err, fs.ErrNotExist):
 		s.NewInstallation = pipeline.NewInstallation(now, now)
 	default:

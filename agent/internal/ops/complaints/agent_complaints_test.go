@@ -16,23 +16,23 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 )
 
-// mailbox is a host whose users complain.
-type mailbox struct {
+// testHost is a running agent whose users submit complaints.
+type testHost struct {
 	*agenttest.Node
 	t     *testing.T
-	users *control.Client // at the socket for complaints
+	users *control.Client // client for the complaint socket
 	admin *control.Client
 }
 
-func newMailbox(t *testing.T, more ...string) *mailbox {
-	m := &mailbox{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
+func newTestHost(t *testing.T, more ...string) *testHost {
+	m := &testHost{Node: agenttest.Standalone(t, daemon.Serve, strings.Join(more, "")), t: t}
 	m.users, m.admin = control.NewClient(m.Path("complain.sock"), 30*time.Second), control.NewClient(m.Path("sock"), 30*time.Second)
-	agenttest.Eventually(t, "the socket for complaints is open", func() bool { return control.Answers(m.Path("complain.sock")) })
+	agenttest.Eventually(t, "the complaint socket is open", func() bool { return control.Answers(m.Path("complain.sock")) })
 	return m
 }
 
-// logs appends lines to the mail log, with the time in front.
-func (m *mailbox) logs(at time.Time, lines ...string) {
+// appendLines appends lines to the mail log, each with a timestamp and host name.
+func (m *testHost) appendLines(at time.Time, lines ...string) {
 	m.t.Helper()
 	var b strings.Builder
 	for _, line := range lines {
@@ -42,31 +42,32 @@ func (m *mailbox) logs(at time.Time, lines ...string) {
 }
 
 // await waits until ok accepts the status.
-func (m *mailbox) await(what string, ok func(*control.Status) bool) {
+func (m *testHost) await(what string, ok func(*control.Status) bool) {
 	m.t.Helper()
 	m.Await(what, func() bool { s := m.Status(); return ok(&s) })
 }
 
-// arrives logs a message that a client sends, and returns it as it lies in the mailbox.
-func (m *mailbox) arrives(at time.Time, id, client string) string {
+// deliver logs a message from client and returns the message as it is stored in the mailbox.
+func (m *testHost) deliver(at time.Time, id, client string) string {
 	m.t.Helper()
-	m.logs(at, "postfix/smtpd[7]: "+id+": client=unknown["+client+"]", "postfix/qmgr[8]: "+id+": from=<x@shop.example>, size=1200, nrcpt=1 (queue active)")
+	m.appendLines(at, "postfix/smtpd[7]: "+id+": client=unknown["+client+"]", "postfix/qmgr[8]: "+id+": from=<x@shop.example>, size=1200, nrcpt=1 (queue active)")
 	return received(id, client)
 }
 
-// hasHistory lets the host have seen mail for more than a week. Before that, it knows everybody who has sent some.
-func (m *mailbox) hasHistory() {
+// addHistory logs more than a week of mail. With a shorter history, every client that has sent mail counts as a known
+// sender.
+func (m *testHost) addHistory() {
 	for day := 12; day > 0; day-- {
-		m.arrives(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day), "198.18.9.9")
+		m.deliver(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day), "198.18.9.9")
 	}
-	m.await("it has read of earlier days", func(s *control.Status) bool { return s.Events["delivered"] == 12 })
+	m.await("the history has been read", func(s *control.Status) bool { return s.Events["delivered"] == 12 })
 }
 
 func received(id, client string) string {
 	return fmt.Sprintf("Received: from x (unknown [%s])\n\tby mx1.ours.example (Postfix) with ESMTP id %s; %s\nFrom: x@shop.example\n\nBuy.\n", client, id, time.Now().Format(time.RFC1123Z))
 }
 
-func (m *mailbox) complain(user, text string, more ...string) (control.Complained, error) {
+func (m *testHost) complain(user, text string, more ...string) (control.Complained, error) {
 	q := url.Values{"reporter": {user}}
 	for _, key := range more {
 		q.Set(key, "1")
@@ -76,23 +77,23 @@ func (m *mailbox) complain(user, text string, more ...string) (control.Complaine
 	return c, err
 }
 
-// TestComplaintsBlock: twenty users complain about the same unknown source, and it is blocked. A known one is not.
-func TestComplaintsBlock(t *testing.T) {
+// Complaints from twenty users block an unknown client, but not a known sender.
+func TestComplaintsBlockOnlyUnknownClients(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	m.hasHistory()
-	spam, news := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.arrives(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
+	m := newTestHost(t)
+	m.addHistory()
+	spam, newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
 	for i := range 20 {
 		user := fmt.Sprintf("user%d@ours.example", i)
 		if c, err := m.complain(user, spam); err != nil || c.Reporters != i+1 || c.Blocked != (i == 19) {
 			t.Fatalf("complaint %d: %+v, %v", i+1, c, err)
 		}
-		if c, err := m.complain(user, news); err != nil || c.Blocked {
+		if c, err := m.complain(user, newsletter); err != nil || c.Blocked {
 			t.Fatalf("complaint %d about a known sender: %+v, %v", i+1, c, err)
 		}
 	}
 	if c, err := m.complain("User1@ours.example", spam); err == nil || !strings.Contains(err.Error(), "counts once") {
-		t.Errorf("again: %+v, %v", c, err)
+		t.Errorf("repeated complaint: %+v, %v", c, err)
 	}
 	if w := m.Why("198.18.0.1"); !w.Decision.Drop || w.Evidence == nil || !strings.HasPrefix(w.Evidence.Words, "20 complaints") {
 		t.Errorf("%s, %+v", w.Words, w.Evidence)
@@ -108,30 +109,30 @@ func TestComplaintsBlock(t *testing.T) {
 	}
 }
 
-// TestNewsletterFromNewHost: a company that sends newsletters has many hosts. Hundreds sort one from a new host into Junk, and it is not blocked.
-func TestNewsletterFromNewHost(t *testing.T) {
+// A newsletter service has many hosts. A new one is not blocked even if hundreds of users move its mail to Junk.
+func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	m.hasHistory()
+	m := newTestHost(t)
+	m.addHistory()
 	for day := 2; day > 0; day-- {
 		for host := range 5 {
-			m.arrives(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkNEW%d%d", day, host), fmt.Sprintf("198.18.0.%d", 10+host))
+			m.deliver(time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkNEW%d%d", day, host), fmt.Sprintf("198.18.0.%d", 10+host))
 		}
 	}
-	m.await("it has read of the other hosts", func(s *control.Status) bool { return s.Events["delivered"] == 22 })
-	news := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	m.await("the mail of the other hosts has been read", func(s *control.Status) bool { return s.Events["delivered"] == 22 })
+	newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 200 {
-		if c, err := m.complain(fmt.Sprint(i), news); err != nil || c.Blocked || !strings.Contains(c.Words, "5 hosts beside it") {
+		if c, err := m.complain(fmt.Sprint(i), newsletter); err != nil || c.Blocked || !strings.Contains(c.Words, "5 hosts beside it") {
 			t.Fatalf("complaint %d: %+v, %v", i+1, c, err)
 		}
 	}
 }
 
-// TestComplaintWithdrawn: who moves a mail out of Junk takes his complaint back, and praises nobody.
-func TestComplaintWithdrawn(t *testing.T) {
+// Moving a message out of Junk withdraws the user's complaint, but earns the source no credit.
+func TestNotSpamWithdrawsComplaint(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	m := newTestHost(t)
+	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	if c, err := m.complain("anna", spam, "not_spam"); err != nil || !strings.Contains(c.Words, "nothing changes") {
 		t.Errorf("%+v, %v", c, err)
 	}
@@ -146,11 +147,11 @@ func TestComplaintWithdrawn(t *testing.T) {
 	}
 }
 
-// TestComplaintWithdrawnAtOnce: who moves a mail to Junk by mistake, and back at once, has not complained.
-func TestComplaintWithdrawnAtOnce(t *testing.T) {
+// A message that is moved to Junk by mistake and back immediately leaves no complaint.
+func TestNotSpamWithdrawsPendingComplaint(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	m := newTestHost(t)
+	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 20 {
 		user := fmt.Sprintf("user%d@ours.example", i)
 		if _, err := m.complain(user, spam, "later"); err != nil {
@@ -161,16 +162,16 @@ func TestComplaintWithdrawnAtOnce(t *testing.T) {
 		}
 	}
 	if c, err := m.complain("anna@ours.example", spam); err != nil || c.Reporters != 1 {
-		t.Errorf("the only one who complains: %+v, %v", c, err)
+		t.Errorf("the only remaining complaint: %+v, %v", c, err)
 	}
 }
 
-// TestComplaintAboutLocalListIsRejected: subscribers of a mailing list on this host complain about the list, and not about the host of somebody who wrote to it.
+// A complaint from a subscriber of a local mailing list does not count against the host that posted to the list.
 func TestComplaintAboutLocalListIsRejected(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	m.hasHistory()
-	post := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	m := newTestHost(t)
+	m.addHistory()
+	post := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	again := strings.ReplaceAll(received("4Xk1ZW2cJi", "127.0.0.1"), "\nFrom: x@shop.example\n\nBuy.\n", "\n")
 	for sender, counts := range map[string]bool{
 		"news-bounces@lists.ours.example": false, "x@shop.example": true, "SRS0=abc=de=shop.example=x@ours.example": true, "": true,
@@ -184,14 +185,14 @@ func TestComplaintAboutLocalListIsRejected(t *testing.T) {
 	}
 }
 
-// TestFeedbackLoop: a provider's report about one of our users opens a case, and blocks nobody.
-func TestFeedbackLoop(t *testing.T) {
+// A provider's report about a local user opens a case and blocks nothing.
+func TestFeedbackReportOpensCaseWithoutBlocking(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	m.logs(time.Now(),
+	m := newTestHost(t)
+	m.appendLines(time.Now(),
 		"postfix/submission/smtpd[7]: 4Xk1ZW2cJh: client=home.example[198.18.0.5], sasl_method=PLAIN, sasl_username=carl@ours.example",
 		"postfix/qmgr[8]: 4Xk1ZW2cJh: from=<carl@ours.example>, size=1200, nrcpt=1 (queue active)")
-	m.arrives(time.Now(), "4Xk1ZW2222", "198.18.0.6")
+	m.deliver(time.Now(), "4Xk1ZW2222", "198.18.0.6")
 	report := func(id, client string) string {
 		return "From: fbl@provider.example\nContent-Type: multipart/report; report-type=feedback-report; boundary=b\n\n--b\nContent-Type: message/feedback-report\n\n" +
 			"Feedback-Type: abuse\nUser-Agent: x\nVersion: 1\nSource-IP: 127.0.0.1\n\n--b\nContent-Type: message/rfc822\n\n" +
@@ -210,7 +211,7 @@ func TestFeedbackLoop(t *testing.T) {
 			t.Errorf("%s: %+v, %v", want, c, err)
 		}
 	}
-	// Behind a NAT, the agent may not know the address that a provider sees. Some providers leave it out.
+	// Behind a NAT, the agent may not know the address that a provider sees. Some providers omit Source-IP.
 	for _, source := range []string{"Source-IP: 198.18.0.99\n", ""} {
 		text := strings.NewReplacer("Source-IP: 127.0.0.1\n", source, "[127.0.0.1]", "[198.18.0.99]").Replace(report("4Xk1ZW2cJh", "198.18.0.5"))
 		if c, err := m.complain("", text); err != nil || c.Login != "carl@ours.example" {
@@ -224,40 +225,40 @@ func TestFeedbackLoop(t *testing.T) {
 	}
 }
 
-// TestManyComplaints: one reporter complains about a thousand messages of as many sources, in the long test about ten thousand. It takes
-// seconds, and harms nobody.
-func TestManyComplaints(t *testing.T) {
+// One reporter complains about a thousand messages from different sources, or ten thousand in the long test. Processing
+// takes seconds and blocks no source.
+func TestComplaintFloodFromOneReporterBlocksNothing(t *testing.T) {
 	t.Parallel()
 	n := 1000
 	if os.Getenv("MXSHIELD_TEST_LONG") != "" {
 		n = 10_000
 	}
-	m := newMailbox(t)
+	m := newTestHost(t)
 	var lines, mails []string
 	for i := range n {
 		id, client := fmt.Sprintf("4Xk%07X", i), fmt.Sprintf("198.18.%d.%d", i>>8, i&255)
 		lines = append(lines, "postfix/smtpd[7]: "+id+": client=unknown["+client+"]", "postfix/qmgr[8]: "+id+": from=<x@shop.example>, size=1200, nrcpt=1 (queue active)")
 		mails = append(mails, received(id, client))
 	}
-	m.logs(time.Now(), lines...)
+	m.appendLines(time.Now(), lines...)
 	start := time.Now()
 	for _, text := range mails {
 		if _, err := m.complain("anna", text, "later"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	m.await("all are checked", func(s *control.Status) bool {
+	m.await("all complaints are verified", func(s *control.Status) bool {
 		k := s.Complaints
 		return k != nil && k.Waiting == 0 && k.Counted+k.Refused["too_many"] == uint64(n) && k.Counted == 100 && s.Blocks.Blocks == 0
 	})
-	t.Log("it took", time.Since(start))
+	t.Log("elapsed:", time.Since(start))
 }
 
-// TestRejectedComplaintsAreCounted: each complaint that does not count says why, and status counts it.
+// Each rejected complaint gets a reason and is counted in the status.
 func TestRejectedComplaintsAreCounted(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
-	mail := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
+	m := newTestHost(t)
+	mail := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for want, text := range map[string]string{
 		"is no mail":                  "hello",
 		"the log has no accepted":     received("4Xk1ZW9999", "198.18.0.1"),
@@ -265,8 +266,8 @@ func TestRejectedComplaintsAreCounted(t *testing.T) {
 		"own users":                   strings.Replace(mail, "with ESMTP", "with ESMTPSA", 1),
 		"and the log begins at":       strings.Replace(received("4Xk1ZW9999", "198.18.0.1"), time.Now().Format(" 2006 "), time.Now().AddDate(-1, 0, 0).Format(" 2006 "), 1),
 	} {
-		var refused *control.Error
-		if c, err := m.complain("anna", text); !errors.As(err, &refused) || !strings.Contains(refused.Text, want) {
+		var apiErr *control.Error
+		if c, err := m.complain("anna", text); !errors.As(err, &apiErr) || !strings.Contains(apiErr.Text, want) {
 			t.Errorf("%s: %+v, %v", want, c, err)
 		}
 	}
@@ -275,39 +276,40 @@ func TestRejectedComplaintsAreCounted(t *testing.T) {
 		t.Errorf("%+v, %v", s.Complaints, err)
 	}
 	if err := m.users.Get(t.Context(), "/v1/status", nil, &s); err == nil {
-		t.Error("who may complain may ask for the status too")
+		t.Error("the complaint socket also serves the status")
 	}
 }
 
-// TestComplaintsOnSmallHost: where thirty people read mail, two of them are enough. One is not, and a known sender stays.
-func TestComplaintsOnSmallHost(t *testing.T) {
+// On a host with thirty users, two complaints block an unknown client, but one does not. A known sender is not blocked.
+func TestTwoComplaintsBlockOnSmallHost(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t)
+	m := newTestHost(t)
 	for day := 12; day > 0; day-- {
 		at, id := time.Now().AddDate(0, 0, -day), fmt.Sprintf("4XkOLD%04d", day)
-		m.arrives(at, id, "198.18.9.9")
+		m.deliver(at, id, "198.18.9.9")
 		for i := range 30 {
-			m.logs(at, fmt.Sprintf("postfix/lmtp[9]: %s: to=<reader%d@ours.example>, relay=mx1[private/lmtp], delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", id, i))
+			m.appendLines(at, fmt.Sprintf("postfix/lmtp[9]: %s: to=<reader%d@ours.example>, relay=mx1[private/lmtp], delay=1, delays=0/0/0/1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", id, i))
 		}
 	}
-	m.await("it has read of earlier days", func(s *control.Status) bool { return s.Events["recipient"] == 12*30 })
-	spam, news := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.arrives(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
+	m.await("the history has been read", func(s *control.Status) bool { return s.Events["recipient"] == 12*30 })
+	spam, newsletter := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1"), m.deliver(time.Now(), "4Xk1ZW2cJi", "198.18.9.9")
 	for i := range 2 {
 		user := fmt.Sprintf("reader%d@ours.example", i)
 		if c, err := m.complain(user, spam); err != nil || c.Blocked != (i == 1) {
 			t.Errorf("complaint %d: %+v, %v", i+1, c, err)
 		}
-		if c, err := m.complain(user, news); err != nil || c.Blocked {
+		if c, err := m.complain(user, newsletter); err != nil || c.Blocked {
 			t.Errorf("complaint %d about a known sender: %+v, %v", i+1, c, err)
 		}
 	}
 }
 
-// TestSpamReport: a spam that a user has leads to a mail to the abuse desk of its source, blocked or not. One that the log does not know leads to none.
-func TestSpamReport(t *testing.T) {
+// A spam message yields a report to the abuse contact of its source, whether or not the source is blocked. A message
+// that is not in the log yields none.
+func TestSpamReportRequiresMessageInLog(t *testing.T) {
 	t.Parallel()
-	m := newMailbox(t, "report: {from: abuse@ours.example}\nown_domains: [ours.example]\n")
-	spam := m.arrives(time.Now(), "4Xk1ZW2cJh", "198.18.0.1") + "To: reader7@ours.example"
+	m := newTestHost(t, "report: {from: abuse@ours.example}\nown_domains: [ours.example]\n")
+	spam := m.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1") + "To: reader7@ours.example"
 	write := func(text string) (r control.AbuseReport, err error) {
 		return r, m.admin.Send(t.Context(), http.MethodPost, "/v1/report/spam", url.Values{"to": {"desk@example.com"}}, strings.NewReader(text), &r)
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// BenchmarkRead reads mails that a spammer made slow to read. With ten times the size, each must take about ten times as long.
+// BenchmarkRead parses messages that are crafted to be slow to parse. The time must grow linearly with the size.
 func BenchmarkRead(b *testing.B) {
 	const received = "Received: from a (a [198.51.100.7])\n\tby mx.example.org (Postfix) with ESMTP id 4Xk1ZW2cJh; "
 	const date = "Wed, 23 Dec 2026 09:15:00 +0000"
@@ -42,7 +42,7 @@ func BenchmarkRead(b *testing.B) {
 			text := []byte(c.text(size))
 			b.Run(fmt.Sprintf("%s/%d", c.name, size), func(b *testing.B) {
 				for b.Loop() {
-					_, _ = Read(text, inner, false)
+					_, _ = Parse(text, isInternal, false)
 				}
 			})
 		}

@@ -9,136 +9,139 @@ import (
 	"time"
 )
 
-// A Counter remembers for a day who complained about whom. A reporter is only a number here: a hash of his name. It is safe for concurrent use.
+// A Counter records for one day which reporters complained about which sources. A reporter is identified only by a hash
+// of its name. A Counter is safe for concurrent use.
 type Counter struct {
-	mu        sync.Mutex
-	sources   map[netip.Prefix][]entry
-	reporters map[uint64]activity
-	entries   int
-	changed   bool
+	mu         sync.Mutex
+	sources    map[netip.Prefix][]entry
+	reporters  map[uint64]reporterActivity
+	entryCount int
+	changed    bool
 }
 
-// An entry is a complaint that counts.
+// An entry is one counted complaint.
 type entry struct {
 	Reporter uint64    `json:"r"`
 	At       time.Time `json:"t"`
 	Weight   float64   `json:"w"`
 }
 
-// activity is about how many sources a reporter has complained since a time.
-type activity struct {
-	since time.Time
-	n     int
+// reporterActivity is the number of sources that a reporter has complained about since a given time.
+type reporterActivity struct {
+	since       time.Time
+	sourceCount int
 }
 
-// Sum is what counts against a source.
+// Sum is the total of the complaints about a source.
 type Sum struct {
-	Reporters int     // who complained in the last day
-	Weight    float64 // their sum; a reporter who complains about many sources has less than 1
+	Reporters int     // number of users who complained in the last day
+	Weight    float64 // sum of their weights; a frequent complainer weighs less than 1
 	Last      time.Time
 }
 
 const (
-	day        = 24 * time.Hour
-	fullWeight = 3   // sources about which a reporter can complain in a day before he counts less
-	mostADay   = 100 // sources of a reporter in a day
-	maxPerOne  = 200 // reporters who are remembered for a source
-	maxEntries = 50_000
+	day                     = 24 * time.Hour
+	maxFullWeightComplaints = 3   // daily complaints of a reporter that count with full weight
+	maxComplaintsPerDay     = 100 // limits the sources that one reporter can complain about
+	maxReportersPerSource   = 200
+	maxEntries              = 50_000
 )
 
-// NewCounter returns an empty book.
+// NewCounter returns an empty Counter.
 func NewCounter() *Counter {
-	return &Counter{sources: map[netip.Prefix][]entry{}, reporters: map[uint64]activity{}}
+	return &Counter{sources: map[netip.Prefix][]entry{}, reporters: map[uint64]reporterActivity{}}
 }
 
-// Check says why a complaint would not count; nil if it would.
-func (b *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.check(source, reporter, now)
+// Check returns the reason why a complaint would be rejected, or nil if it would count.
+func (c *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.checkLocked(source, reporter, now)
 }
 
-func (b *Counter) check(source netip.Prefix, reporter uint64, now time.Time) *Refusal {
-	for _, e := range b.sources[source] {
-		if e.Reporter == reporter && recent(e.At, now) {
-			return refuse(Again, "", "this reporter has complained about %s within a day; that counts once", source)
+func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
+	for _, e := range c.sources[source] {
+		if e.Reporter == reporter && isRecent(e.At, now) {
+			return rejectf(CauseDuplicate, "", "this reporter has complained about %s within a day; that counts once", source)
 		}
 	}
-	if b.activity(reporter, now).n >= mostADay {
-		return refuse(TooMany, "", "this reporter has complained about %d sources within a day; more do not count", mostADay)
+	if c.activityOf(reporter, now).sourceCount >= maxComplaintsPerDay {
+		return rejectf(CauseTooMany, "", "this reporter has complained about %d sources within a day; more do not count", maxComplaintsPerDay)
 	}
 	return nil
 }
 
-func recent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) < day } // a wrong clock may have written it
+// isRecent reports whether at is within a day of now. Times far in the future come from a wrong clock.
+func isRecent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) < day }
 
-func (b *Counter) activity(reporter uint64, now time.Time) activity {
-	if a := b.reporters[reporter]; recent(a.since, now) {
+func (c *Counter) activityOf(reporter uint64, now time.Time) reporterActivity {
+	if a := c.reporters[reporter]; isRecent(a.since, now) {
 		return a
 	}
-	return activity{since: now}
+	return reporterActivity{since: now}
 }
 
-// Add enters a complaint, and returns what counts against the source now.
-func (b *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *Refusal) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if r := b.check(source, reporter, now); r != nil {
-		return b.sum(source, now), r
+// Add records a complaint and returns the source's new total.
+func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Sum, *RejectError) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if r := c.checkLocked(source, reporter, now); r != nil {
+		return c.sumLocked(source, now), r
 	}
-	if b.entries >= maxEntries {
-		b.makeRoom(now)
+	if c.entryCount >= maxEntries {
+		c.evict(now)
 	}
-	a := b.activity(reporter, now)
-	a.n++
-	b.reporters[reporter], b.changed = a, true
-	if len(b.sources[source]) < maxPerOne {
-		b.sources[source] = append(b.sources[source], entry{reporter, now, min(1, fullWeight/float64(a.n))})
-		b.entries++
+	a := c.activityOf(reporter, now)
+	a.sourceCount++
+	c.reporters[reporter], c.changed = a, true
+	if len(c.sources[source]) < maxReportersPerSource {
+		c.sources[source] = append(c.sources[source], entry{reporter, now, min(1, maxFullWeightComplaints/float64(a.sourceCount))})
+		c.entryCount++
 	}
-	return b.sum(source, now), nil
+	return c.sumLocked(source, now), nil
 }
 
-// Withdraw removes a complaint, because the reporter says that it was none. It returns false if there was none within a day.
-func (b *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Sum, bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	was := b.entries
-	b.keep(source, func(e *entry) bool { return e.Reporter != reporter })
-	return b.sum(source, now), b.entries < was
+// Withdraw removes a complaint that the reporter has retracted. It returns false if there was no such complaint in the
+// last day.
+func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Sum, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	was := c.entryCount
+	c.filterEntries(source, func(e *entry) bool { return e.Reporter != reporter })
+	return c.sumLocked(source, now), c.entryCount < was
 }
 
-// Forget removes all complaints about sources inside some prefixes, as an unblock needs it.
-func (b *Counter) Forget(list []netip.Prefix) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.sources) == 0 {
+// Forget removes all complaints about sources inside the given prefixes. It is called on an unblock.
+func (c *Counter) Forget(list []netip.Prefix) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.sources) == 0 {
 		return
 	}
-	gone := map[netip.Prefix]bool{}
+	unblocked := map[netip.Prefix]bool{}
 	for _, p := range list {
-		gone[p.Masked()] = true
+		unblocked[p.Masked()] = true
 	}
-	for source := range b.sources {
+	for source := range c.sources {
 		for bits := range source.Bits() + 1 {
-			if p, err := source.Addr().Prefix(bits); err == nil && gone[p] {
-				b.keep(source, func(*entry) bool { return false })
+			if p, err := source.Addr().Prefix(bits); err == nil && unblocked[p] {
+				c.filterEntries(source, func(*entry) bool { return false })
 				break
 			}
 		}
 	}
 }
 
-// Sum returns what counts against a source.
-func (b *Counter) Sum(source netip.Prefix, now time.Time) Sum {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.sum(source, now)
+// Sum returns the total of the last day's complaints about a source.
+func (c *Counter) Sum(source netip.Prefix, now time.Time) Sum {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.sumLocked(source, now)
 }
 
-func (b *Counter) sum(source netip.Prefix, now time.Time) (s Sum) {
-	for _, e := range b.sources[source] {
-		if recent(e.At, now) {
+func (c *Counter) sumLocked(source netip.Prefix, now time.Time) (s Sum) {
+	for _, e := range c.sources[source] {
+		if isRecent(e.At, now) {
 			s.Reporters++
 			s.Weight += e.Weight
 			s.Last = e.At
@@ -147,109 +150,110 @@ func (b *Counter) sum(source netip.Prefix, now time.Time) (s Sum) {
 	return s
 }
 
-// Len returns about how many sources somebody complained within a day.
-func (b *Counter) Len() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.sources)
+// Len returns the number of sources with complaints in the last day.
+func (c *Counter) Len() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.sources)
 }
 
 // Sources returns all sources with complaints.
-func (b *Counter) Sources() (list []netip.Prefix) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for source := range b.sources {
+func (c *Counter) Sources() (list []netip.Prefix) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for source := range c.sources {
 		list = append(list, source)
 	}
 	return list
 }
 
-// Expire forgets what is older than a day.
-func (b *Counter) Expire(now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.expire(now)
+// Expire removes complaints that are older than a day.
+func (c *Counter) Expire(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.expireLocked(now)
 }
 
-func (b *Counter) expire(now time.Time) {
-	for source := range b.sources {
-		b.keep(source, func(e *entry) bool { return recent(e.At, now) })
+func (c *Counter) expireLocked(now time.Time) {
+	for source := range c.sources {
+		c.filterEntries(source, func(e *entry) bool { return isRecent(e.At, now) })
 	}
-	for r, a := range b.reporters {
-		if !recent(a.since, now) {
-			delete(b.reporters, r)
+	for r, a := range c.reporters {
+		if !isRecent(a.since, now) {
+			delete(c.reporters, r)
 		}
 	}
 }
 
-// keep removes the entries of a source that stays does not want.
-func (b *Counter) keep(source netip.Prefix, stays func(*entry) bool) {
-	list := b.sources[source]
-	left := slices.DeleteFunc(list, func(e entry) bool { return !stays(&e) })
+// filterEntries removes the entries of a source for which keep returns false.
+func (c *Counter) filterEntries(source netip.Prefix, keep func(*entry) bool) {
+	list := c.sources[source]
+	left := slices.DeleteFunc(list, func(e entry) bool { return !keep(&e) })
 	if len(left) == len(list) {
 		return
 	}
-	b.entries += len(left) - len(list)
-	b.changed = true
-	if b.sources[source] = left; len(left) == 0 {
-		delete(b.sources, source)
+	c.entryCount += len(left) - len(list)
+	c.changed = true
+	if c.sources[source] = left; len(left) == 0 {
+		delete(c.sources, source)
 	}
 }
 
-// makeRoom forgets what is old. If that is not enough, it forgets sources with a single complaint, in no order.
-func (b *Counter) makeRoom(now time.Time) {
-	b.expire(now)
-	if len(b.reporters) > 2*maxEntries {
-		clear(b.reporters)
+// evict removes expired complaints. If that frees too little space, it removes arbitrary sources, starting with those
+// that have a single complaint.
+func (c *Counter) evict(now time.Time) {
+	c.expireLocked(now)
+	if len(c.reporters) > 2*maxEntries {
+		clear(c.reporters)
 	}
-	for source, list := range b.sources {
-		if b.entries < maxEntries*9/10 {
+	for source, list := range c.sources {
+		if c.entryCount < maxEntries*9/10 {
 			return
 		}
 		if len(list) == 1 {
-			b.keep(source, func(*entry) bool { return false })
+			c.filterEntries(source, func(*entry) bool { return false })
 		}
 	}
-	for source := range b.sources {
-		if b.entries < maxEntries*9/10 {
+	for source := range c.sources {
+		if c.entryCount < maxEntries*9/10 {
 			return
 		}
-		b.keep(source, func(*entry) bool { return false })
+		c.filterEntries(source, func(*entry) bool { return false })
 	}
 }
 
-// Save returns the book for Load; false if nothing has changed since the last call.
-func (b *Counter) Save() ([]byte, bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if !b.changed {
+// Save returns the encoded complaints for Load. It returns false if nothing has changed since the last call.
+func (c *Counter) Save() ([]byte, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.changed {
 		return nil, false
 	}
-	text, err := json.Marshal(b.sources)
-	b.changed = err != nil
+	text, err := json.Marshal(c.sources)
+	c.changed = err != nil
 	return text, err == nil
 }
 
-// Load fills an empty book.
-func (b *Counter) Load(text []byte, now time.Time) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// Load fills an empty Counter from the output of Save.
+func (c *Counter) Load(text []byte, now time.Time) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	sources := map[netip.Prefix][]entry{}
 	if err := json.Unmarshal(text, &sources); err != nil {
 		return fmt.Errorf("read the complaints: %w", err)
 	}
-	b.sources = sources
+	c.sources = sources
 	for _, list := range sources {
-		b.entries += len(list)
+		c.entryCount += len(list)
 		for _, e := range list {
-			a := b.activity(e.Reporter, now)
+			a := c.activityOf(e.Reporter, now)
 			if e.At.Before(a.since) {
 				a.since = e.At
 			}
-			a.n++
-			b.reporters[e.Reporter] = a
+			a.sourceCount++
+			c.reporters[e.Reporter] = a
 		}
 	}
-	b.expire(now)
+	c.expireLocked(now)
 	return nil
 }

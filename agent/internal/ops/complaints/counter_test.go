@@ -13,11 +13,12 @@ func source(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
 }
 
-// TestOneReporter: ten thousand complaints of one reporter are one against a source, and little against all others.
-func TestOneReporter(t *testing.T) {
+// A reporter counts once against a source however often it complains, and weighs little if it complains about thousands
+// of sources.
+func TestCounterLimitsSingleReporter(t *testing.T) {
 	b := NewCounter()
 	for i := range 10_000 {
-		if _, err := b.Add(source(0), 7, now); (err == nil) != (i == 0) || err != nil && err.Cause != Again {
+		if _, err := b.Add(source(0), 7, now); (err == nil) != (i == 0) || err != nil && err.Cause != CauseDuplicate {
 			t.Fatalf("complaint %d: %v", i, err)
 		}
 	}
@@ -28,11 +29,11 @@ func TestOneReporter(t *testing.T) {
 	for i := range 10_000 {
 		if _, err := b.Add(source(i+1), 7, now); err == nil {
 			counted++
-		} else if err.Cause != TooMany {
+		} else if err.Cause != CauseTooMany {
 			t.Fatal(err)
 		}
 	}
-	if s := b.Sum(source(50), now); counted != mostADay-1 || s.Weight > 0.1 {
+	if s := b.Sum(source(50), now); counted != maxComplaintsPerDay-1 || s.Weight > 0.1 {
 		t.Errorf("%d counted, the fiftieth has %+v", counted, s)
 	}
 	if _, err := b.Add(source(0), 7, now.Add(day)); err != nil {
@@ -40,7 +41,7 @@ func TestOneReporter(t *testing.T) {
 	}
 }
 
-func TestWithdraw(t *testing.T) {
+func TestCounterWithdrawAndForgetRemoveComplaints(t *testing.T) {
 	b := NewCounter()
 	for r := range uint64(5) {
 		b.Add(source(1), r, now)
@@ -49,7 +50,7 @@ func TestWithdraw(t *testing.T) {
 		t.Errorf("%+v, %v", s, ok)
 	}
 	if _, ok := b.Withdraw(source(1), 99, now); ok {
-		t.Error("a stranger took a complaint back")
+		t.Error("a reporter without a complaint withdrew one")
 	}
 	b.Forget([]netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")})
 	if s := b.Sum(source(1), now); s.Reporters != 0 || b.Len() != 0 {
@@ -57,40 +58,40 @@ func TestWithdraw(t *testing.T) {
 	}
 }
 
-// TestBookBounds: made-up reporters cannot make the book grow for ever.
-func TestBookBounds(t *testing.T) {
+// Fabricated reporters cannot make the Counter grow without bound.
+func TestCounterSizeIsBounded(t *testing.T) {
 	b := NewCounter()
 	for r := range uint64(maxEntries + 20_000) {
 		if _, err := b.Add(source(int(r)), r, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if b.entries > maxEntries {
-		t.Errorf("%d entries", b.entries)
+	if b.entryCount > maxEntries {
+		t.Errorf("%d entries", b.entryCount)
 	}
 	b.Expire(now.Add(day))
-	if b.entries != 0 || len(b.reporters) != 0 || len(b.sources) != 0 {
-		t.Errorf("a day later: %d entries, %d reporters", b.entries, len(b.reporters))
+	if b.entryCount != 0 || len(b.reporters) != 0 || len(b.sources) != 0 {
+		t.Errorf("a day later: %d entries, %d reporters", b.entryCount, len(b.reporters))
 	}
 }
 
-func TestBookStore(t *testing.T) {
+func TestCounterSurvivesSaveAndLoad(t *testing.T) {
 	b := NewCounter()
 	for r := range uint64(9) {
 		b.Add(source(1), r, now.Add(-time.Duration(r)*4*time.Hour))
 	}
 	text, ok := b.Save()
 	if _, again := b.Save(); !ok || again {
-		t.Errorf("saved %v, and again %v", ok, again)
+		t.Errorf("first Save reported a change: %v, second Save: %v", ok, again)
 	}
 	c := NewCounter()
 	if err := c.Load(text, now); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := fmt.Sprint(c.Sum(source(1), now)), fmt.Sprint(b.Sum(source(1), now)); got != want || c.entries != 6 {
-		t.Errorf("%s with %d entries, want %s", got, c.entries, want)
+	if got, want := fmt.Sprint(c.Sum(source(1), now)), fmt.Sprint(b.Sum(source(1), now)); got != want || c.entryCount != 6 {
+		t.Errorf("%s with %d entries, want %s", got, c.entryCount, want)
 	}
-	if err := c.Check(source(1), 2, now); err == nil || err.Cause != Again {
-		t.Errorf("the reporter may complain again after a restart: %v", err)
+	if err := c.Check(source(1), 2, now); err == nil || err.Cause != CauseDuplicate {
+		t.Errorf("Check after a restart = %v, want a duplicate error", err)
 	}
 }

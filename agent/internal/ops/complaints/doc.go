@@ -1,44 +1,44 @@
-// Package complaints processes spam complaints and feedback reports. It parses them, looks up the message in the log
-// (inbox.go), and counts who complained about whom. A complaint counts only if the log has the message.
+// Package complaints processes spam complaints and feedback loop reports. It parses them, looks up the message in the
+// mail log (inbox.go), and counts the complaints per source. A complaint counts only if the log confirms the message.
 //
-//	text -> header and parts (mail.go) -> Received lines (received.go) -> who sent it (sender.go) -> Counter (counter.go)
+//	input -> header and MIME parts (mail.go) -> Received fields (received.go) -> client (sender.go) -> counter.go
 //
-// A text is a mail, a mail with another one attached, or a report in the Abuse Reporting Format (RFC 5965). Anybody may have written all of it.
-// So Read only finds what the text claims: a client, and the ids under which a mail server here took its message. Whether that is true, the
-// log has to say (package logsearch).
+// The input is a message, a message with another one attached, or a report in the Abuse Reporting Format (RFC 5965).
+// All of it is untrusted. Parse therefore only extracts what the input claims: a client address and the queue IDs under
+// which a local MTA accepted the message. Package logsearch verifies that claim against the log.
 package complaints
 
 import "fmt"
 
-// Cause says why a complaint does not count. The names stand in JSON.
+// Cause is the reason why a complaint is rejected. Its values appear in JSON output.
 type Cause string
 
-// The causes.
+// These are the causes for rejecting a complaint.
 const (
-	NoMail      Cause = "no_mail"      // the text is no mail
-	NoComplaint Cause = "no_complaint" // a report about something else
-	Elsewhere   Cause = "elsewhere"    // the mail did not come in by SMTP here
-	OwnUser     Cause = "own_user"     // one of our own users or programs sent it
-	NotInLog    Cause = "not_in_log"   // the log knows no such message of that client
-	LogEnded    Cause = "log_ended"    // the mail is older than the log
-	Forwarded   Cause = "forwarded"    // a provider reports mail that came from elsewhere and was only forwarded here
-	ByList      Cause = "by_list"      // a mailing list or a program here sent the mail on
-	Again       Cause = "again"        // the reporter has complained about the source today
-	TooMany     Cause = "too_many"     // the reporter has complained about too many sources today, or too many complaints wait
+	CauseNotMail         Cause = "no_mail"      // the input is not an email message
+	CauseNotComplaint    Cause = "no_complaint" // the report is not about spam
+	CauseNotReceivedHere Cause = "elsewhere"    // the message was not received here by SMTP
+	CauseLocalSender     Cause = "own_user"     // a local user or program sent the message
+	CauseNotInLog        Cause = "not_in_log"   // the log has no such message from that client
+	CauseOlderThanLog    Cause = "log_ended"    // the message is older than the log
+	CauseForwarded       Cause = "forwarded"    // a provider reports mail that this host only forwarded
+	CauseMailingList     Cause = "by_list"      // a local mailing list or program resent the message
+	CauseDuplicate       Cause = "again"        // the reporter already complained about the source today
+	CauseTooMany         Cause = "too_many"     // the reporter's daily limit is reached, or the queue is full
 )
 
-// A Refusal is the error of a complaint that does not count.
-type Refusal struct {
+// A RejectError explains why a complaint does not count.
+type RejectError struct {
 	Cause Cause
 	Text  string
 	Hint  string
 }
 
-func (r *Refusal) Error() string { return r.Text }
+func (r *RejectError) Error() string { return r.Text }
 
-// HintText returns the hint, for package hint.
-func (r *Refusal) HintText() string { return r.Hint }
+// HintText returns the suggested remedy. Package hint calls it.
+func (r *RejectError) HintText() string { return r.Hint }
 
-func refuse(c Cause, hint, format string, args ...any) *Refusal {
-	return &Refusal{c, fmt.Sprintf(format, args...), hint}
+func rejectf(c Cause, hint, format string, args ...any) *RejectError {
+	return &RejectError{c, fmt.Sprintf(format, args...), hint}
 }

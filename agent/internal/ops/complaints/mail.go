@@ -10,21 +10,22 @@ import (
 	"strings"
 )
 
-// Bounds on a mail. What is behind them is ignored. The lines that matter are at the top of a mail, where our own server writes them.
+// These constants limit parsing, and anything beyond them is ignored. The relevant fields are at the top of a message,
+// where the local MTA adds them.
 const (
-	MaxSize   = 1 << 20 // bytes of a text
-	maxHeader = 256 << 10
-	maxFields = 1000 // of one header
-	maxParts  = 50   // of one text, in all depths
-	maxDepth  = 5    // of parts in parts
+	MaxSize       = 1 << 20 // bytes of input
+	maxHeaderSize = 256 << 10
+	maxFields     = 1000 // fields per header
+	maxParts      = 50   // MIME parts per input, at all depths
+	maxDepth      = 5    // nesting depth of MIME parts
 )
 
-// A field is a line of a header, with the lines that continue it.
+// A field is a header field with its continuation lines unfolded.
 type field struct{ name, value string }
 
 type header []field
 
-// get returns the first field with a name, which is in lower case.
+// get returns the value of the first field with the given name, which must be in lower case.
 func (h header) get(name string) string {
 	for _, f := range h {
 		if f.name == name {
@@ -34,10 +35,12 @@ func (h header) get(name string) string {
 	return ""
 }
 
-// splitMail returns the header and the body of a mail. It skips lines that do not belong into a header, because a spammer could write one to
-// make his mail unreadable. So net/mail, which refuses such a header, is not used here.
+// splitMail splits a message into its header and body. It skips malformed header lines, because a spammer could add one
+// to make the message unparsable. net/mail rejects such headers and is therefore not used.
 func splitMail(text []byte) (h header, body []byte) {
-	var value []byte // of the last field; it becomes a string once, because a field may have a hundred thousand lines
+	// value accumulates the last field. It is converted to a string only once, because a field may have a hundred
+	// thousand lines.
+	var value []byte
 	end := func() {
 		if len(h) > 0 {
 			h[len(h)-1].value = string(value)
@@ -56,7 +59,7 @@ func splitMail(text []byte) (h header, body []byte) {
 		if len(line) == 0 {
 			return h, rest
 		}
-		if len(h) > maxFields || len(text)-len(rest) > maxHeader {
+		if len(h) > maxFields || len(text)-len(rest) > maxHeaderSize {
 			continue
 		}
 		if line[0] == ' ' || line[0] == '\t' {
@@ -72,7 +75,7 @@ func splitMail(text []byte) (h header, body []byte) {
 	return h, nil
 }
 
-// isFieldName says whether a header can have a field with this name (RFC 5322, section 2.2).
+// isFieldName reports whether b is a valid header field name (RFC 5322, section 2.2).
 func isFieldName(b []byte) bool {
 	for _, c := range b {
 		if c <= ' ' || c > '~' {
@@ -82,8 +85,8 @@ func isFieldName(b []byte) bool {
 	return len(b) > 0
 }
 
-// clean removes what programs put in front of a mail: a byte order mark, empty lines, and the first line of a mailbox file.
-func clean(text []byte) []byte {
+// trimPreamble removes what programs put before a message: a byte order mark, empty lines and the mbox "From " line.
+func trimPreamble(text []byte) []byte {
 	text = bytes.TrimLeft(bytes.TrimPrefix(text, []byte("\xef\xbb\xbf")), "\r\n")
 	if bytes.HasPrefix(text, []byte("From ")) || bytes.HasPrefix(text, []byte(">From ")) {
 		_, text, _ = bytes.Cut(text, []byte("\n"))
@@ -91,27 +94,27 @@ func clean(text []byte) []byte {
 	return text
 }
 
-// parts collects what a mail has inside.
-type parts struct {
-	seen     int
-	attached header // of the first mail in it
-	report   header // of a feedback report
+// mimeParts collects the relevant MIME parts of a message.
+type mimeParts struct {
+	partCount int
+	attached  header // header of the first attached message
+	report    header // fields of the message/feedback-report part
 }
 
-// search looks for a mail and a report in a body. h is the header of the body.
-func (p *parts) search(h header, body io.Reader, depth int) {
-	if depth > maxDepth || p.seen >= maxParts || p.attached != nil && p.report != nil {
+// search walks a MIME body to find an attached message and a feedback report. h is the header that belongs to body.
+func (p *mimeParts) search(h header, body io.Reader, depth int) {
+	if depth > maxDepth || p.partCount >= maxParts || p.attached != nil && p.report != nil {
 		return
 	}
-	p.seen++
-	kind, params, _ := mime.ParseMediaType(h.get("content-type")) // it returns the type although the parameters are wrong
+	p.partCount++
+	kind, params, _ := mime.ParseMediaType(h.get("content-type")) // the type is returned even if the parameters are invalid
 	switch {
 	case strings.HasPrefix(kind, "multipart/") && params["boundary"] != "":
 		in := multipart.NewReader(body, params["boundary"])
-		for p.seen < maxParts {
+		for p.partCount < maxParts {
 			part, err := in.NextRawPart()
 			if err != nil {
-				return // the rest was cut off, or is no part
+				return // the remaining input is truncated or malformed
 			}
 			var inner header
 			for _, name := range []string{"Content-Type", "Content-Transfer-Encoding", "Content-Disposition"} {
@@ -121,18 +124,18 @@ func (p *parts) search(h header, body io.Reader, depth int) {
 		}
 	case kind == "message/feedback-report":
 		if p.report == nil {
-			p.report, _ = splitMail(clean(decoded(h, body)))
+			p.report, _ = splitMail(trimPreamble(decodeBody(h, body)))
 		}
 	case kind == "message/rfc822", kind == "message/global", kind == "text/rfc822-headers", kind == "message/rfc822-headers", isMailFile(h, params):
 		if p.attached == nil {
-			if inner, _ := splitMail(clean(decoded(h, body))); isMail(inner) {
+			if inner, _ := splitMail(trimPreamble(decodeBody(h, body))); isMail(inner) {
 				p.attached = inner
 			}
 		}
 	}
 }
 
-// isMailFile says whether a part is a file that a mail program saved. Outlook attaches mails like that.
+// isMailFile reports whether a part is an .eml file. Outlook attaches messages in this form.
 func isMailFile(h header, params map[string]string) bool {
 	_, more, _ := mime.ParseMediaType(h.get("content-disposition"))
 	for _, name := range []string{params["name"], more["filename"]} {
@@ -143,8 +146,8 @@ func isMailFile(h header, params map[string]string) bool {
 	return false
 }
 
-// decoded returns what a part has. If it is damaged, the part in front of the damage is good.
-func decoded(h header, body io.Reader) []byte {
+// decodeBody undoes a part's transfer encoding. If the part is damaged, it returns the content before the damage.
+func decodeBody(h header, body io.Reader) []byte {
 	switch strings.ToLower(h.get("content-transfer-encoding")) {
 	case "base64":
 		body = base64.NewDecoder(base64.StdEncoding, body)
@@ -155,7 +158,7 @@ func decoded(h header, body io.Reader) []byte {
 	return b
 }
 
-// isMail says whether a header is that of a mail.
+// isMail reports whether h looks like the header of an email message.
 func isMail(h header) bool {
 	for _, f := range h {
 		switch f.name {

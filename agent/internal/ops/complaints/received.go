@@ -7,28 +7,28 @@ import (
 	"time"
 )
 
-// A hop is what a Received line tells. Its form is that of RFC 5321, section 4.4. Servers write the client's address in these ways:
+// A hop is a parsed Received field (RFC 5321, section 4.4). Servers write the client address in these forms:
 //
-//	from HELO (NAME [ADDRESS]) by ...          Postfix, Sendmail, OpenSMTPD, Courier, Dovecot
-//	from NAME ([ADDRESS] helo=HELO) by ...     Exim, with a name that is in the DNS
-//	from [ADDRESS] (helo=HELO) by ...          Exim, without one
+//	from HELO (NAME [ADDRESS]) by ...       Postfix, Sendmail, OpenSMTPD, Courier, Dovecot
+//	from NAME ([ADDRESS] helo=HELO) by ...  Exim, if the client has a DNS name
+//	from [ADDRESS] (helo=HELO) by ...       Exim, otherwise
 type hop struct {
-	client netip.Addr // not valid: the line has none
+	client netip.Addr // zero if the field has no client address
 	by     string
-	with   string // the protocol
+	with   string // protocol, such as ESMTP
 	id     string
 	to     string // the recipient, if there was only one
 	at     time.Time
 }
 
-// authenticated says whether the client had logged in (RFC 3848).
+// authenticated reports whether the client used SMTP AUTH (RFC 3848).
 func (h *hop) authenticated() bool {
 	with := strings.ToUpper(h.with)
 	return strings.HasSuffix(with, "SMTPA") || strings.HasSuffix(with, "SMTPSA")
 }
 
-// parseReceived reads the value of a Received line. The client has written some of the text in parentheses and quotes, so no word in there
-// counts.
+// parseReceived parses the value of a Received field. It ignores keywords in comments and quoted strings, because the
+// client controls part of that text.
 func parseReceived(text string) (h hop) {
 	words := splitWords(text)
 	by := len(words)
@@ -50,7 +50,7 @@ func parseReceived(text string) (h hop) {
 		}
 	}
 	if by > 0 && strings.EqualFold(words[0], "from") {
-		h.client = clientIn(words[1:by])
+		h.client = parseClientAddr(words[1:by])
 	}
 	if i := strings.LastIndexByte(text, ';'); i >= 0 {
 		h.at = parseDate(text[i+1:])
@@ -58,20 +58,20 @@ func parseReceived(text string) (h hop) {
 	return h
 }
 
-// maxDate bounds a date with its comments, because mail.ParseDate copies a comment for each of its characters.
-const maxDate = 200
+// maxDateLen limits the length of a date with its comments, because mail.ParseDate takes quadratic time for a comment.
+const maxDateLen = 200
 
 func parseDate(text string) (at time.Time) {
-	if text = strings.TrimSpace(text); len(text) <= maxDate {
+	if text = strings.TrimSpace(text); len(text) <= maxDateLen {
 		at, _ = mail.ParseDate(text)
 	}
 	return at
 }
 
-// maxWords bounds the words of one line. A server writes about 30.
+// maxWords limits the words parsed from one Received field. A server writes about 30.
 const maxWords = 200
 
-// splitWords splits a line at spaces and semicolons. A comment in parentheses is one word, and so is a quoted text.
+// splitWords splits text at whitespace and semicolons. A parenthesized comment or a quoted string is a single word.
 func splitWords(text string) (words []string) {
 	for len(words) < maxWords {
 		text = strings.TrimLeft(text, " \t\r\n;")
@@ -105,7 +105,7 @@ func wordLen(text string) int {
 	return len(text)
 }
 
-// quotedLen returns the length of a quoted text with its last quote. It is 0 if there is none.
+// quotedLen returns the length of text up to and including the closing quote, or 0 if there is none.
 func quotedLen(text string) int {
 	for i := 0; i < len(text); i++ {
 		switch text[i] {
@@ -118,8 +118,8 @@ func quotedLen(text string) int {
 	return 0
 }
 
-// clientIn finds the client's address in the words between "from" and "by".
-func clientIn(words []string) (a netip.Addr) {
+// parseClientAddr extracts the client address from the words between "from" and "by".
+func parseClientAddr(words []string) (a netip.Addr) {
 	if len(words) == 0 {
 		return a
 	}
@@ -128,7 +128,7 @@ func clientIn(words []string) (a netip.Addr) {
 		comment = strings.Trim(words[1], "()")
 	}
 	switch {
-	case strings.HasPrefix(comment, "["): // Exim; the name that the client gave is behind it
+	case strings.HasPrefix(comment, "["): // Exim format; the HELO name follows the address
 		comment, _, _ = strings.Cut(comment, "]")
 		return parseAddr(comment)
 	case strings.HasPrefix(comment, "helo="), strings.HasPrefix(comment, "ident="), comment == "":
@@ -138,7 +138,7 @@ func clientIn(words []string) (a netip.Addr) {
 		text, _, _ := strings.Cut(words[0], "]")
 		return parseAddr(text)
 	}
-	i := strings.LastIndexByte(comment, '[') // the client can write into the name in front of it, if it answers to ident
+	i := strings.LastIndexByte(comment, '[') // the client controls the preceding name through ident
 	if i < 0 {
 		return a
 	}
@@ -146,7 +146,7 @@ func clientIn(words []string) (a netip.Addr) {
 	return parseAddr(text)
 }
 
-// parseAddr reads "[192.0.2.7" and "[IPv6:2001:db8::7".
+// parseAddr parses address literals such as "[192.0.2.7" and "[IPv6:2001:db8::7".
 func parseAddr(text string) netip.Addr {
 	text = strings.TrimPrefix(text, "[")
 	if len(text) > 5 && strings.EqualFold(text[:5], "IPv6:") {
@@ -159,12 +159,12 @@ func parseAddr(text string) netip.Addr {
 	return a.Unmap().WithZone("")
 }
 
-// Lengths of the ids that mail servers give to messages. Postfix's are the shortest, Courier's the longest.
-const minID, maxID = 5, 64
+// These are the length limits of a queue ID. Postfix has the shortest IDs and Courier the longest.
+const minQueueIDLen, maxQueueIDLen = 5, 64
 
-// queueID returns id if it can be one.
+// queueID returns id if it is a well-formed queue ID, and "" otherwise.
 func queueID(id string) string {
-	if len(id) < minID || len(id) > maxID {
+	if len(id) < minQueueIDLen || len(id) > maxQueueIDLen {
 		return ""
 	}
 	for i := range len(id) {

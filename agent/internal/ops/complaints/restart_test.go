@@ -44,7 +44,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		if err := complain(true); err != nil {
 			t.Fatal(err)
 		}
-		<-inbox.kick
+		<-inbox.wakeup
 		tasktest.Start(t, inbox.Run)
 		synctest.Wait()
 		var s control.Status

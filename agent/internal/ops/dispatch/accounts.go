@@ -34,14 +34,14 @@ type AccountOptions struct {
 	Alerts    *notify.Collector
 	Users     *LocalUsers
 
-	RulesChanged func() // asks for a refresh of the allowlist, which includes Exemptions
+	RulesChanged func() // requests a refresh of the allowlist, which includes Exemptions
 }
 
-// An AccountMonitor watches the accounts of our own users for password guessing and for abuse.
+// An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse.
 type AccountMonitor struct {
-	o          AccountOptions
-	exemptions loginExemptions
-	sendsBy    atomic.Uint32 // the maillog.MTA that sent our last outgoing message
+	o           AccountOptions
+	exemptions  loginExemptions
+	outgoingMTA atomic.Uint32 // maillog.MTA that sent the last outgoing message
 }
 
 // NewAccountMonitor returns an AccountMonitor. Call Restore before the first event.
@@ -77,10 +77,11 @@ func (m *AccountMonitor) Tick(now time.Time) {
 	m.tickAnomalies(now)
 }
 
-// Exemptions returns the allowlist rules for networks of our users that other nodes block.
+// Exemptions returns the allowlist rules for sources that other nodes block although local users log in from their
+// network.
 func (m *AccountMonitor) Exemptions() []block.Never { return m.exemptions.rules() }
 
-// observeEvent records a login or a failure, and returns the sources to block for password guessing.
+// observeEvent records a successful or failed login, and returns the sources to block for brute force.
 func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (guessers []pipeline.Guesser) {
 	result := m.o.Logins.Note(e, m.o.Table.Steady(at.Now))
 	if at.Stale(e.Time) {
@@ -107,11 +108,11 @@ func (m *AccountMonitor) observeEvent(e *maillog.Event, at pipeline.Clock) (gues
 }
 
 const (
-	maxNamed   = 3              // accounts in one warning
-	loginAlarm = 24 * time.Hour // how long status warns of a login from a new network
+	maxNamesInWarning    = 3              // account names listed in one warning
+	newNetworkWarningTTL = 24 * time.Hour // how long the status warns of a login from a new network
 )
 
-// Status warns about guessed and compromised accounts.
+// Status warns about accounts that are compromised or under a brute-force attack.
 func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 	m.warnCompromised(warnings)
 	now := m.o.Table.Steady(time.Now())
@@ -120,18 +121,18 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 		logins = append(logins, a.Login)
 		guessed = append(guessed, fmt.Sprintf("%s (from about %s)", a.Login, hint.Count(a.Guessed.Sources, "address", "addresses")))
 	}
-	for _, c := range m.o.Logins.Cases(control.CaseNewNetwork, now.Add(-loginAlarm)) {
+	for _, c := range m.o.Logins.Cases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
 		entered = append(entered, c.Login)
 	}
 	if len(guessed) > 0 {
-		warnings["accounts guessed"] = "somebody guesses the password of " + hint.Few(guessed, maxNamed) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
+		warnings["accounts guessed"] = "somebody guesses the password of " + hint.Few(guessed, maxNamesInWarning) + "; each of these addresses gets one try an hour: `" + accountsCommand(logins) + "`"
 	}
 	if len(entered) > 0 {
-		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.Few(entered, maxNamed) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
+		warnings["accounts entered"] = "somebody logged in from a new network while the password was guessed: " + hint.Few(entered, maxNamesInWarning) + "; ask the owner, `" + accountsCommand(entered) + "` has the network"
 	}
 }
 
-// accountsCommand is the command that tells more of these accounts, ready to be pasted into a shell.
+// accountsCommand returns the command that shows details of the given accounts. It is safe to paste into a shell.
 func accountsCommand(logins []string) string {
 	if len(logins) != 1 || strings.Trim(strings.ToLower(logins[0]), "abcdefghijklmnopqrstuvwxyz0123456789-_.+@") != "" || strings.HasPrefix(logins[0], "-") {
 		return "mxshieldctl accounts"

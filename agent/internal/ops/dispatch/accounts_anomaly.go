@@ -14,64 +14,69 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
-// mailOf gives a line that p has parsed to the habits, and returns the alarm that it leads to. e is its event, or nil.
-func (m *AccountMonitor) mailOf(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
-	soon := m.o.Table.Steady(now).Add(time.Hour) // a line from the future would end all that is known of the past
-	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(soon) {
+// detectAnomaly passes the line that p has just parsed to the anomaly detector and returns any resulting alarm. e is
+// the line's event, or nil.
+func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, now time.Time) (alarm anomaly.Alarm, ok bool) {
+	maxTime := m.o.Table.Steady(now).Add(time.Hour) // a line dated in the future would expire all baselines
+	if e != nil && e.Kind == maillog.AuthSuccess && e.Time.Before(maxTime) {
 		m.o.Anomalies.Login(string(e.Login), e.Source, e.Time)
 	}
 	var o maillog.Outgoing
-	if !p.Outgoing(&o) || o.Here || !o.Time.Before(soon) {
+	if !p.Outgoing(&o) || o.Here || !o.Time.Before(maxTime) {
 		return alarm, false
 	}
-	m.sendsBy.Store(uint32(o.MTA))
+	m.outgoingMTA.Store(uint32(o.MTA))
 	if o.Writer == maillog.ByProgram {
 		o.Name = m.o.Users.Name(o.Name)
-		if site := siteOf(o.Name, o.Place); site != "" {
+		if site := webSiteDir(o.Name, o.Place); site != "" {
 			o.Name = []byte(site)
 		}
 	}
 	return m.o.Anomalies.Sent(&o)
 }
 
-// webServers are the users as which distributions run web servers and PHP. All sites of a host may belong to one of them.
-var webServers = map[string]bool{"www-data": true, "apache": true, "nginx": true, "http": true, "www": true, "wwwrun": true, "nobody": true, "lighttpd": true, "caddy": true}
+// webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
+// of them.
+var webServerUsers = map[string]bool{"www-data": true, "apache": true, "nginx": true, "http": true, "www": true, "wwwrun": true, "nobody": true, "lighttpd": true, "caddy": true}
 
-// siteOf returns the folder of a web site whose programs run as the web server's user, such as /var/www/shop of /var/www/shop/html/contact.php. Each
-// site has habits of its own. It is empty if the user has one site, or the log does not say from where it sent.
-func siteOf(user, place []byte) string {
-	if !webServers[string(user)] || !bytes.HasPrefix(place, []byte("/")) {
+// webSiteDir returns the directory of the web site that contains a script run by a web server user, such as
+// /var/www/shop for /var/www/shop/html/contact.php. Each site gets its own baseline. The result is empty for other
+// users, and if the log has no absolute path.
+func webSiteDir(user, path []byte) string {
+	if !webServerUsers[string(user)] || !bytes.HasPrefix(path, []byte("/")) {
 		return ""
 	}
-	parts := strings.SplitAfterN(control.Printable(string(place)), "/", 5) // "/", "var/", "www/", "shop/", "html/contact.php"
+	parts := strings.SplitAfterN(control.Printable(string(path)), "/", 5) // "/", "var/", "www/", "shop/", "html/contact.php"
 	if last := len(parts) - 1; last < 4 && strings.Contains(parts[last], ".php") {
-		parts = parts[:last] // a file in there
+		parts = parts[:last] // drop the script's file name
 	}
 	return strings.TrimSuffix(strings.Join(parts[:min(len(parts), 4)], ""), "/")
 }
 
-// LocalUsers are the names of the users whose programs send mail, by what the log has. Postfix logs their numbers.
-type LocalUsers struct{ known sync.Map }
+// LocalUsers resolves and caches the names of local users whose programs send mail. Postfix logs only their UIDs.
+type LocalUsers struct{ cache sync.Map }
 
+// Name returns the user name for a logged UID, or the logged value if it cannot be resolved.
 func (u *LocalUsers) Name(logged []byte) []byte {
-	if name, ok := u.known.Load(string(logged)); ok {
+	if name, ok := u.cache.Load(string(logged)); ok {
 		return name.([]byte)
 	}
 	name := []byte(cmp.Or(control.UserName(string(logged)), string(logged)))
-	u.known.Store(string(logged), name)
+	u.cache.Store(string(logged), name)
 	return name
 }
 
 // observeLine looks for a compromised account in a line. tickAnomalies reports a stale alarm if it still applies then.
 func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
-	if a, ok := m.mailOf(parser, e, at.Now); ok && !at.Stale(a.Since) {
-		m.tellHacked(&a, at.Now)
+	if a, ok := m.detectAnomaly(parser, e, at.Now); ok && !at.Stale(a.Since) {
+		m.reportCompromised(&a, at.Now)
 	}
 }
 
-// tellHacked opens a case about an account that somebody else uses, or renews it. A new one is told to account_hook.
-func (m *AccountMonitor) tellHacked(a *anomaly.Alarm, now time.Time) {
-	if !m.o.Logins.Open(caseOf(a)) {
+// reportCompromised opens or updates the case about a compromised account. For a new case about a login, it triggers
+// account_hook.
+func (m *AccountMonitor) reportCompromised(a *anomaly.Alarm, now time.Time) {
+	if !m.o.Logins.Open(caseFromAlarm(a)) {
 		return
 	}
 	m.o.Log.Warn("somebody else seems to send mail with an account: `mxshieldctl accounts` names it")
@@ -81,10 +86,10 @@ func (m *AccountMonitor) tellHacked(a *anomaly.Alarm, now time.Time) {
 	m.o.State.ScheduleCommit()
 }
 
-func caseOf(a *anomaly.Alarm) control.AccountCase {
+func caseFromAlarm(a *anomaly.Alarm) control.AccountCase {
 	c := control.AccountCase{Login: a.Name, Kind: control.CaseHacked, Since: a.Since.UTC(), Text: a.Text, Queue: a.Queue}
 	switch {
-	case a.Text == "": // the case from before a restart stays as it is
+	case a.Text == "": // a case from before a restart keeps its text
 	case a.Kind == maillog.ByAddress:
 		c.Of = control.OfMachine
 		c.Text += "; it is a machine that sends without a login"
@@ -102,35 +107,37 @@ func caseOf(a *anomaly.Alarm) control.AccountCase {
 	return c
 }
 
-// RenewHacked adds to the cases what the accounts have sent since.
+// UpdateCompromisedCases adds the latest messages of compromised accounts to their cases.
 func (m *AccountMonitor) RenewHacked(now time.Time) {
 	for _, a := range m.o.Anomalies.Alarms(now) {
-		m.tellHacked(&a, now)
+		m.reportCompromised(&a, now)
 	}
 }
 
-// tickAnomalies is called once a minute. It brings the cases to the present.
+// tickAnomalies updates the cases about compromised accounts and closes those whose alarm has ended. It is called once
+// a minute.
 func (m *AccountMonitor) tickAnomalies(now time.Time) {
 	m.o.Anomalies.Tick(now)
 	m.RenewHacked(now)
 	for _, c := range m.o.Logins.Cases(control.CaseHacked, time.Time{}) {
-		if !m.o.Anomalies.Hacked(now, m.namesOf(c.Login, now)...) {
+		if !m.o.Anomalies.Hacked(now, m.accountNames(c.Login, now)...) {
 			m.o.Logins.Close(c.Login, control.CaseHacked)
 		}
 	}
 }
 
-// ClearCase ends a case about an account, because somebody has looked at it. A login that account_hook has locked is told to unlock_hook.
+// ClearCase closes a case after an operator has reviewed it. For a login that account_hook has locked, it triggers
+// unlock_hook.
 func (m *AccountMonitor) ClearCase(c *control.AccountCase, owner bool, why string, now time.Time) {
-	m.o.Anomalies.Clear(now, owner, m.namesOf(c.Login, now)...)
+	m.o.Anomalies.Clear(now, owner, m.accountNames(c.Login, now)...)
 	m.o.Logins.Close(c.Login, c.Kind)
 	if c.Kind == control.CaseHacked && c.Of == "" {
 		m.o.Alerts.TellCleared(now, c.Login, why)
 	}
 }
 
-// namesOf returns all names of an account. Some log in to read mail with another name than to send it.
-func (m *AccountMonitor) namesOf(login string, now time.Time) []string {
+// accountNames returns a login and its aliases. Some users read mail under a different name than they send it.
+func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
 	names := []string{login}
 	for _, a := range m.o.Logins.About(login, now).Accounts {
 		if a.Login == login {
@@ -140,29 +147,29 @@ func (m *AccountMonitor) namesOf(login string, now time.Time) []string {
 	return names
 }
 
-// warnCompromised warns of hacked accounts.
+// warnCompromised adds a status warning about compromised accounts.
 func (m *AccountMonitor) warnCompromised(warnings map[string]string) {
 	var names, logins []string
 	for _, c := range m.o.Logins.Cases(control.CaseHacked, time.Time{}) {
 		names, logins = append(names, c.Login+" ("+c.Text+")"), append(logins, c.Login)
 	}
 	if len(names) > 0 {
-		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.Few(names, maxNamed) + "; `" + accountsCommand(logins) + "` says what to do"
+		warnings["accounts hacked"] = "somebody else seems to send mail as " + hint.Few(names, maxNamesInWarning) + "; `" + accountsCommand(logins) + "` says what to do"
 	}
 }
 
-// AddMail adds to accounts what mail they send, and which mail server has it.
+// AddMailStats adds each account's sending statistics to a, and the name of the MTA that queues the mail.
 func (m *AccountMonitor) AddMail(a *control.Accounts, now time.Time) {
 	for i := range a.Accounts {
 		x := &a.Accounts[i]
 		x.Mail = m.o.Anomalies.About(now, append([]string{x.Login}, x.Also...)...)
 	}
-	if by := maillog.MTA(m.sendsBy.Load()); by != maillog.Auto { // it may only send, and then it has no events
+	if by := maillog.MTA(m.outgoingMTA.Load()); by != maillog.Auto { // an MTA that only sends mail produces no events
 		a.Server = by.String()
 	}
 }
 
-// Forget removes all that is known about an account, and returns the names under which it was known.
+// Forget deletes all records of an account and returns all of its names.
 func (m *AccountMonitor) Forget(login string) (names []string) {
 	names = m.o.Logins.Forget(login)
 	m.o.Anomalies.Forget(names...)

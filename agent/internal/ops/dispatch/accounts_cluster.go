@@ -24,16 +24,16 @@ func NewLoginHasher(keyFile string) *LoginHasher {
 	return m
 }
 
-// refresh reads the cluster's key, which may have changed.
+// refresh rereads the cluster key, which may have changed.
 func (m *LoginHasher) refresh() {
 	if m == nil {
 		return
 	}
-	var key []byte // a cluster without a key stays on this host
+	var key []byte // a cluster without a key is confined to this host
 	if file := m.keyFile; file != "" {
 		keys, err := gossip.DeriveKeys(file, "login names")
 		if err != nil {
-			return // the last one still is as good as any
+			return // keep using the previous key
 		}
 		key = keys[0]
 	}
@@ -41,35 +41,36 @@ func (m *LoginHasher) refresh() {
 }
 
 // Hash returns the hash of a login name.
-func (m *LoginHasher) Hash(login string) (mark accounts.Mark) {
+func (m *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
 	key := m.key.Load()
 	if key == nil {
-		return mark
+		return hash
 	}
 	h := hmac.New(sha256.New, *key)
 	h.Write([]byte(login))
-	copy(mark[:], h.Sum(nil))
-	return mark
+	copy(hash[:], h.Sum(nil))
+	return hash
 }
 
-// LoginFailures returns, for the other nodes, the logins that are tried from many addresses.
+// LoginFailures returns the logins that fail from many addresses, for replication to the peers.
 func (m *AccountMonitor) LoginFailures() (list []replica.Guessed) {
 	for _, t := range m.o.Logins.Tell(m.o.Table.Steady(time.Now())) {
-		list = append(list, replica.Guessed{Mark: t.Mark, Sources: t.Sources})
+		list = append(list, replica.Guessed{Mark: t.Hash, Sources: t.Sources})
 	}
 	return list
 }
 
 // MergeLoginFailures receives the LoginFailures of another node.
-func (m *AccountMonitor) MergeLoginFailures(member string, list []replica.Guessed) {
-	tried := make([]accounts.Tried, 0, len(list))
+func (m *AccountMonitor) MergeLoginFailures(peer string, list []replica.Guessed) {
+	tried := make([]accounts.LoginFailures, 0, len(list))
 	for _, g := range list {
-		tried = append(tried, accounts.Tried{Mark: g.Mark, Sources: g.Sources})
+		tried = append(tried, accounts.LoginFailures{Hash: g.Mark, Sources: g.Sources})
 	}
-	m.o.Logins.Heard(member, tried, m.o.Table.Steady(time.Now()))
+	m.o.Logins.Heard(peer, tried, m.o.Table.Steady(time.Now()))
 }
 
-// tickLogins is called once a minute.
+// tickLogins reloads the cluster key, discards the counts of suspended peers and expires login records. It is called
+// once a minute.
 func (m *AccountMonitor) tickLogins(now time.Time) {
 	m.o.Hasher.refresh()
 	for _, name := range m.o.Table.Suspended() {

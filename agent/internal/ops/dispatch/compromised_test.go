@@ -81,8 +81,8 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	}
 }
 
-// A container network gives all clients one private address. Mail from it to our own domains is inbound. Mail to other
-// domains counts as sent by a machine of ours.
+// A container network gives all clients one private address. Mail from it to the local domains is inbound. Mail to
+// other domains counts as sent by a local machine.
 func TestInboundMailThroughProxyIsNotOutgoing(t *testing.T) {
 	t.Parallel()
 	for domain, alarms := range map[string]int{"ours.example": 0, "friends.example": 1} {

@@ -1,6 +1,6 @@
 // Package dispatch passes the pipeline's events to the operator features. Dispatcher is the pipeline's observer.
-// AccountMonitor joins the login tracker (accounts.go), the detector of compromised accounts (accounts_anomaly.go) and
-// the other nodes (accounts_cluster.go), and raises alerts about accounts.
+// AccountMonitor combines the login tracker (accounts.go), the detector of compromised accounts (accounts_anomaly.go)
+// and the peers' failure counts (accounts_cluster.go), and raises alerts about accounts.
 package dispatch
 
 import (
@@ -25,7 +25,7 @@ type Options struct {
 	Complaints *complaints.Counter
 	Readers    *complaints.Readers
 	Page       *responder.Page      // nil without blocked_page
-	OwnMail    func(*maillog.Event) // counts what our own addresses send; nil without dns.own
+	OwnMail    func(*maillog.Event) // counts mail from the site's own addresses; nil without dns.own
 }
 
 // A Dispatcher implements pipeline.Observer.
@@ -34,10 +34,10 @@ type Dispatcher struct{ o Options }
 // New returns a Dispatcher.
 func New(o Options) *Dispatcher { return &Dispatcher{o} }
 
-// OnLine counts the local recipients and our own outgoing mail, and looks for compromised accounts.
+// OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
 func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at pipeline.Clock) {
 	if e != nil && e.Kind == maillog.Recipient {
-		d.o.Readers.Got(e.User, e.Time)
+		d.o.Readers.RecordDelivery(e.User, e.Time)
 	}
 	d.o.Accounts.observeLine(parser, e, at)
 	if e != nil && !at.Backfill && d.o.OwnMail != nil {
@@ -64,7 +64,8 @@ func (d *Dispatcher) OnExempt() { d.o.Alerts.Spared() }
 // OnReset discards the complaints about unblocked sources.
 func (d *Dispatcher) OnReset(list []netip.Prefix) { d.o.Complaints.Forget(list) }
 
-// OnRemote records a self-service unblock, or exempts the network of our own users from another node's login block.
+// OnRemote records a self-service unblock, or exempts a source in a local user's network from a peer's brute-force
+// block.
 func (d *Dispatcher) OnRemote(e *block.Entry) (exempt bool) {
 	if e.Kind == block.Clear {
 		d.o.Page.RecordRemote(e)

@@ -9,50 +9,51 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/accounts"
 )
 
-// loginExemptions are sources that another member blocks because they failed once on an account that is guessed. That is too little to shut out
-// people who log in on this host, perhaps through the same NAT. So the block does not hold here if somebody logs in from the source's network.
-// The source has tries of its own here.
+// loginExemptions holds sources that a peer has blocked for a single failed login on an account under attack. That is
+// too little evidence to lock out this host's users, who may share the source's NAT. The block therefore does not apply
+// here if users log in from the source's network, and the source gets its own attempts on this host.
 type loginExemptions struct {
-	mu    sync.Mutex
-	until map[netip.Prefix]time.Time
+	mu        sync.Mutex
+	expiresAt map[netip.Prefix]time.Time
 }
 
 const maxExemptions = 10_000
 
-// add looks at a block of another member. It says whether its source is a new guest.
-func (g *loginExemptions) add(e *block.Entry, book *accounts.Tracker) bool {
-	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.Pause || !book.LogsIn(e.Prefix.Addr()) {
+// add exempts the source of a peer's block if it qualifies, and reports whether it did.
+func (x *loginExemptions) add(e *block.Entry, tracker *accounts.Tracker) bool {
+	if e.Cause != block.AuthBrute || e.Until.Sub(e.Since) > accounts.Pause || !tracker.LogsIn(e.Prefix.Addr()) {
 		return false
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.until == nil {
-		g.until = map[netip.Prefix]time.Time{}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.expiresAt == nil {
+		x.expiresAt = map[netip.Prefix]time.Time{}
 	}
-	if _, ok := g.until[e.Prefix]; !ok && len(g.until) >= maxExemptions {
+	if _, ok := x.expiresAt[e.Prefix]; !ok && len(x.expiresAt) >= maxExemptions {
 		return false
 	}
-	g.until[e.Prefix] = e.Until
+	x.expiresAt[e.Prefix] = e.Until
 	return true
 }
 
-// revoke ends that: the source has used up its tries here. It says whether it was a guest.
-func (g *loginExemptions) revoke(p netip.Prefix) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	_, was := g.until[p]
-	delete(g.until, p)
+// revoke ends the exemption of a source that has used up its attempts on this host. It reports whether the source was
+// exempt.
+func (x *loginExemptions) revoke(p netip.Prefix) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	_, was := x.expiresAt[p]
+	delete(x.expiresAt, p)
 	return was
 }
 
-// rules returns the never-block rules for the guests.
-func (g *loginExemptions) rules() (list []block.Never) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+// rules returns the allowlist rules for the exempt sources and removes expired exemptions.
+func (x *loginExemptions) rules() (list []block.Never) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
 	now := time.Now()
-	for p, until := range g.until {
+	for p, until := range x.expiresAt {
 		if until.Before(now) {
-			delete(g.until, p)
+			delete(x.expiresAt, p)
 			continue
 		}
 		list = append(list, block.Never{Prefix: p, Rule: "people who log in from its network", Sender: true})

@@ -1,0 +1,169 @@
+package abusereport
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"mime/multipart"
+	"net/mail"
+	"net/netip"
+	"net/textproto"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/ops/notify"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Sender is the identity under which reports are sent, as configured by the operator.
+type Sender struct {
+	Address   string // receives replies and bounces
+	Name      string // may be empty
+	Signature string // may be empty
+}
+
+// Message is a report mail to an abuse contact.
+type Message struct {
+	From    Sender
+	To      string
+	Time    time.Time
+	Subject string
+	Text    string
+	XARF    []byte // empty if the log lacks data that XARF requires
+}
+
+// ComposeReport returns the report mail about a source. others lists further attackers in the same network, because
+// only one mail a day is sent per network.
+func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now time.Time) (*Message, error) {
+	offences := e.offences()
+	if len(offences) == 0 {
+		return nil, errors.New("there is no evidence")
+	}
+	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
+		return nil, errors.New("a mail address is none")
+	}
+	m := &Message{From: from, To: to, Time: now, XARF: encodeXARF(e, from)}
+	m.Subject = fmt.Sprintf("Abuse report: %s, %d %s", e.Source, offences[0].count, offences[0].description)
+	var b strings.Builder
+	writeLine := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
+	writeLine("Hello,")
+	writeLine("")
+	writeLine("%s attacks our mail server. You are the abuse contact of", e.Source)
+	writeLine("its network: please stop the attacks.")
+	writeLine("")
+	writeLine("Source:  %s", e.Source)
+	if x := e.lastLineWithPort(); x != nil {
+		writeLine("Port:    %d at %s", x.Port, formatUTC(x.Time))
+	}
+	writeLine("Time:    %s", e.timeRange())
+	for i, d := range offences {
+		writeLine("%-8s %d %s", [2]string{"What:", ""}[min(i, 1)], d.count, d.description)
+	}
+	if e.Source.Is6() {
+		writeLine("")
+		writeLine("The numbers are those of its whole /64.")
+	}
+	if len(e.Lines) > 0 {
+		writeLine("")
+		writeLine("Lines of our log, without names of people and hosts:")
+		writeLine("")
+		for _, x := range e.Lines {
+			writeLine("%s %s", formatUTC(x.Time), x.Text)
+		}
+	}
+	if len(others) > 0 {
+		writeLine("")
+		writeLine("Other attackers in %s:", Network(e.Source))
+		writeLine("")
+		for _, o := range others {
+			writeLine("%s: %s", o.Source, o.summary())
+		}
+	}
+	writeLine("")
+	writeLine("We saw all of this ourselves. A person reads your answer.")
+	writeLine("")
+	writeLine("-- ")
+	writeLine("%s", from.signatureText())
+	m.Text = b.String()
+	return m, nil
+}
+
+// ComposeSpamReport returns the report mail about a spam message that a local user received. lines are its redacted
+// header lines.
+func ComposeSpamReport(source netip.Addr, at time.Time, lines []string, from Sender, to string, now time.Time) (*Message, error) {
+	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
+		return nil, errors.New("a mail address is none")
+	}
+	m := &Message{From: from, To: to, Time: now, Subject: fmt.Sprintf("Abuse report: %s sent spam", source)}
+	m.Text = fmt.Sprintf(`Hello,
+
+%s sent spam to one of our users. You are the abuse contact of
+its network: please stop it.
+
+Source:  %s
+Time:    %s
+
+From its header, without the name of who got it:
+
+%s
+
+Our mail server took it from there. A person reads your answer.
+
+-- 
+%s
+`, source, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText())
+	return m, nil
+}
+
+// signatureText returns the configured signature, or else the sender's name and address.
+func (s Sender) signatureText() string {
+	if sign := strings.TrimSpace(s.Signature); sign != "" {
+		return sign
+	}
+	return strings.TrimSpace(s.Name + "\n" + s.Address)
+}
+
+// lastLineWithPort returns the newest log excerpt that includes the source port.
+func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
+	for i := range e.Lines {
+		if x := &e.Lines[i]; x.Port != 0 && (last == nil || x.Time.After(last.Time)) {
+			last = x
+		}
+	}
+	return last
+}
+
+// Encode returns the message in the format of RFC 5322 and RFC 2045.
+func (m *Message) Encode() []byte {
+	b := notify.NewComposer(m.Time.UTC(), mail.Address{Name: m.From.Name, Address: m.From.Address}, m.To, m.Subject, NewRandomID())
+	if len(m.XARF) == 0 {
+		return b.Text(m.Text)
+	}
+	parts := multipart.NewWriter(b)
+	b.Header("MIME-Version", "1.0")
+	b.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
+	b.WriteString("\r\n")
+	for _, p := range []struct{ kind, name, text string }{{notify.TextType, "", m.Text}, {"application/json", "xarf.json", string(m.XARF)}} {
+		h := textproto.MIMEHeader{"Content-Type": {p.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
+		if p.name != "" {
+			h.Set("Content-Disposition", "attachment; filename="+p.name)
+		}
+		w, _ := parts.CreatePart(h) // writes to a bytes.Buffer cannot fail
+		notify.WriteQuoted(w, p.text)
+	}
+	_ = parts.Close()
+	return b.Bytes()
+}
+
+// NewRandomID returns a random identifier for a message or a draft.
+func NewRandomID() string { return strings.ToLower(rand.Text()) }
+
+// IsMailAddress reports whether s is a plain email address that cannot inject header fields or SMTP commands.
+func IsMailAddress(s string) bool {
+	isUnsafe := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"(),:;\[]`, r) }
+	if len(s) > 254 || strings.ContainsFunc(s, isUnsafe) {
+		return false
+	}
+	a, err := mail.ParseAddress(s)
+	return err == nil && a.Address == s
+}

@@ -1,0 +1,195 @@
+package abusereport
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"mime"
+	"mime/multipart"
+	"mime/quotedprintable"
+	"net/mail"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/scripts/seeds"
+)
+
+// canary is a string that must never appear in a report. The tests substitute it for recipients, logins, IDs and host
+// names.
+const canary = "zqxjkvw"
+
+// nameEncodings lists forms in which a name can appear in a log. Clients control many of them.
+var nameEncodings = []func(string) string{
+	func(s string) string { return s },
+	strings.ToUpper,
+	func(s string) string { return s + "+news" },
+	func(s string) string { return "news+" + s },
+	func(s string) string { return s[:3] + "\r\n " + s[3:] },
+	func(s string) string { return s[:3] + "=\r\n" + s[3:] },
+	func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) },
+	func(s string) string { return base64.StdEncoding.EncodeToString([]byte("\x00" + s + "\x00x")) },
+	func(s string) string {
+		var b strings.Builder
+		for _, c := range []byte(s) {
+			fmt.Fprintf(&b, "%%%02x", c)
+		}
+		return b.String()
+	},
+	func(s string) string { return url.QueryEscape(s + "@" + s + ".example") },
+}
+
+// unfold removes line folding and whitespace from text and converts it to lower case.
+func unfold(text string) string {
+	return strings.ToLower(strings.Join(strings.Fields(strings.ReplaceAll(text, "=\r\n", "")), ""))
+}
+
+// encodedCanaries holds the canary in each of the nameEncodings.
+var encodedCanaries = func() (list []string) {
+	for _, f := range nameEncodings {
+		list = append(list, unfold(f(canary)))
+	}
+	return list
+}()
+
+// containsCanary reports whether text contains the canary in any encoding.
+func containsCanary(text string) bool {
+	text = unfold(text)
+	return slices.ContainsFunc(encodedCanaries, func(m string) bool { return strings.Contains(text, m) })
+}
+
+// namePattern matches the names and IDs in the sample log lines.
+var namePattern = regexp.MustCompile(`[\w.+-]+@[\w.-]+|\bmx\d\b|\b(bob|carol|alice|joe|hank|jack|iris|kate|dave|erin)\b|\b[0-9A-F]{10,12}\b|\b1rg\w+-\w+-\w+\b|\b622\w+\b|\b[0-9a-f]{16}\b|mail\.example\.\w+|\bh\b`)
+
+// loadCorpus returns the sample log lines of all MTAs that have a source address, and those addresses.
+func loadCorpus(t *testing.T) (lines []string, sources []netip.Addr) {
+	files, err := filepath.Glob("../../parse/maillog/testdata/*.txt")
+	if err != nil || len(files) < 8 {
+		t.Fatal(files, err)
+	}
+	for _, f := range files {
+		b, err := os.ReadFile(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		list := strings.Split(string(b), "\n")
+		for i := range len(list) - 1 {
+			means := strings.Fields(list[i+1])
+			if len(means) < 3 || means[0] != "=" || strings.HasPrefix(list[i], "\t") {
+				continue
+			}
+			if a, err := netip.ParseAddr(means[2]); err == nil {
+				lines, sources = append(lines, list[i]), append(sources, a)
+			}
+		}
+	}
+	return lines, sources
+}
+
+// decodeMail returns a raw mail followed by the decoded content of all its parts.
+func decodeMail(t *testing.T, raw []byte) string {
+	t.Helper()
+	m, err := mail.ReadMessage(bytes.NewReader(raw))
+	if err != nil {
+		t.Fatalf("%v\n%s", err, raw)
+	}
+	out := string(raw)
+	kind, params, err := mime.ParseMediaType(m.Header.Get("Content-Type"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if kind == "text/plain" {
+		b, err := io.ReadAll(quotedprintable.NewReader(m.Body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out + string(b)
+	}
+	for parts := multipart.NewReader(m.Body, params["boundary"]); ; {
+		p, err := parts.NextPart() // NextPart decodes quoted-printable
+		if err == io.EOF {
+			return out
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		b, err := io.ReadAll(p)
+		if err != nil {
+			t.Fatal(err)
+		}
+		out += string(b)
+		if p.FileName() == "xarf.json" {
+			var x xarfReport
+			if err := json.Unmarshal(b, &x); err != nil {
+				t.Fatal(err)
+			}
+			for _, e := range x.Evidence {
+				b, err := base64.StdEncoding.DecodeString(e.Payload)
+				if err != nil {
+					t.Fatal(err)
+				}
+				out += string(b)
+			}
+		}
+	}
+}
+
+// No local name reaches a report mail, its attachment or an AbuseIPDB report, wherever it appears in the log line of
+// any MTA.
+func TestReportsDoNotLeakLocalNames(t *testing.T) {
+	rnd := rand.New(rand.NewPCG(seeds.Of(t), 0))
+	lines, sources := loadCorpus(t)
+	now := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+	from := Sender{Address: "abuse@example.org", Name: "Example", Signature: "Call us."}
+	const rounds = 4
+	reportedLines, attached, withName := 0, 0, 0
+	for range rounds {
+		for i, line := range lines {
+			disguise := func(string) string { return nameEncodings[rnd.IntN(len(nameEncodings))](canary) }
+			marked := namePattern.ReplaceAllStringFunc(line, disguise)
+			// Sometimes insert the canary at a random position after the syslog prefix.
+			if words := strings.SplitAfter(marked, " "); rnd.IntN(3) == 0 && len(words) > 8 {
+				at := 6 + rnd.IntN(len(words)-6)
+				words[at] = disguise("") + words[at]
+				marked = strings.Join(words, "")
+			}
+			stored := maillog.Redact([]byte(marked))
+			if containsCanary(stored) {
+				withName++
+			}
+			x, ok := maillog.ForOutside(stored, now, sources[i])
+			if !ok {
+				continue
+			}
+			reportedLines++
+			e := &Evidence{
+				Source: sources[i], First: now.Add(-time.Hour), Last: now, Lines: []maillog.Excerpt{x},
+				Counts: map[maillog.Kind]uint32{maillog.AuthFailure: 7, maillog.Trap: 1, maillog.DNSBLReject: 3},
+			}
+			l, err := ComposeReport(e, []*Evidence{e}, from, "abuse@example.net", now)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if len(l.XARF) > 0 {
+				attached++
+			}
+			if out := decodeMail(t, l.Encode()) + NewIPReport(e, now).Comment; containsCanary(out) {
+				t.Fatalf("%s\nbecame\n%s", marked, out)
+			}
+		}
+	}
+	t.Logf("%d lines, %d of them reported, %d with an attachment; %d contain a name in their stored form", rounds*len(lines), reportedLines, attached, withName)
+	if reportedLines < rounds*len(lines)/5 || attached == 0 || withName < 1000 {
+		t.Error("too few lines were reported for a meaningful test")
+	}
+}

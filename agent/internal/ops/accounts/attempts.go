@@ -1,0 +1,92 @@
+package accounts
+
+import "net/netip"
+
+// These are the trust levels of a source that fails to log in.
+const (
+	trustNone         = iota // its network has no successful login
+	trustUnknownName         // neither its network nor the name has a successful login
+	trustKnownNetwork        // its network has a successful login
+	trustOwnNetwork          // its network logs in to this account, or the source itself to any
+)
+
+// An attemptLimiter tracks how much of its attemptLimit each source has used.
+type attemptLimiter map[attemptKey]uint32 // Unix time at which the token bucket is full again
+
+type attemptKey struct {
+	nameHash uint64 // hash of the login name
+	source   source
+}
+
+// consume records n failures and reports whether the source has no attempts left.
+func (t *attemptLimiter) consume(k attemptKey, kind, n int, now uint32) (over bool) {
+	a := &attemptLimits[kind]
+	if a.burst == 1 {
+		return true
+	}
+	if *t == nil {
+		*t = attemptLimiter{}
+	}
+	free := max((*t)[k], now)
+	if free > now+uint32(a.burst)*a.refillInterval { // the clock was set back, or the trust level rose
+		free = now
+	}
+	free += uint32(min(n, a.burst)) * a.refillInterval
+	over = free > now+uint32(a.burst-1)*a.refillInterval
+	if over {
+		free = min(free, now+uint32(a.burst)*a.refillInterval)
+	}
+	if len(*t) >= maxAttemptBuckets {
+		t.evict(now)
+	}
+	(*t)[k] = free
+	return over
+}
+
+// evict removes the buckets that are full again, and then arbitrary ones if that frees too little space.
+func (t *attemptLimiter) evict(now uint32) {
+	for k, free := range *t {
+		if free <= now {
+			delete(*t, k)
+		}
+	}
+	for k := range *t {
+		if len(*t) < maxAttemptBuckets*7/8 {
+			return
+		}
+		delete(*t, k)
+	}
+}
+
+// HasLoginsFrom reports whether the network of a has had a recent successful login.
+func (tr *Tracker) LogsIn(a netip.Addr) bool {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.accounts.networks[sourceOf(a).network()].accounts > 0
+}
+
+// trustLevel classifies a source that fails to log in to the account a, which may be nil. attackStart is the start of
+// the attack on a, or 0. A network whose first login came after that is trusted less, because the attacker may have
+// found the password.
+func (tr *Tracker) trustLevel(a *account, s source, attackStart, now uint32) int {
+	if a != nil {
+		if p := a.findNetwork(s); p != nil && isRecent(p.LastLogin, now, knownNetworkTTL) {
+			if attackStart != 0 && p.FirstLogin >= attackStart && !a.hasEvictedNetwork(s, now) {
+				return trustKnownNetwork
+			}
+			return trustOwnNetwork
+		}
+		if a.hasEvictedNetwork(s, now) {
+			return trustOwnNetwork
+		}
+	}
+	switch {
+	case tr.accounts.sources[s] > 0 && tr.accounts.networks[s.network()].accounts > 0:
+		return trustOwnNetwork
+	case tr.accounts.networks[s.network()].accounts > 0:
+		return trustKnownNetwork
+	case a == nil:
+		return trustUnknownName
+	}
+	return trustNone
+}

@@ -1,0 +1,221 @@
+package accounts
+
+import (
+	"iter"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// An attack is a distributed brute-force attack on one account. Times are Unix times in seconds.
+type attack struct {
+	Since       uint32 `json:"since"`
+	LastFailure uint32 `json:"last"`
+	Until       uint32 `json:"until"` // end of the attack unless more failures arrive
+	Failures    uint32 `json:"failures"`
+	Sources     uint32 `json:"sources,omitempty"` // source count before the last restart, which reset the counting
+}
+
+// activeSince returns the start time of the attack, or 0 if it is not active.
+func (a *attack) activeSince(now uint32) uint32 {
+	if a.isActive(now) {
+		return a.Since
+	}
+	return 0
+}
+
+func (a *attack) isActive(now uint32) bool {
+	return a.Since != 0 && now < a.Until && a.Since <= now+hour
+}
+
+// A failureCount counts the sources and networks that fail to log in under a name, excluding those with successful
+// logins.
+type failureCount struct {
+	sources     distinctWindow
+	networks    distinctWindow
+	early       []earlyFailure // latest failures before the attack was detected
+	oldestEarly int            // index of the oldest element once early is full
+	attack      attack
+}
+
+type earlyFailure struct {
+	source source
+	at     uint32
+}
+
+func newFailureCount() *failureCount {
+	return &failureCount{sources: distinctWindow{periodSeconds: hour / 2}, networks: distinctWindow{periodSeconds: day / 2}}
+}
+
+// A distinctWindow estimates the number of distinct values in the current and the previous period. Its exported fields
+// can be stored as JSON.
+type distinctWindow struct {
+	Period   uint32          `json:"number"` // number of the current period since the Unix epoch
+	Current  sketch.Distinct `json:"now"`
+	Previous sketch.Distinct `json:"old"`
+
+	periodSeconds uint32 // length of a period in seconds
+	count         int    // cached count for both periods, if countValid is set
+	countValid    bool
+}
+
+func (w *distinctWindow) rotate(at uint32) {
+	n := at / w.periodSeconds
+	if n == w.Period {
+		return
+	}
+	w.countValid = false
+	switch {
+	case n == w.Period+1:
+		w.Previous, w.Current, w.Period = w.Current, sketch.Distinct{}, n
+	case n > w.Period || n+2 < w.Period: // time jumped forward, or the clock was set back
+		w.Previous, w.Current, w.Period = sketch.Distinct{}, sketch.Distinct{}, n
+	}
+}
+
+func (w *distinctWindow) add(hash uint64, at uint32) {
+	w.rotate(at)
+	in := &w.Current
+	if at/w.periodSeconds != w.Period {
+		in = &w.Previous
+	}
+	if !in.Has(hash) {
+		in.Add(hash)
+		w.countValid = false
+	}
+}
+
+func (w *distinctWindow) has(hash uint64, at uint32) bool {
+	w.rotate(at)
+	return w.Current.Has(hash) || w.Previous.Has(hash)
+}
+
+func (w *distinctWindow) len(at uint32) int {
+	w.rotate(at)
+	if !w.countValid {
+		both := w.Current.With(&w.Previous)
+		w.count, w.countValid = both.Len(), true
+	}
+	return w.count
+}
+
+// A failureTable tracks the names with the most failed logins. Accounts and other names are stored separately, so that
+// nonexistent names cannot evict accounts.
+type failureTable struct {
+	accounts, otherNames *sketch.Top[string, *failureCount]
+	lastDecayHour        uint32
+}
+
+// add counts n more failures for name and returns its failureCount.
+func (t *failureTable) add(name string, isAccount bool, n int) *failureCount {
+	if t.accounts == nil {
+		t.accounts, t.otherNames = sketch.NewTop[string, *failureCount](maxCountedAccounts), sketch.NewTop[string, *failureCount](maxCountedOtherNames)
+	}
+	top := t.otherNames
+	if isAccount {
+		top = t.accounts
+	}
+	c, fresh := top.Add(name, float64(n))
+	if fresh || c.Value == nil {
+		c.Value = newFailureCount()
+	}
+	return c.Value
+}
+
+// find returns the failureCount of name, or nil if there is none.
+func (t *failureTable) find(name string) *failureCount {
+	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+		if c := top.Get(name); c != nil {
+			return c.Value
+		}
+	}
+	return nil
+}
+
+func (t *failureTable) forget(name string) (any bool) {
+	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+		if c := top.Get(name); c != nil {
+			c.Value, any = nil, true
+			top.Remove(name, c.Weight)
+		}
+	}
+	return any
+}
+
+// decay halves the weights once an hour, so that old failures do not occupy a slot forever.
+func (t *failureTable) decay(now uint32) {
+	if now/hour == t.lastDecayHour {
+		return
+	}
+	t.lastDecayHour = now / hour
+	for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+		for _, c := range top.Counters() {
+			c.Weight, c.Error = c.Weight/2, c.Error/2
+		}
+	}
+}
+
+// countUntrustedFailure counts a failed login from a source that is not trusted for the account, and starts or extends
+// an attack if a threshold is reached.
+func (tr *Tracker) countUntrustedFailure(t *failureCount, name string, s source, at uint32) {
+	t.sources.add(tr.hash(uint64(s)), at)
+	t.networks.add(tr.hash(uint64(s.network())), at)
+	n, g := t.sources.len(at), &t.attack
+	all := n
+	if n >= minLocalSources && n < attackSourceThreshold {
+		others, _ := tr.peers.count(tr.hashLogin, name, at)
+		all += others
+	}
+	networks := t.networks.len(at)
+	switch {
+	case g.isActive(at) && (n >= ongoingAttackThreshold || networks >= attackNetworkThreshold), all >= attackSourceThreshold, networks >= attackNetworkThreshold:
+		if !g.isActive(at) {
+			*g = attack{Since: at}
+		}
+		g.Until = max(g.Until, at+uint32(Pause.Seconds()))
+	case !g.isActive(at):
+		t.addEarlyFailure(earlyFailure{s, at})
+	}
+	if g.isActive(at) {
+		g.LastFailure = max(g.LastFailure, at)
+	}
+}
+
+// sourceCount returns the estimated number of addresses that take part in the attack.
+func (t *failureCount) sourceCount(now uint32) int {
+	return max(t.sources.len(now), int(t.attack.Sources))
+}
+
+func (t *failureCount) addEarlyFailure(e earlyFailure) {
+	if len(t.early) < maxEarlyFailures {
+		t.early = append(t.early, e)
+		return
+	}
+	t.early[t.oldestEarly] = e
+	t.oldestEarly = (t.oldestEarly + 1) % maxEarlyFailures
+}
+
+// all iterates over the names with failed logins, accounts first.
+func (t *failureTable) all() iter.Seq2[string, *failureCount] {
+	return func(yield func(string, *failureCount) bool) {
+		for _, top := range []*sketch.Top[string, *failureCount]{t.accounts, t.otherNames} {
+			for _, c := range top.Counters() {
+				if !yield(c.Key, c.Value) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// promote moves the failureCount of name to the table of accounts after its first successful login.
+func (t *failureTable) promote(name string) {
+	c := t.otherNames.Get(name)
+	if c == nil {
+		return
+	}
+	was, weight := c.Value, c.Weight-c.Error
+	c.Value = nil
+	t.otherNames.Remove(name, c.Weight)
+	a, _ := t.accounts.Add(name, max(weight, 1))
+	a.Value = was
+}

@@ -1,0 +1,184 @@
+package accounts
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+const (
+	maxResponseAccounts = 200 // accounts in one API response
+
+	// A failure counts as an outdated saved password if it repeats this often over this period. Unlike a user who
+	// mistypes, a mail client keeps failing for hours.
+	savedPasswordMinFailures = 5
+	savedPasswordMinDuration = hour
+)
+
+// About returns the records of a login. A login without a domain also matches that name in any domain. If login is
+// empty, About returns the accounts that need attention: those under a brute-force attack, with an open case, or with a
+// failing saved password.
+func (tr *Tracker) About(login string, now time.Time) control.Accounts {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	at := unixSeconds(now)
+	resp := control.Accounts{Now: now.UTC(), Days: int(tr.retention / day), Known: tr.accounts.count, Accounts: []control.Account{}}
+	names := tr.matchingNames(normalizeLogin([]byte(login)))
+	if login == "" {
+		names = tr.namesNeedingAttention(at)
+	}
+	for _, name := range names[:min(len(names), maxResponseAccounts)] {
+		resp.Accounts = append(resp.Accounts, tr.describeAccount(name, at))
+	}
+	return resp
+}
+
+// matchingNames returns the accounts and other recorded names that match login.
+func (tr *Tracker) matchingNames(login string) (names []string) {
+	if login == "" {
+		return nil
+	}
+	add := func(name string) {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	if a := tr.accounts.find(login); a != nil {
+		add(a.Name)
+	} else if tr.failures.find(login) != nil {
+		add(login)
+	}
+	for _, c := range tr.cases {
+		if c.Login == login {
+			add(login)
+		}
+	}
+	if strings.Contains(login, "@") {
+		return names
+	}
+	first := len(names)
+	for i := range tr.accounts.shards {
+		for name := range tr.accounts.shards[i].accounts {
+			if local, _, ok := strings.Cut(name, "@"); ok && local == login {
+				add(name)
+			}
+		}
+	}
+	slices.Sort(names[first:])
+	return names
+}
+
+// namesNeedingAttention returns the accounts that an operator should review, most recently affected first.
+func (tr *Tracker) namesNeedingAttention(now uint32) (names []string) {
+	last := map[string]uint32{}
+	record := func(name string, at uint32) { last[name] = max(last[name], at) }
+	for _, c := range tr.cases {
+		if !c.Done {
+			record(c.Login, unixSeconds(c.Since))
+		}
+	}
+	for name, t := range tr.failures.all() {
+		if t.attack.isActive(now) {
+			record(name, t.attack.LastFailure)
+		}
+	}
+	for i := range tr.accounts.shards {
+		for name, a := range tr.accounts.shards[i].accounts {
+			for _, f := range a.FailingNetworks {
+				if f.isSavedPassword() && isRecent(f.LastFailure, now, day) {
+					record(name, f.LastFailure)
+				}
+			}
+		}
+	}
+	for name := range last {
+		names = append(names, name)
+	}
+	slices.SortFunc(names, func(a, tr string) int { return cmp.Or(cmp.Compare(last[tr], last[a]), cmp.Compare(a, tr)) })
+	return names
+}
+
+// isSavedPassword reports whether the failures look like an outdated saved password rather than a user who mistypes.
+func (f *failingNetwork) isSavedPassword() bool {
+	return f.Known && f.Count >= savedPasswordMinFailures && f.LastFailure-f.Since >= savedPasswordMinDuration
+}
+
+// describeAccount returns the API view of an account, or of a name that has only failed logins.
+func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
+	x := control.Account{Login: name}
+	a := tr.accounts.find(name)
+	if a != nil {
+		x.Also, x.First, x.Last = slices.Clone(a.Aliases), timeFromUnix(a.FirstLogin), timeFromUnix(a.LastLogin)
+		for _, p := range a.Networks {
+			x.Networks = append(x.Networks, control.AccountNetwork{
+				Network: p.Source.networkPrefix(), First: timeFromUnix(p.FirstLogin), Last: timeFromUnix(p.LastLogin), Days: int(p.ActiveDays), Others: tr.countOtherAccounts(a, p.Source),
+			})
+		}
+		for _, f := range a.FailingNetworks {
+			x.Failures = append(x.Failures, control.AccountFailure{
+				Source: f.Source.prefix(), Since: timeFromUnix(f.Since), Last: timeFromUnix(f.LastFailure), Times: int(f.Count), Known: f.Known, Others: tr.countOtherAccounts(a, f.Source),
+			})
+		}
+		slices.SortFunc(x.Networks, func(a, tr control.AccountNetwork) int { return tr.Last.Compare(a.Last) })
+		slices.SortFunc(x.Failures, func(a, tr control.AccountFailure) int { return tr.Last.Compare(a.Last) })
+	}
+	x.Guessed = tr.describeAttack(name, now)
+	for _, c := range slices.Backward(tr.cases) {
+		if c.Login == name {
+			c.Queue = slices.Clone(c.Queue)
+			x.Cases = append(x.Cases, c)
+		}
+	}
+	return x
+}
+
+// countOtherAccounts returns the number of accounts other than a that log in from the network of s.
+func (tr *Tracker) countOtherAccounts(a *account, s source) int {
+	n := tr.accounts.networks[s.network()].accounts
+	if p := a.findNetwork(s); p != nil && p.indexed && !p.Untrusted {
+		n--
+	}
+	return n
+}
+
+// describeAttack returns the API view of the current brute-force attack on name, or nil if there is none.
+func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess {
+	t := tr.failures.find(name)
+	if t == nil || !t.attack.isActive(now) {
+		return nil
+	}
+	_, members := tr.peers.count(tr.hashLogin, name, now)
+	return &control.AccountGuess{
+		Since: timeFromUnix(t.attack.Since), Last: timeFromUnix(t.attack.LastFailure), Sources: t.sourceCount(now), Failures: int(t.attack.Failures), Members: members,
+	}
+}
+
+// UnderAttack returns the accounts that are under a brute-force attack, sorted by name. It omits names without a
+// successful login, because they are attacked constantly and no user is at risk.
+func (tr *Tracker) Guessed(now time.Time) (list []control.Account) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	at := unixSeconds(now)
+	for _, c := range tr.failures.accounts.Counters() {
+		if c.Value.attack.isActive(at) {
+			list = append(list, control.Account{Login: c.Key, Guessed: tr.describeAttack(c.Key, at)})
+		}
+	}
+	slices.SortFunc(list, func(a, tr control.Account) int { return strings.Compare(a.Login, tr.Login) })
+	return list
+}
+
+// Cases returns the open cases of the given kind that began after since, oldest first.
+func (tr *Tracker) Cases(kind string, since time.Time) (list []control.AccountCase) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	for _, c := range tr.cases {
+		if c.Kind == kind && !c.Done && c.Since.After(since) {
+			list = append(list, c)
+		}
+	}
+	return list
+}

@@ -1,0 +1,615 @@
+package accounts
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A scenario is a Tracker with a fake clock. It collects the blocks and cases that events cause.
+type scenario struct {
+	*testing.T
+	tracker *Tracker
+	now     time.Time
+	blocked map[netip.Addr]int
+	cases   []control.AccountCase
+}
+
+func newScenario(t *testing.T) *scenario {
+	return &scenario{T: t, tracker: New(30 * 24 * time.Hour), now: time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC), blocked: map[netip.Addr]int{}}
+}
+
+func (s *scenario) observe(kind maillog.Kind, login, from string) (stopped bool) {
+	return s.observeAddr(kind, login, netip.MustParseAddr(from))
+}
+
+func (s *scenario) observeAddr(kind maillog.Kind, login string, from netip.Addr) (stopped bool) {
+	result := s.tracker.Note(&maillog.Event{Kind: kind, Login: []byte(login), Source: from, Time: s.now, Count: 1}, s.now)
+	for _, a := range result.Stop {
+		s.blocked[a]++
+	}
+	s.cases = append(s.cases, result.Cases...)
+	return slices.Contains(result.Stop, sourceOf(from).addr())
+}
+
+func (s *scenario) logIn(login, from string) { s.observe(maillog.AuthSuccess, login, from) }
+func (s *scenario) failLogin(login, from string) bool {
+	return s.observe(maillog.AuthFailure, login, from)
+}
+func (s *scenario) advance(d time.Duration) { s.now = s.now.Add(d); s.tracker.Tick(s.now) }
+
+// restart saves the Tracker and restores it into a new one.
+func (s *scenario) restart() {
+	s.Helper()
+	stored := map[string][]byte{}
+	s.tracker.Hurry()
+	s.tracker.Save(func(name string, v []byte) { stored[name] = v }, s.now)
+	s.tracker = New(30 * 24 * time.Hour)
+	if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
+		s.Fatal(err)
+	}
+}
+
+func (s *scenario) lookupAccount(login string) (a control.Account) {
+	s.Helper()
+	list := s.tracker.About(login, s.now).Accounts
+	if len(list) != 1 {
+		s.Fatalf("%q: %+v", login, list)
+	}
+	return list[0]
+}
+
+// attacker returns the address of the i-th attacker.
+func attacker(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, 198<<24|18<<16+uint32(i))))
+}
+
+// bruteForce makes n addresses fail once each within a minute.
+func (s *scenario) bruteForce(login string, first, n int) {
+	for i := range n {
+		s.now = s.now.Add(time.Minute / time.Duration(n))
+		s.observeAddr(maillog.AuthFailure, login, attacker(first+i))
+	}
+}
+
+// From the second minute on, none of 2,000 attacking addresses gets a second guess, and the account's owner is never
+// locked out.
+func TestDistributedBruteForceIsBlocked(t *testing.T) {
+	s := newScenario(t)
+	for range 20 {
+		s.logIn("anna@example.org", "203.0.113.7")
+		s.advance(24 * time.Hour)
+	}
+	s.bruteForce("Anna@example.org", 0, 2000)
+	if len(s.blocked) != 2000 {
+		t.Errorf("%d of 2000 addresses are blocked after a minute", len(s.blocked))
+	}
+	if a := s.lookupAccount("anna@example.org"); a.Guessed == nil || a.Guessed.Sources < 1800 || a.Guessed.Sources > 2200 || len(a.Cases) != 1 || a.Cases[0].Kind != control.CaseGuessed {
+		t.Errorf("%+v", a)
+	}
+	if list := s.tracker.Guessed(s.now); len(list) != 1 || list[0].Login != "anna@example.org" {
+		t.Errorf("%+v", list)
+	}
+	if s.failLogin("anna@example.org", "203.0.113.9") {
+		t.Error("one typo from the home network caused a block")
+	}
+	for range 4 {
+		s.failLogin("anna@example.org", "203.0.113.9")
+	}
+	s.logIn("anna@example.org", "192.0.2.200") // a login from a hotel
+	if len(s.cases) != 2 || s.cases[1].Kind != control.CaseNewNetwork {
+		t.Errorf("%+v", s.cases)
+	}
+	if s.failLogin("anna@example.org", "192.0.2.200") {
+		t.Error("one typo after a successful login from the same address caused a block")
+	}
+	s.advance(3 * time.Hour)
+	if a := s.lookupAccount("anna@example.org"); a.Guessed != nil || !a.Cases[1].Done || s.failLogin("anna@example.org", "192.0.0.1") {
+		t.Errorf("three hours later: %+v", a)
+	}
+}
+
+// Legitimate failures never count as an attack, and these users are not blocked during a real one.
+func TestLegitimateFailuresAreNotBlocked(t *testing.T) {
+	home, office := "203.0.113.7", "192.0.2.%d"
+	for name, live := range map[string]func(s *scenario, minute int){
+		"a family with five telephones and an old password, on mobile networks": func(s *scenario, minute int) {
+			if minute%5 == 0 {
+				for phone := range 5 {
+					s.failLogin("anna", fmt.Sprintf("100.%d.%d.%d", 64+phone, minute/5%16, minute%250))
+				}
+			}
+		},
+		"the same with a new IPv6 network twenty times a day": func(s *scenario, minute int) {
+			if minute%5 == 0 {
+				for phone := range 5 {
+					s.failLogin("anna", fmt.Sprintf("2001:db8:%x:%d::1", minute/72*5+phone, phone))
+				}
+			}
+		},
+		"the same at home": func(s *scenario, minute int) {
+			if minute%5 == 0 {
+				for range 5 {
+					s.failLogin("anna", home)
+				}
+			}
+		},
+		"a company behind changing addresses after a change of the shared password": func(s *scenario, minute int) {
+			for i := range 3 {
+				s.failLogin("anna", fmt.Sprintf(office, (minute*3+i)%250))
+			}
+		},
+		"a monitor": func(s *scenario, minute int) { s.logIn("anna", "198.51.100.3") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScenario(t)
+			for d := range 10 {
+				s.logIn("anna", home)
+				s.logIn("berta", home)
+				s.logIn("anna", fmt.Sprintf(office, d))
+				s.advance(24 * time.Hour)
+			}
+			for minute := range 3 * 24 * 60 {
+				live(s, minute)
+				s.advance(time.Minute)
+			}
+			if len(s.cases) > 0 || len(s.blocked) > 0 {
+				t.Fatalf("cases %+v, blocked %v", s.cases, s.blocked)
+			}
+			for hour := range 12 {
+				s.bruteForce("anna", 5000*hour, 2000)
+				for minute := range 59 {
+					if minute%5 == 0 { // a phone with an outdated password, at the same address as another account
+						s.failLogin("anna", home)
+						s.failLogin("anna", home)
+					}
+					s.advance(time.Minute)
+				}
+			}
+			if n := s.blocked[netip.MustParseAddr(home)]; n > 0 {
+				t.Errorf("the home address was blocked %d times", n)
+			}
+		})
+	}
+}
+
+// Postfix before 3.10 logs a failed login without the name, and Dovecot logs the name in a later line.
+func TestAttackIsDetectedWhenNameIsLoggedSeparately(t *testing.T) {
+	s := newScenario(t)
+	const sources = attackSourceThreshold * 5 / 4 // the sketch may undercount slightly
+	for i := range sources {
+		s.observeAddr(maillog.AuthFailure, "", attacker(i))
+		s.observeAddr(maillog.Other, "anna", attacker(i))
+	}
+	if a := s.lookupAccount("anna"); a.Guessed == nil {
+		t.Errorf("%d addresses failed, but no attack was detected: %+v", sources, a)
+	}
+}
+
+// An attack with about one address a minute is detected on the same day.
+func TestSlowBruteForceIsDetected(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna", "203.0.113.7")
+	for i := range 300 {
+		s.observeAddr(maillog.AuthFailure, "anna", attacker(i<<8))
+		s.advance(90 * time.Second)
+	}
+	if a := s.lookupAccount("anna"); a.Guessed == nil || len(s.blocked) < 300-attackNetworkThreshold-10 {
+		t.Errorf("%d addresses are blocked: %+v", len(s.blocked), a)
+	}
+}
+
+// During an attack, a source gets five attempts if other accounts log in from its network, and one if none does.
+func TestAttemptLimitDependsOnNetworkTrust(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna", "203.0.113.7")
+	s.logIn("berta", "192.0.2.7")
+	s.logIn("berta", "2001:db8:1:2::7")
+	s.bruteForce("anna", 0, 500)
+	for from, want := range map[string]int{"192.0.2.99": 5, "2001:db8:1:ffff::1": 5, "2001:db8:2::1": 1, "192.0.3.99": 1, "203.0.113.99": 20} {
+		n := 1
+		for !s.failLogin("anna", from) {
+			if n++; n > 100 {
+				break
+			}
+		}
+		if n != want {
+			t.Errorf("%s got %d attempts, want %d", from, n, want)
+		}
+	}
+	if s.failLogin("berta", "192.0.3.98") {
+		t.Error("a failure on an account that is not under attack caused a block")
+	}
+}
+
+// A name with control characters neither becomes an account nor gets a case.
+func TestNamesWithControlCharactersAreIgnored(t *testing.T) {
+	s := newScenario(t)
+	for _, login := range []string{"anna\x1b[2J", "anna\nberta", "anna\u202eatreb"} {
+		s.logIn(login, "203.0.113.7")
+		s.bruteForce(login, 0, 200)
+		s.tracker.Open(control.AccountCase{Login: login, Kind: control.CaseComplaint, Since: s.now})
+	}
+	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.cases)+len(s.tracker.cases) != 0 {
+		t.Errorf("%+v, %+v", a, s.tracker.cases)
+	}
+}
+
+// A server from which several users log in is never blocked.
+func TestWebmailServerIsNeverBlocked(t *testing.T) {
+	s := newScenario(t)
+	for _, login := range []string{"anna", "berta", "carl"} {
+		s.logIn(login, "192.0.2.80")
+	}
+	for i := range 3000 {
+		s.failLogin("anna", "192.0.2.80")
+		s.failLogin("dora", "192.0.2.80")
+		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
+	}
+	if n := s.blocked[netip.MustParseAddr("192.0.2.80")]; n > 0 || len(s.blocked) == 0 {
+		t.Errorf("the webmail server was blocked %d times; %d sources were blocked", n, len(s.blocked))
+	}
+}
+
+// An unlimited number of nonexistent names evicts neither an account nor its failure count.
+func TestNonexistentNamesDoNotEvictAccounts(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna", "203.0.113.7")
+	for i := range 40_000 {
+		for j := range 3 {
+			s.observeAddr(maillog.AuthFailure, fmt.Sprintf("made%dup", i), attacker(3*i+j))
+		}
+		if i%400 == 0 {
+			s.observeAddr(maillog.AuthFailure, "anna", attacker(1<<17+i))
+		}
+	}
+	if a := s.lookupAccount("anna"); a.Guessed == nil || len(a.Networks) != 1 {
+		t.Errorf("%+v", a)
+	}
+	if n := len(s.tracker.failures.otherNames.Counters()); n > maxCountedOtherNames || s.tracker.accounts.count != 1 {
+		t.Errorf("%d names, %d accounts", n, s.tracker.accounts.count)
+	}
+}
+
+// An attacker with a valid account cannot make all of its addresses trusted by logging in from them.
+func TestValidAccountCannotMakeAllNetworksTrusted(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna", "203.0.113.7")
+	s.bruteForce("anna", 0, 200)
+	twice := 0
+	for i := range 200 {
+		a := attacker(1<<16 + 256*i)
+		s.observeAddr(maillog.AuthSuccess, "mallory", a)
+		if !s.observeAddr(maillog.AuthFailure, "anna", a) {
+			twice++
+		}
+	}
+	if twice > maxNewNetworksPerDay {
+		t.Errorf("%d of 200 addresses got more than one attempt", twice)
+	}
+}
+
+// During an attack, the owner's login from a widely shared network opens no case. An attacker's logins open a case for
+// each account, even if all come from one network.
+func TestLoginFromSharedNetworkOpensNoCase(t *testing.T) {
+	s := newScenario(t)
+	for i := range 5 {
+		s.logIn(fmt.Sprint("user", i), fmt.Sprintf("192.0.2.%d", i))
+		s.logIn(fmt.Sprint("owner", i), "203.0.113.7")
+	}
+	s.advance(time.Hour)
+	for i := range 5 {
+		s.bruteForce(fmt.Sprint("owner", i), 0, 200)
+	}
+	s.cases = nil
+	for i := range 5 {
+		s.logIn(fmt.Sprint("owner", i), "192.0.2.77")
+	}
+	if len(s.cases) > 0 {
+		t.Errorf("logins from a shared network opened cases: %+v", s.cases)
+	}
+	for i := range 5 {
+		s.logIn(fmt.Sprint("owner", i), "198.51.100.7")
+	}
+	if len(s.cases) != 5 {
+		t.Errorf("cases after five logins from one unknown network = %+v, want 5", s.cases)
+	}
+}
+
+// The helpdesk can see since when a saved password has been failing, and how many other accounts use that network.
+// Failures from unknown networks do not evict the record.
+func TestFailingSavedPasswordIsReported(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna@example.org", "203.0.113.7")
+	s.logIn("berta@example.org", "203.0.113.8")
+	s.advance(time.Hour)
+	since := s.now
+	for i := range 300 {
+		s.failLogin("anna@example.org", "203.0.113.7")
+		s.observeAddr(maillog.AuthFailure, "anna@example.org", attacker(i<<8))
+		s.advance(5 * time.Minute)
+	}
+	a := s.lookupAccount("anna")
+	if i := slices.IndexFunc(a.Failures, func(f control.AccountFailure) bool { return f.Known }); i < 0 || !a.Failures[i].Since.Equal(since) || a.Failures[i].Times != 300 || a.Failures[i].Others != 1 {
+		t.Errorf("%+v", a.Failures)
+	}
+	if list := s.tracker.About("", s.now).Accounts; len(list) != 1 || list[0].Login != "anna@example.org" {
+		t.Errorf("%+v", list)
+	}
+}
+
+// A mail client reads mail as anna@example.org and sends it as anna.
+func TestLoginAliasesAreMerged(t *testing.T) {
+	s := newScenario(t)
+	for range 2 {
+		s.logIn("anna", "203.0.113.7")
+		s.logIn("anna@example.org", "203.0.113.7")
+		s.logIn("info", "203.0.113.8")
+		s.advance(time.Minute)
+		s.logIn("info@example.org", "203.0.113.8")
+		s.advance(24 * time.Hour)
+	}
+	if a := s.lookupAccount("anna"); a.Login != "anna@example.org" || !slices.Equal(a.Also, []string{"anna"}) {
+		t.Errorf("%+v", a)
+	}
+	if list := s.tracker.About("info", s.now).Accounts; len(list) != 2 {
+		t.Errorf("the two info accounts were merged: %+v", list)
+	}
+}
+
+// Saved state survives a restart and still expires on time.
+func TestStateSurvivesRestartAndExpires(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("anna", "203.0.113.7")
+	s.failLogin("anna", "203.0.113.7")
+	s.bruteForce("anna", 0, 500)
+	s.tracker.Open(control.AccountCase{Login: "berta", Kind: control.CaseComplaint, Since: s.now, Text: "x", Queue: []string{"1"}})
+	stored := map[string][]byte{}
+	save := func() {
+		s.tracker.Save(func(name string, v []byte) {
+			if stored[name] = v; v == nil {
+				delete(stored, name)
+			}
+		}, s.now)
+	}
+	s.tracker.Hurry()
+	save()
+	want := s.lookupAccount("anna")
+	s.tracker = New(30 * 24 * time.Hour)
+	if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
+		t.Fatal(err)
+	}
+	got := s.lookupAccount("anna")
+	if got.Guessed == nil || *got.Guessed != *want.Guessed {
+		t.Errorf("%+v, want %+v", got.Guessed, want.Guessed)
+	}
+	got.Guessed, want.Guessed = nil, nil
+	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) || len(s.lookupAccount("berta").Cases) != 1 {
+		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+	s.tracker.Forget("anna")
+	s.tracker.forceSave = false
+	save()
+	for name, v := range stored {
+		if bytes.Contains(v, []byte("anna")) {
+			t.Errorf("%s still contains the name: %s", name, v)
+		}
+	}
+	s.logIn("carl", "203.0.113.7")
+	s.now = s.now.Add(31 * 24 * time.Hour)
+	for range 32 {
+		s.advance(time.Minute)
+	}
+	if a := s.tracker.About("", s.now); a.Known != 0 || len(a.Accounts) != 0 || len(s.tracker.accounts.sources)+len(s.tracker.accounts.networks) != 0 {
+		t.Errorf("after a month: %+v", a)
+	}
+}
+
+// A damaged record loses only its own content, and only the first start reports it.
+func TestDamagedRecordIsSkippedAndReportedOnce(t *testing.T) {
+	s := newScenario(t)
+	for i := range 100 {
+		s.logIn(fmt.Sprintf("user%d", i), "203.0.113.7")
+	}
+	stored := map[string][]byte{}
+	save := func() {
+		s.tracker.Hurry()
+		s.tracker.Save(func(name string, v []byte) {
+			if stored[name] = v; v == nil {
+				delete(stored, name)
+			}
+		}, s.now)
+	}
+	save()
+	lost := shardKey(slices.IndexFunc(s.tracker.accounts.shards[:], func(x shard) bool { return len(x.accounts) > 0 }))
+	stored[lost], stored[metadataKey] = stored[lost][:len(stored[lost])/2], []byte("{")
+	for start, damaged := range []bool{true, false} {
+		s.tracker = New(30 * 24 * time.Hour)
+		if err := s.tracker.Restore(func(name string) []byte { return stored[name] }, s.now); (err != nil) != damaged {
+			t.Errorf("start %d: %v", start, err)
+		}
+		if n := s.tracker.About("", s.now).Known; n < 50 || n == 100 {
+			t.Errorf("start %d: %d of 100 accounts are known", start, n)
+		}
+		save()
+	}
+}
+
+// Attacks and deletions are saved at once, so they survive a crash even if most other changes do not.
+func TestAttacksAndDeletionsSurviveCrash(t *testing.T) {
+	s := newScenario(t)
+	for i := range 3000 {
+		for j := range 3 {
+			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(j<<9))
+		}
+	}
+	stored := map[string][]byte{}
+	save := func() { s.tracker.Save(func(name string, v []byte) { stored[name] = v }, s.now) }
+	killed := func() *Tracker {
+		b := New(30 * 24 * time.Hour)
+		if err := b.Restore(func(name string) []byte { return stored[name] }, s.now); err != nil {
+			t.Fatal(err)
+		}
+		return b
+	}
+	s.bruteForce("user7@example.org", 1<<15, 200)
+	if save(); len(killed().Guessed(s.now)) != 1 {
+		t.Error("the attack was not saved immediately")
+	}
+	for range 3 * 60 {
+		s.bruteForce("user7@example.org", 1<<15, 30)
+		save()
+	}
+	if b := killed(); len(b.Guessed(s.now)) != 1 {
+		t.Error("the saved attack has expired after three hours")
+	}
+	s.tracker.Forget("user7@example.org")
+	if save(); len(killed().About("user7@example.org", s.now).Accounts) != 0 {
+		t.Error("the deleted account reappeared")
+	}
+}
+
+// Three nodes that each see a third of an attack detect it together. A lying peer cannot trigger detection without
+// enough local failures.
+func TestPeersDetectAttackTogether(t *testing.T) {
+	var nodes [3]*scenario
+	for i := range nodes {
+		nodes[i] = newScenario(t)
+		nodes[i].tracker.hashLogin = func(login string) (m LoginHash) { copy(m[:], login); return m }
+		nodes[i].logIn("anna", "203.0.113.7")
+	}
+	for i := range 3 * (attackSourceThreshold/3 + 8) {
+		s := nodes[i%3]
+		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
+		for j, o := range nodes {
+			if j != i%3 {
+				o.tracker.Heard(fmt.Sprint(i%3), s.tracker.Tell(s.now), o.now)
+			}
+		}
+	}
+	for i, s := range nodes {
+		if a := s.lookupAccount("anna"); a.Guessed == nil || a.Guessed.Members != 2 {
+			t.Errorf("node %d: %+v", i, a)
+		}
+	}
+	s := newScenario(t)
+	s.tracker.hashLogin = nodes[0].tracker.hashLogin
+	s.logIn("anna", "203.0.113.7")
+	s.tracker.Heard("liar", []LoginFailures{{s.tracker.hashLogin("anna"), 1 << 30}}, s.now)
+	for i := range attackSourceThreshold/2 - 2 {
+		s.observeAddr(maillog.AuthFailure, "anna", attacker(i))
+	}
+	if a := s.lookupAccount("anna"); a.Guessed != nil {
+		t.Errorf("a lying peer turned %d addresses into an attack", attackSourceThreshold/2-5)
+	}
+}
+
+// After a password change, hundreds of tills that share a login fail, each from its own network. None is blocked, even
+// during an attack or after a restart. A real attack is still detected.
+func TestLoginSharedByManyNetworksIsNotBlocked(t *testing.T) {
+	s := newScenario(t)
+	shop := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 7}) }
+	for range 10 {
+		for i := range 300 {
+			s.observeAddr(maillog.AuthSuccess, "tills@example.org", shop(i))
+		}
+		s.advance(24 * time.Hour)
+	}
+	open := func() {
+		for range 3 {
+			for i := range 300 {
+				s.observeAddr(maillog.AuthFailure, "tills@example.org", shop(i))
+			}
+			s.advance(5 * time.Minute)
+		}
+	}
+	if open(); len(s.cases) > 0 || len(s.blocked) > 0 {
+		t.Fatalf("without an attack: cases %+v, %d shops blocked", s.cases, len(s.blocked))
+	}
+	s.restart()
+	for i := range 1000 {
+		s.observeAddr(maillog.AuthFailure, "tills@example.org", attacker(i<<8))
+	}
+	if n := len(s.blocked); n < 800 || s.lookupAccount("tills@example.org").Guessed == nil {
+		t.Errorf("only %d of 1000 attacking addresses are blocked", n)
+	}
+	clear(s.blocked)
+	if open(); len(s.blocked) > 0 {
+		t.Errorf("%d shops were blocked during the attack", len(s.blocked))
+	}
+	s.now = s.now.Add(29 * 24 * time.Hour)
+	s.logIn("tills@example.org", "203.0.113.7")
+	for range 2 * numShards / 16 {
+		s.advance(time.Hour)
+	}
+	if a := s.tracker.accounts.find("tills@example.org"); len(a.Networks) > 1 || a.Evicted != nil {
+		t.Errorf("after a month: %d networks, evicted networks %v", len(a.Networks), a.Evicted)
+	}
+}
+
+// Attacks on a thousand accounts do not evict a case that needs an operator.
+func TestBruteForceCasesDoNotEvictOtherCases(t *testing.T) {
+	s := newScenario(t)
+	s.tracker.Open(control.AccountCase{Login: "anna", Kind: control.CaseHacked, Since: s.now, Text: "x"})
+	for i := range maxCases + 10 {
+		login := fmt.Sprint("user", i)
+		s.logIn(login, "203.0.113.7")
+		for j := range attackSourceThreshold + 4 {
+			s.observeAddr(maillog.AuthFailure, login, attacker(j))
+		}
+	}
+	if list := s.tracker.Cases(control.CaseHacked, time.Time{}); len(list) != 1 || len(s.tracker.cases) != maxCases {
+		t.Errorf("%d cases in total; cases of the compromised account: %v", len(s.tracker.cases), list)
+	}
+}
+
+// "info" is under attack and has no successful login. A user who sets up a phone with this name by mistake still gets a
+// few attempts.
+func TestUnknownNameGetsSeveralAttempts(t *testing.T) {
+	s := newScenario(t)
+	s.logIn("info@example.org", "203.0.113.7")
+	s.bruteForce("info", 0, 500)
+	for range 3 {
+		if s.failLogin("info", "192.0.2.7") {
+			t.Fatal("the user was blocked before being able to correct the name")
+		}
+	}
+	if !s.failLogin("info", "192.0.2.7") {
+		t.Error("the attempts are unlimited")
+	}
+}
+
+// The write rate of a busy site does not grow with its size.
+func TestSaveRateIsBoundedOnLargeSite(t *testing.T) {
+	s := newScenario(t)
+	for i := range 20_000 {
+		for j := range 8 {
+			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", i), attacker(i%500+j<<10))
+		}
+	}
+	written := 0
+	save := func() { s.tracker.Save(func(_ string, v []byte) { written += len(v) }, s.now) }
+	for range 300 { // save every shard once
+		save()
+		s.now = s.now.Add(time.Second)
+	}
+	all := written
+	written = 0
+	for sec := range 3600 {
+		for i := range 10 {
+			s.observeAddr(maillog.AuthSuccess, fmt.Sprintf("user%d@example.org", (sec*10+i)%20_000), attacker(i))
+		}
+		save()
+		s.now = s.now.Add(time.Second)
+	}
+	if limit := 3600*numShards*saveBytesPerSecond + all; written > limit || written == 0 {
+		t.Errorf("%d MB written in an hour for a state of %d MB; the limit is %d MB", written>>20, all>>20, limit>>20)
+	}
+}

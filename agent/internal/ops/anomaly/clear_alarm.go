@@ -1,0 +1,59 @@
+package anomaly
+
+import (
+	"math"
+	"time"
+)
+
+// Clear ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If the
+// owner sent the mail, the activity joins the baseline immediately. Otherwise the networks first used since the alarm
+// are discarded.
+func (d *Detector) Clear(at time.Time, owner bool, names ...string) (was bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := uint32(at.Unix())
+	for _, key := range d.accountKeys(names) {
+		s := d.alarmedSender(key, now)
+		if s == nil {
+			continue
+		}
+		was = true
+		if x := d.suspects[key]; owner {
+			if x == nil {
+				x = &suspect{}
+			}
+			h := x.profile(&s.Today)
+			s.History[now/d.periodSeconds%numPeriods].add(&h)
+			for _, to := range x.alarmRecipients {
+				d.recipients.add(to, uint16(now/day))
+			}
+		} else {
+			a := d.accounts.find(key)
+			a.networks.forgetSince(uint16(s.AlarmedAt / day))
+			a.clients.forget(0, uint16(s.AlarmedAt/day))
+		}
+		s.Today, s.Points, s.AlarmedAt = profile{}, [numSignals]float32{}, 0
+		delete(d.suspects, key)
+		d.accounts.markUrgent(key)
+	}
+	return was
+}
+
+// profile returns the account's behaviour since it became a suspect. After a restart, only today's is available.
+func (x *suspect) profile(today *profile) profile {
+	h := *today
+	if x.recipientCount == 0 {
+		return h
+	}
+	h.Rates[sigNewRecipient], h.Rates[sigDeliveryFailure] = scaledRate(x.newRecipients, x.recipientCount), scaledRate(x.failures, x.finalResults)
+	h.PeakPerHour = max(h.PeakPerHour, x.peakPerHour)
+	return h
+}
+
+// scaledRate returns a signalRate for the given counts, scaling them down if they do not fit.
+func scaledRate(hits, total int) signalRate {
+	if total > math.MaxUint8 {
+		hits, total = (hits*math.MaxUint8+total-1)/total, math.MaxUint8
+	}
+	return signalRate{uint8(total), uint8(hits)}
+}

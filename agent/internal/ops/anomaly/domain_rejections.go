@@ -1,0 +1,47 @@
+package anomaly
+
+// domainRejections detects domains that reject the mail of all accounts, for example because this host is listed on a
+// DNSBL. Such a rejection is no evidence against an account. Only mail to known recipients is counted, because spammers
+// have few of them.
+type domainRejections map[uint64]*deliveryCounts
+
+type deliveryCounts struct {
+	since              uint32 // Unix time at which counting started
+	accepted, rejected uint32
+}
+
+const (
+	rejectionWindow     = 6 * 3600 // in seconds
+	maxRejectingDomains = 1 << 12
+	minRejections       = 3
+	minRejectionRate    = 0.2
+)
+
+// record counts a delivery result for a known recipient in domain.
+func (r *domainRejections) record(domain uint64, fails bool, now uint32) {
+	x := (*r)[domain]
+	if x == nil {
+		if !fails {
+			return
+		}
+		if *r == nil || len(*r) >= maxRejectingDomains {
+			*r = domainRejections{}
+		}
+		x = &deliveryCounts{since: now}
+		(*r)[domain] = x
+	}
+	if now-x.since > rejectionWindow {
+		*x = deliveryCounts{since: now}
+	}
+	if fails {
+		x.rejected++
+	} else {
+		x.accepted++
+	}
+}
+
+// rejectsAll reports whether domain appears to reject this host's mail regardless of the account.
+func (r domainRejections) rejectsAll(domain uint64, now uint32) bool {
+	x := r[domain]
+	return x != nil && now-x.since <= rejectionWindow && x.rejected >= minRejections && float64(x.rejected) > minRejectionRate*float64(x.accepted+x.rejected)
+}

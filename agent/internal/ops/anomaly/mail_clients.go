@@ -1,0 +1,51 @@
+package anomaly
+
+// mailClients lists fingerprints of the mail clients and sender names that an account uses. An attacker with a stolen
+// password uses a different client. See maillog.Outgoing.Tool.
+type mailClients [maxMailClients]clientUse
+
+type clientUse struct {
+	Fingerprint       uint16
+	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
+}
+
+const maxMailClients = 6
+
+// record records the use of a mail client and reports whether it was also used on an earlier day.
+func (t *mailClients) record(fingerprint, day uint16) (known bool) {
+	if fingerprint == 0 {
+		return false // the log does not identify the client
+	}
+	oldest := &t[0]
+	for i := range t {
+		x := &t[i]
+		if x.LastDay != 0 && x.Fingerprint == fingerprint {
+			x.LastDay = max(x.LastDay, day)
+			return x.FirstDay < day
+		}
+		if x.LastDay < oldest.LastDay || x.LastDay == oldest.LastDay && x.FirstDay > oldest.FirstDay { // evict the newer on a tie
+			oldest = x
+		}
+	}
+	*oldest = clientUse{fingerprint, day, day}
+	return false
+}
+
+// noneBefore reports whether no mail client was used before the given day. In that case a new client is no evidence.
+func (t *mailClients) noneBefore(day uint16) bool {
+	for i := range t {
+		if t[i].LastDay != 0 && t[i].FirstDay < day {
+			return false
+		}
+	}
+	return true
+}
+
+// forget removes the clients that were last used before the day before, or first used on or after the day since.
+func (t *mailClients) forget(before, since uint16) {
+	for i := range t {
+		if t[i].LastDay < before || t[i].FirstDay >= since {
+			t[i] = clientUse{}
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package anomaly
+
+import (
+	"hash/crc32"
+	"net/netip"
+)
+
+// usualNetworks lists the networks from which an account is used.
+type usualNetworks [maxNetworks]networkUse
+
+type networkUse struct {
+	Net               network
+	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
+}
+
+const (
+	maxNetworks          = 12
+	maxNetworksPerRegion = 4 // limits the slots of one provider, which may change addresses constantly
+	maxNewNetworksPerDay = 3 // limits the networks new today, so a botnet cannot evict the owner's
+)
+
+// A network identifies an IPv4 /24 or an IPv6 /48. Its region, the IPv4 /16 or IPv6 /32, roughly corresponds to a
+// provider.
+type network uint32
+
+func networkOf(a netip.Addr) network {
+	if a = a.Unmap(); a.Is4() {
+		b := a.As4()
+		return network(b[0])<<16 | network(b[1])<<8 | network(b[2])
+	}
+	b := a.As16()
+	return 1<<31 | network(crc32.ChecksumIEEE(b[:4])>>17)<<16 | network(crc32.ChecksumIEEE(b[:6])>>16)
+}
+
+func (n network) region() network {
+	if n>>31 == 1 {
+		return n >> 16
+	}
+	return n >> 8
+}
+
+// novelty describes how new a network is to an account.
+type novelty uint8
+
+const (
+	knownNetwork novelty = iota
+	newInRegion          // a new network of a known provider
+	newRegion            // a network of a new provider
+)
+
+// record records that the account is used from a network. first reports whether this is the network's first use today.
+func (u *usualNetworks) record(net network, day uint16) (first bool, is novelty) {
+	for i := range u {
+		if x := &u[i]; x.LastDay != 0 && x.Net == net {
+			first = x.LastDay < day
+			x.LastDay = max(x.LastDay, day)
+			return first, knownNetwork
+		}
+	}
+	if *u == (usualNetworks{}) {
+		is = knownNetwork // the account's first network does not count as new
+	} else {
+		is = u.classify(net, day+1)
+	}
+	*u.slotFor(net, day) = networkUse{net, day, day}
+	return true, is
+}
+
+// classify returns the novelty of a network compared with those that were known before the given day.
+func (u *usualNetworks) classify(net network, before uint16) novelty {
+	for _, x := range u {
+		if x.LastDay != 0 && x.FirstDay < before && x.Net.region() == net.region() {
+			return newInRegion
+		}
+	}
+	return newRegion
+}
+
+// slotFor returns the slot in which to store a new network, which may evict another.
+func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
+	var all, near, fresh struct {
+		n      int
+		oldest *networkUse
+	}
+	for i := range u {
+		x := &u[i]
+		if x.LastDay == 0 {
+			return x
+		}
+		if all.oldest == nil || x.LastDay < all.oldest.LastDay {
+			all.oldest = x
+		}
+		if x.Net.region() == net.region() {
+			if near.n++; near.oldest == nil || x.LastDay < near.oldest.LastDay {
+				near.oldest = x
+			}
+		}
+		if x.FirstDay >= day {
+			if fresh.n++; fresh.oldest == nil {
+				fresh.oldest = x
+			}
+		}
+	}
+	switch {
+	case fresh.n >= maxNewNetworksPerDay:
+		return fresh.oldest
+	case near.n >= maxNetworksPerRegion:
+		return near.oldest
+	}
+	return all.oldest
+}
+
+// noveltiesToday returns the novelty of each network first used today, omitting the account's very first network.
+func (u *usualNetworks) noveltiesToday(day uint16) (list []novelty) {
+	old := false
+	for _, x := range u {
+		switch {
+		case x.LastDay == 0:
+		case x.FirstDay < day:
+			old = true
+		default:
+			list = append(list, u.classify(x.Net, day))
+		}
+	}
+	if !old && len(list) > 0 {
+		return list[1:]
+	}
+	return list
+}
+
+// expire removes the networks that were last used before the given day.
+func (u *usualNetworks) expire(before uint16) {
+	for i := range u {
+		if u[i].LastDay < before {
+			u[i] = networkUse{}
+		} else {
+			u[i].FirstDay = max(u[i].FirstDay, before)
+		}
+	}
+}
+
+// forgetSince removes the networks that were first used on or after the given day.
+func (u *usualNetworks) forgetSince(day uint16) {
+	for i := range u {
+		if u[i].FirstDay >= day {
+			u[i] = networkUse{}
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package anomaly
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// senderKinds lists the kinds of account that a name can refer to.
+var senderKinds = [...]maillog.WriterKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
+
+// accountKeys returns the keys of all accounts that could have one of the given names.
+func (d *Detector) accountKeys(names []string) (list []uint64) {
+	for _, name := range names {
+		for _, kind := range senderKinds {
+			list = append(list, d.accountKey(kind, name))
+		}
+	}
+	return list
+}
+
+// About returns the sending statistics of an account, or nil if it has sent no mail. names are logins, an IP address or
+// a local user name.
+func (d *Detector) About(at time.Time, names ...string) *control.AccountMail {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := uint32(at.Unix())
+	for _, key := range d.accountKeys(names) {
+		if a := d.accounts.find(key); a != nil && a.sender != nil {
+			d.advance(a, now)
+			return a.sender.mailStats(now)
+		}
+	}
+	return nil
+}
+
+func (s *sender) mailStats(now uint32) *control.AccountMail {
+	usual := s.baseline()
+	m := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmPoints}
+	if now/3600 == s.Hour {
+		m.Hour = int(s.HourCount)
+	}
+	for x, p := range s.Points {
+		if p >= 1 {
+			m.Signs = append(m.Signs, control.MailSign{Sign: signalModel[x].name, Points: int(p)})
+		}
+	}
+	return m
+}
+
+// IsCompromised reports whether an account currently appears to be compromised.
+func (d *Detector) Hacked(at time.Time, names ...string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.ContainsFunc(d.accountKeys(names), func(key uint64) bool { return d.alarmedSender(key, uint32(at.Unix())) != nil })
+}
+
+// alarmedSender returns the sender with the given key if it has an active alarm, and nil otherwise.
+func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
+	a := d.accounts.find(key)
+	if a == nil || a.sender == nil {
+		return nil
+	}
+	if d.advance(a, now); a.sender.AlarmedAt == 0 {
+		return nil
+	}
+	return a.sender
+}
+
+// Forget deletes all records of the named accounts.
+func (d *Detector) Forget(names ...string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, key := range d.accountKeys(names) {
+		d.accounts.remove(key)
+		delete(d.suspects, key)
+	}
+}
+
+// UpdatedAlarms returns the active alarms that have changed since the last call. An alarm that was raised before a
+// restart has an empty text.
+func (d *Detector) Alarms(at time.Time) (list []Alarm) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for key, x := range d.suspects {
+		if !x.updated {
+			continue
+		}
+		if s := d.alarmedSender(key, uint32(at.Unix())); s != nil {
+			x.updated = false
+			list = append(list, x.alarm(s))
+		}
+	}
+	return list
+}
+
+// shardsPerTick is the number of shards that Tick sweeps, chosen to cover all of them in about a quarter of an hour.
+const shardsPerTick = numShards / 16
+
+// Tick deletes expired data. Call it once a minute.
+func (d *Detector) Tick(at time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := uint32(at.Unix())
+	d.recipients.advance(now, d.periodSeconds)
+	for range shardsPerTick {
+		x := &d.accounts.shards[d.accounts.nextSweep]
+		d.accounts.nextSweep = (d.accounts.nextSweep + 1) % numShards
+		for key, a := range x.accounts {
+			if now > a.lastSeen && now-a.lastSeen >= numPeriods*d.periodSeconds {
+				delete(x.accounts, key)
+				delete(d.suspects, key)
+				x.dirty = true
+			} else if now-a.lastSeen > day && d.advanceIdle(a, now) {
+				x.dirty = true
+			}
+		}
+	}
+}
+
+// advanceIdle advances an idle account to now and reports whether that changed it.
+func (d *Detector) advanceIdle(a *account, now uint32) bool {
+	was := *a
+	if a.sender != nil {
+		s := *a.sender
+		was.sender = &s
+	}
+	d.advance(a, now)
+	return a.networks != was.networks || a.sender != nil && *a.sender != *was.sender
+}

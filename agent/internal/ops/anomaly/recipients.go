@@ -1,0 +1,97 @@
+package anomaly
+
+import "github.com/mxshield/mxshield/agent/internal/lib/sketch"
+
+// A recipientSet records the recipients of outgoing mail in one Bloom filter per period. About one new recipient in
+// twenty is mistaken for a known one. A recipient becomes known only on the next day, so that accounts compromised on
+// the same day cannot vouch for each other's recipients.
+type recipientSet struct {
+	filters [numPeriods]periodFilter
+	period  uint32 // number of the current period
+	day     uint16
+	today   []uint32
+	changed map[chunk]struct{} // chunks changed since the last save
+}
+
+// A periodFilter holds the recipients of one period in a layered Bloom filter. When a layer is full, another of twice
+// the size is added.
+type periodFilter struct {
+	period uint32
+	sketch.Bloom
+}
+
+const (
+	firstLayerWords     = 512 // size of the first layer in 64-bit words
+	maxLayers           = 11  // 8 MB, enough for 4 million recipients
+	bitsPerRecipient    = 16  // filter bits per recipient
+	maxRecipientsPerDay = 1 << 21
+)
+
+var recipientFilterParams = sketch.BloomParams{
+	FirstWords: firstLayerWords, MaxLayers: maxLayers, KeyBits: bitsPerRecipient,
+	WordShift: 32, WordMul: 0xd6e8feb86659fd93, MaskShift: 29, MaskMul: 0x9e3779b97f4a7c15,
+}
+
+// isKnown reports whether a local account sent mail to the recipient before today.
+func (r *recipientSet) isKnown(x uint32) bool {
+	for i := range r.filters {
+		if r.filters[i].Has(&recipientFilterParams, x) {
+			return true
+		}
+	}
+	return false
+}
+
+// add records that mail was sent to a recipient on the given day. A recipient of a past day becomes known immediately.
+// That happens on the first start, when Tick may run before the backfill has finished.
+func (r *recipientSet) add(x uint32, on uint16) {
+	if on < r.day {
+		r.markKnown(x)
+		return
+	}
+	if len(r.today) < maxRecipientsPerDay && !r.filters[r.period%numPeriods].Has(&recipientFilterParams, x) {
+		r.markChanged(chunk{slot: todaySlot, index: uint16(len(r.today) / (2 * chunkWords))})
+		r.today = append(r.today, x)
+	}
+}
+
+// markKnown adds a recipient to the current period's filter.
+func (r *recipientSet) markKnown(x uint32) {
+	i := r.period % numPeriods
+	r.filters[i].period = r.period
+	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, x); ok {
+		r.markChanged(chunk{uint8(i), uint8(layer), uint16(word / chunkWords)})
+	}
+}
+
+// advance starts a new day if necessary and clears expired periods. span is the length of a period in seconds.
+func (r *recipientSet) advance(now, span uint32) {
+	today, period := uint16(now/day), now/span
+	if today <= r.day {
+		return
+	}
+	for i := 0; i < len(r.today); i += 2 * chunkWords {
+		r.markChanged(chunk{slot: todaySlot, index: uint16(i / (2 * chunkWords))})
+	}
+	for _, x := range r.today {
+		r.markKnown(x)
+	}
+	r.day, r.today = today, nil
+	if period <= r.period {
+		return
+	}
+	for p := max(r.period+1, period-min(period, numPeriods-1)); p <= period; p++ {
+		r.clearPeriod(int(p % numPeriods))
+	}
+	r.period = period
+}
+
+// clearPeriod empties the filter in slot i.
+func (r *recipientSet) clearPeriod(i int) {
+	for layer := range r.filters[i].Layers {
+		for n := range 1 << layer {
+			r.markChanged(chunk{uint8(i), uint8(layer), uint16(n)})
+		}
+	}
+	r.filters[i] = periodFilter{}
+}

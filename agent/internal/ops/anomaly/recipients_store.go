@@ -1,0 +1,134 @@
+package anomaly
+
+import (
+	"fmt"
+	"math/bits"
+)
+
+// Each filter is stored in chunks of 4 kB, so that only changed chunks are written:
+//
+//	habits/to/SLOT/LAYER/CHUNK  period number (4 bytes), then the filter words
+//	habits/to/today/CHUNK       day number (4 bytes), then the day's recipient hashes
+const chunkWords = firstLayerWords
+
+// A chunk identifies a part of a filter by period slot, layer and index. The chunks of today's recipients use
+// todaySlot.
+type chunk struct {
+	slot, layer uint8
+	index       uint16
+}
+
+const todaySlot = numPeriods
+
+func (c chunk) name() string {
+	if c.slot == todaySlot {
+		return fmt.Sprintf("habits/to/today/%03x", c.index)
+	}
+	return fmt.Sprintf("habits/to/%d/%d/%03x", c.slot, c.layer, c.index)
+}
+
+// markChanged schedules a chunk for the next save.
+func (r *recipientSet) markChanged(c chunk) {
+	if r.changed == nil {
+		r.changed = map[chunk]struct{}{}
+	}
+	r.changed[c] = struct{}{}
+}
+
+// save calls put for up to maxChunksPerSave changed chunks, or for all of them if all is set.
+func (r *recipientSet) save(put func(name string, val []byte), all bool) {
+	n := 0
+	for c := range r.changed {
+		if n++; n > maxChunksPerSave && !all {
+			return
+		}
+		delete(r.changed, c)
+		put(c.name(), r.encodeChunk(c))
+	}
+}
+
+// encodeChunk returns the content of a chunk, or nil if the chunk no longer exists.
+func (r *recipientSet) encodeChunk(c chunk) []byte {
+	if c.slot == todaySlot {
+		from := int(c.index) * 2 * chunkWords
+		if from >= len(r.today) {
+			return nil
+		}
+		return appendBinary(byteOrder.AppendUint32(nil, uint32(r.day)), r.today[from:min(from+2*chunkWords, len(r.today))])
+	}
+	s := &r.filters[c.slot]
+	if int(c.layer) >= len(s.Layers) {
+		return nil
+	}
+	return appendBinary(byteOrder.AppendUint32(nil, s.period), s.Layers[c.layer][int(c.index)*chunkWords:][:chunkWords])
+}
+
+// restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It keeps the saved
+// day as the current one, because the next log lines may be older than now: the first start reads the last two weeks.
+func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32) (valid bool) {
+	valid = true
+	for i := range r.filters {
+		for layer := range maxLayers {
+			for n := range 1 << layer {
+				c := chunk{uint8(i), uint8(layer), uint16(n)}
+				if v := saved(c.name()); v != nil && !r.loadChunk(c, v, now/span) {
+					r.markChanged(c) // the next save deletes the chunk
+					valid = valid && len(v) == 4+8*chunkWords
+				}
+			}
+		}
+	}
+	for n := range maxRecipientsPerDay / (2 * chunkWords) {
+		c := chunk{slot: todaySlot, index: uint16(n)}
+		v := saved(c.name())
+		if v == nil {
+			continue
+		}
+		list := make([]uint32, max(len(v)-4, 0)/4)
+		if len(v) < 4 || !decodeAll(v[4:], list) {
+			valid = false
+			r.markChanged(c)
+			continue
+		}
+		savedDay := min(byteOrder.Uint32(v), now/day)
+		r.advance(savedDay*day, span)
+		if savedDay < uint32(r.day) { // the agent exited before deleting this chunk of an earlier day
+			r.markChanged(c)
+			for _, x := range list {
+				r.markKnown(x)
+			}
+			continue
+		}
+		r.today = append(r.today, list...)
+	}
+	return valid
+}
+
+func decodeAll(b []byte, to any) bool { return decodeNext(&b, to) && len(b) == 0 }
+
+// loadChunk loads a chunk and returns false if it is expired or damaged. present is the number of the current period.
+func (r *recipientSet) loadChunk(c chunk, v []byte, present uint32) bool {
+	if len(v) != 4+8*chunkWords {
+		return false
+	}
+	period := byteOrder.Uint32(v)
+	if period > present || present-period >= numPeriods || period%numPeriods != uint32(c.slot) {
+		return false
+	}
+	r.period = max(r.period, period)
+	s := &r.filters[c.slot]
+	s.period = period
+	for len(s.Layers) <= int(c.layer) {
+		s.Layers, s.Keys = append(s.Layers, make([]uint64, firstLayerWords<<len(s.Layers))), 0
+	}
+	words := s.Layers[c.layer][int(c.index)*chunkWords:][:chunkWords]
+	if !decodeAll(v[4:], words) {
+		return false
+	}
+	if int(c.layer) == len(s.Layers)-1 {
+		for _, x := range words {
+			s.Keys += bits.OnesCount64(x) / 4 // each recipient sets four bits
+		}
+	}
+	return true
+}

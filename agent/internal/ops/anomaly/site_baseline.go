@@ -1,0 +1,53 @@
+package anomaly
+
+import "math"
+
+// siteBaseline is the typical behaviour of this host's accounts, with which a new account is compared. Each account
+// counts once a day, so that a hundred compromised accounts do not shift it.
+type siteBaseline struct {
+	FirstMailAt uint32                  // Unix time of the first observed message
+	Rates       [numRateSignals]float64 // average rate of each signal
+	PeakPerHour float64                 // 90th percentile of the accounts' daily peak of recipients per hour
+}
+
+const (
+	siteAveragingDays  = 2000 // time constant of the moving average, in account-days
+	defaultPeakPerHour = 20   // recipients per hour, until the site's peak is learned
+	minPeakPerHour     = 5    // occasional mail to a few recipients is never unusual
+	peakQuantile       = 0.9
+)
+
+func newSiteBaseline() siteBaseline {
+	s := siteBaseline{PeakPerHour: defaultPeakPerHour}
+	for i := range s.Rates {
+		s.Rates[i] = signalModel[i].defaultRate
+	}
+	return s
+}
+
+// learn updates the site baseline with one account's profile of one day.
+func (s *siteBaseline) learn(h *profile) {
+	for i, t := range h.Rates {
+		if t.Total > 0 {
+			weight := min(float64(t.Total), 20) / 20 / siteAveragingDays
+			s.Rates[i] += (float64(t.Hits)/float64(t.Total) - s.Rates[i]) * weight
+		}
+	}
+	if h.PeakPerHour > 0 { // small logarithmic steps converge on the quantile
+		step := -(1 - peakQuantile)
+		if float64(h.PeakPerHour) > s.PeakPerHour {
+			step = peakQuantile
+		}
+		s.PeakPerHour = max(s.PeakPerHour*math.Exp(step/100), minPeakPerHour)
+	}
+}
+
+// isValid reports whether the restored values are in range.
+func (s *siteBaseline) isValid() bool {
+	for _, x := range s.Rates {
+		if !(x >= 0 && x <= 1) {
+			return false
+		}
+	}
+	return s.PeakPerHour >= minPeakPerHour && !math.IsInf(s.PeakPerHour, 0)
+}

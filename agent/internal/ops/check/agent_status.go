@@ -1,0 +1,44 @@
+package check
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+)
+
+// queryTimeout is how long the check waits for the running agent or for fail2ban.
+const queryTimeout = 5 * time.Second
+
+// fetchAgentStatus returns the status of the running agent.
+func fetchAgentStatus(ctx context.Context, cfg *config.Config) (*control.Status, error) {
+	var s control.Status
+	if err := control.NewClient(cfg.Socket, queryTimeout).Get(ctx, "/v1/status", nil, &s); err != nil {
+		return nil, err
+	}
+	return &s, nil
+}
+
+// printAgentStatus prints the result of fetchAgentStatus. Some problems appear only while packets and log lines arrive.
+func printAgentStatus(s *control.Status, err error, cfg *config.Config, p func(name, format string, a ...any)) {
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		p("agent", "you may not talk to it: use sudo, or join the group mxshield")
+		return
+	case err != nil && control.Answers(cfg.Socket):
+		p("agent", "it does not answer: %v; `systemctl restart mxshield-agent` helps, and blocks stay in force meanwhile", err)
+		return
+	case err != nil:
+		p("agent", "none is running: `systemctl start mxshield-agent`")
+		return
+	}
+	p("agent", "version %s is running since %s, with %s", s.Version, control.LocalTime(s.Started), hint.Count(len(s.Warnings), "warning", "warnings"))
+	for _, w := range s.Warnings {
+		p("", "WARNING: %s", strings.ReplaceAll(w, "\n", " "))
+	}
+}

@@ -1,0 +1,320 @@
+package complaints
+
+import (
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// isInternal treats loopback and 203.0.113.0/24 as the site's own addresses.
+func isInternal(a netip.Addr) bool {
+	return a.IsLoopback() || netip.MustParsePrefix("203.0.113.0/24").Contains(a)
+}
+
+const messageTail = "From: News <news@shop.example>\nTo: anna@ours.example\nSubject: Buy\n\nBuy now.\n"
+
+// receivedSamples holds Received fields as various servers write them. The client is 198.51.100.7 or 2001:db8::7.
+var received = map[string]string{
+	"Postfix": `Received: from mail.shop.example (mail.shop.example [198.51.100.7])
+	(using TLSv1.3 with cipher TLS_AES_256_GCM_SHA384 (256/256 bits))
+	(Client CN "x by mx.ours.example with ESMTP id FORGED1", Issuer "?" (not verified))
+	by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZW2cJh
+	for <anna@ours.example>; Wed, 23 Dec 2026 10:12:00 +0100 (CET)
+`,
+	"Postfix, an address as HELO": `Received: from [192.0.2.66] (unknown [198.51.100.7])
+	by mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100
+`,
+	"behind amavis, delivered by Dovecot": `Return-Path: <news@shop.example>
+Delivered-To: anna@ours.example
+Received: from mx.ours.example ([127.0.0.1])
+	by mx.ours.example with LMTP
+	id gLsCN3DcamrkCQAAjubtDA
+	(envelope-from <news@shop.example>)
+	for <anna@ours.example>; Wed, 23 Dec 2026 10:12:02 +0100
+Received: from localhost (localhost [127.0.0.1])
+	by mx.ours.example (Postfix) with ESMTP id 4Xk1ZX0aBc
+	for <anna@ours.example>; Wed, 23 Dec 2026 10:12:02 +0100 (CET)
+Received: from mx.ours.example ([127.0.0.1])
+	by localhost (mx.ours.example [127.0.0.1]) (amavis, port 10024)
+	with ESMTP id pY3jh6UXBuYW for <anna@ours.example>;
+	Wed, 23 Dec 2026 10:12:01 +0100 (CET)
+Received: from mail.shop.example (mail.shop.example [198.51.100.7])
+	by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZW2cJh
+	for <anna@ours.example>; Wed, 23 Dec 2026 10:12:00 +0100 (CET)
+`,
+	"a filter in front of the queue": `Received: from mx.ours.example (localhost [127.0.0.1])
+	by mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:02 +0100 (CET)
+Received: from mail.shop.example (mail.shop.example [198.51.100.7])
+	by mx.ours.example (Postfix) with ESMTPS; Wed, 23 Dec 2026 10:12:00 +0100 (CET)
+`,
+	"a mailbox server of its own": `Received: from mx.ours.example (mx.ours.example [203.0.113.5])
+	by box.ours.example with LMTP id QMLkIi5tYGrC9QEA; Wed, 23 Dec 2026 10:12:02 +0100
+Received: from mail.shop.example (mail.shop.example [IPv6:2001:db8::7])
+	by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100
+`,
+	"Exim": `Received: from mail.shop.example ([198.51.100.7] helo=[192.0.2.66])
+	by mx.ours.example with esmtps  (TLS1.3) tls TLS_AES_256_GCM_SHA384
+	(Exim 4.96)
+	(envelope-from <"a) id FORGED1 (b"@shop.example>)
+	id 1tPabc-00001234567-4X12
+	for anna@ours.example;
+	Wed, 23 Dec 2026 10:12:00 +0100
+`,
+	"Exim, no name, with port": `Received: from [198.51.100.7]:40112 (helo=mail.shop.example)
+	by mx.ours.example with esmtp (Exim 4.96) (envelope-from <a@shop.example>)
+	id 1tPabc-000123-4X; Wed, 23 Dec 2026 10:12:00 +0100
+`,
+	"Sendmail": `Received: from mail.shop.example (root@shop.example [198.51.100.7] (may be forged))
+	by mx.ours.example (8.17.1/8.17.1/Debian-2) with ESMTP id 5BNACxyz000007
+	for <anna@ours.example>; Wed, 23 Dec 2026 10:12:00 +0100
+`,
+	"OpenSMTPD": `Received: from mail.shop.example (mail.shop.example [198.51.100.7])
+	by mx.ours.example (OpenSMTPD) with ESMTPS id 0a1b2c3d (TLSv1.3:TLS_AES_256_GCM_SHA384:256:NO)
+	for <anna@ours.example>;
+	Wed, 23 Dec 2026 10:12:00 +0100 (CET)
+`,
+	"Courier": `Received: from mail.shop.example (mail.shop.example [::ffff:198.51.100.7])
+  (TLS: TLSv1.3,128bits) by mx.ours.example with ESMTPS
+  id 00000000000A0B12.000000006A6ADC70.00001A2B; Wed, 23 Dec 2026 10:12:00 +0100
+`,
+}
+
+// forgedReceived is a Received field that the sender placed below the local MTA's field.
+const forgedReceived = "Received: from bank.example (bank.example [192.0.2.1]) by mx.ours.example (Postfix) with ESMTP id FORGED2; Wed, 23 Dec 2026 09:00:00 +0100\n"
+
+func TestParseFindsClientInReceivedFields(t *testing.T) {
+	for name, lines := range received {
+		for form, text := range map[string]string{
+			"bare":                     lines + forgedReceived + messageTail,
+			"CRLF":                     strings.ReplaceAll(lines+forgedReceived+messageTail, "\n", "\r\n"),
+			"BOM":                      "\xef\xbb\xbf" + lines + forgedReceived + messageTail,
+			"mbox":                     "From news@shop.example Wed Dec 23 10:12:00 2026\n" + lines + forgedReceived + messageTail,
+			"odd lines and 8-bit text": "X-Gr\xfc\xdfe: \xff\xfe\nno field at all\n" + lines + "\x00\x01: x\n" + forgedReceived + messageTail,
+			"forwarded":                forwardedMessage("message/rfc822", "7bit", lines+forgedReceived+messageTail),
+			"forwarded by Outlook":     forwardedMessage("application/octet-stream; name=\"Buy now.eml\"", "base64", encodeBase64(lines+forgedReceived+messageTail)),
+			"reported":                 arfReport("198.51.100.7", lines+forgedReceived+messageTail),
+		} {
+			c, err := Parse([]byte(text), isInternal, false)
+			if err != nil {
+				t.Errorf("%s, %s: %v", name, form, err)
+				continue
+			}
+			if a := c.Client.String(); a != "198.51.100.7" && a != "2001:db8::7" || c.Feedback || len(c.IDs) == 0 {
+				t.Errorf("%s, %s: %+v", name, form, c)
+			}
+			if strings.Contains(fmt.Sprint(c.IDs), "FORGED") || !c.At.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
+				t.Errorf("%s, %s: %+v", name, form, c)
+			}
+		}
+	}
+}
+
+// forwardedMessage returns a message from an authenticated local user with another message attached.
+func forwardedMessage(kind, encoding, inside string) string {
+	return `Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZY1111; Wed, 23 Dec 2026 11:00:00 +0100
+From: anna@ours.example
+To: spam@ours.example
+Content-Type: multipart/mixed; boundary="=_b"
+
+--=_b
+Content-Type: text/plain
+
+Look at this.
+--=_b
+Content-Type: ` + kind + `
+Content-Transfer-Encoding: ` + encoding + `
+Content-Disposition: attachment
+
+` + inside + `
+--=_b--
+`
+}
+
+func encodeBase64(text string) string {
+	var b strings.Builder
+	for line := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString([]byte(text))), 76) {
+		b.Write(append(line, '\n'))
+	}
+	return b.String()
+}
+
+// arfReport returns a report in the Abuse Reporting Format.
+func arfReport(source, inside string) string {
+	return `Received: from fbl.provider.example (fbl.provider.example [198.51.100.99]) by mx.ours.example (Postfix) with ESMTPS id 4Xk1ZZ2222; Wed, 23 Dec 2026 12:00:00 +0100
+From: <feedback@provider.example>
+Content-Type: multipart/report; report-type=feedback-report; boundary="part1"
+
+--part1
+Content-Type: text/plain; charset="US-ASCII"
+
+This is a report about mail from ` + source + `.
+--part1
+Content-Type: message/feedback-report
+
+Feedback-Type: abuse
+User-Agent: Provider-Feedback/1.0
+Version: 1
+Source-IP: ` + source + `
+
+--part1
+Content-Type: message/rfc822
+Content-Disposition: inline
+
+` + inside + `
+--part1--
+`
+}
+
+// A provider's report about mail from one of the site's own addresses is not a complaint about any client.
+func TestParseRecognizesFeedbackReport(t *testing.T) {
+	c, err := Parse([]byte(arfReport("203.0.113.5", `Received: from mx.ours.example (mx.ours.example [203.0.113.5]) by in.provider.example with ESMTPS id abc1234567
+Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh
+DKIM-Signature: v=1; d=bank.example
+`+messageTail)), isInternal, false)
+	if err != nil || !c.Feedback || c.Client.IsValid() || !slices.Contains(c.IDs, "4Xk1ZW2cJh") {
+		t.Errorf("%+v, %v", c, err)
+	}
+}
+
+// Providers fill in the fields of RFC 5965 in different ways.
+func TestParseAcceptsProviderARFVariants(t *testing.T) {
+	const ours = "Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh; Wed, 23 Dec 2026 10:12:00 +0100\n"
+	for name, form := range map[string]struct{ report, kind, mail string }{
+		"all fields, and a mail without recipients": {
+			"Feedback-Type: abuse\nUser-Agent: Webmail-Feedback/2.0\nVersion: 0.1\nOriginal-Mail-From: <carl@ours.example>\nArrival-Date: Wed, 23 Dec 2026 09:15:00 +0000\nSource-IP: 203.0.113.5\nReported-Domain: ours.example\n",
+			"message/rfc822", "X-Apparently-To: REDACTED; Wed, 23 Dec 2026 09:15:00 +0000\nReceived: from 203.0.113.5 (EHLO mx.ours.example) by 10.197.0.1 with SMTPs; Wed, 23 Dec 2026 09:15:00 +0000\n" + ours,
+		},
+		"only the header": {
+			"Feedback-Type: Abuse\nUser-Agent: FBL/1.0\nVersion: 1\nReceived-Date: Wed, 23 Dec 2026 04:15:00 -0500\nSource-IP: 203.0.113.5\n",
+			"message/rfc822-headers", "Received: from mx.ours.example ([203.0.113.5]) by in-01.provider.example with ESMTPS id 9XkQzzzzzz; Wed, 23 Dec 2026 04:15:00 -0500\n" + ours,
+		},
+		"no address, CRLF, and hops inside the provider": {
+			"Feedback-Type: abuse\r\nUser-Agent: x\r\nVersion: 1\r\n",
+			"text/rfc822-headers", "Received: from A1.prod.example (2001:db8::1) by B2.prod.example (2001:db8::2) with Microsoft SMTP Server id 15.20.1.2; Wed, 23 Dec 2026 09:16:00 +0000\r\n" +
+				"Received: from mx.ours.example (203.0.113.5) by A1.prod.example (10.0.0.1) with Microsoft SMTP Server id 15.20.1.2 via Frontend Transport; Wed, 23 Dec 2026 09:15:00 +0000\r\n" + ours,
+		},
+		"the mail waited for three days": {
+			"Feedback-Type: opt-out\nUser-Agent: x\nVersion: 1\nSource-IP: 203.0.113.5\n",
+			"message/rfc822", "Received: from mx.ours.example ([203.0.113.5]) by in.provider.example with ESMTPS id 9XkQzzzzzz; Sat, 26 Dec 2026 09:15:00 +0000\n" + ours,
+		},
+	} {
+		text := "From: <fbl@provider.example>\nContent-Type: multipart/report; boundary=\"b\"; report-type=feedback-report\n\n--b\nContent-Type: message/feedback-report\n\n" +
+			form.report + "\n--b\nContent-Type: " + form.kind + "\n\n" + form.mail + "Subject: x\n\n--b--\n"
+		c, err := Parse([]byte(text), isInternal, false)
+		if err != nil || !c.Feedback || c.NotSpam || !slices.Contains(c.IDs, "4Xk1ZW2cJh") || !c.Since.Equal(time.Date(2026, 12, 23, 9, 12, 0, 0, time.UTC)) {
+			t.Errorf("%s: %+v, %v", name, c, err)
+		}
+	}
+}
+
+func TestParseRejectsInvalidComplaintsWithCause(t *testing.T) {
+	login := "Received: from laptop (home.example [192.0.2.200]) by mx.ours.example (Postfix) with ESMTPSA id 4Xk1ZW2cJh\n"
+	for text, want := range map[string]Cause{
+		"":                         CauseNotMail,
+		"hello":                    CauseNotMail,
+		"\xd0\xcf\x11\xe0\xa1\xb1": CauseNotMail,
+		messageTail:                CauseNotReceivedHere,
+		login + messageTail:        CauseLocalSender,
+		strings.Replace(login, "192.0.2.200", "203.0.113.9", 1) + forgedReceived + messageTail:                                                         CauseLocalSender,
+		strings.Replace(arfReport("203.0.113.5", login+messageTail), "abuse", "auth-failure", 1):                                                       CauseNotComplaint,
+		arfReport("203.0.113.5", messageTail):                                                                                                          CauseNotMail,
+		"Received: by mx.ours.example (Postfix, from userid 33) id 4Xk1ZW2cJh\n" + messageTail:                                                         CauseLocalSender,
+		"Received: from pop.example (pop.example [198.51.100.8]) by mx.ours.example with POP3 (fetchmail-6.4.37) for <anna@localhost>\n" + messageTail: CauseNotReceivedHere,
+		strings.Repeat("Received: from a (a [127.0.0.1]) by b with SMTP id 1234567\n", 100) + received["Postfix"] + messageTail:                        CauseNotReceivedHere,
+	} {
+		_, err := Parse([]byte(text), isInternal, false)
+		var r *RejectError
+		if !errors.As(err, &r) || r.Cause != want || r.Text == "" {
+			t.Errorf("%.80q: %v, want %s", text, err, want)
+		}
+	}
+}
+
+// Huge and deeply nested messages are parsed quickly, and their client is still found.
+func TestParseHandlesHugeAndNestedMessages(t *testing.T) {
+	nested := messageTail
+	for i := range 500 {
+		nested = fmt.Sprintf("Content-Type: multipart/mixed; boundary=b%d\n\n--b%d\n%s\n--b%d--\n", i, i, nested, i)
+	}
+	for name, text := range map[string]string{
+		"nested":         "From: x\n" + nested,
+		"many parts":     "From: x\nContent-Type: multipart/mixed; boundary=b\n\n" + strings.Repeat("--b\n\nx\n", 200_000),
+		"many fields":    strings.Repeat("X-A: b\n", 200_000),
+		"one long line":  "X-A: " + strings.Repeat("(", 2<<20),
+		"many more hops": strings.Repeat(forgedReceived, 10_000),
+	} {
+		start := time.Now()
+		c, err := Parse([]byte(received["Postfix"]+text), isInternal, false)
+		if err != nil || c.Client.String() != "198.51.100.7" {
+			t.Errorf("%s: %+v, %v", name, c, err)
+		}
+		if d := time.Since(start); d > 5*time.Second {
+			t.Errorf("%s took %s", name, d)
+		}
+	}
+}
+
+// FuzzRead checks that the local MTA's Received field determines the client, whatever follows it.
+func FuzzRead(f *testing.F) {
+	for _, lines := range received {
+		f.Add([]byte(lines + forgedReceived + messageTail))
+		f.Add([]byte(arfReport("203.0.113.5", lines+messageTail)))
+		f.Add([]byte(forwardedMessage("message/rfc822", "quoted-printable", lines+messageTail)))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if c, err := Parse(text, isInternal, false); err == nil && !c.Feedback && (!c.Client.IsValid() || isInternal(c.Client) || len(c.IDs) == 0) {
+			t.Errorf("%+v", c)
+		}
+		c, err := Parse(slices.Concat([]byte(received["Postfix"]), text), isInternal, false)
+		if err == nil && !c.Feedback && len(c.IDs) == 1 && c.IDs[0] == "4Xk1ZW2cJh" && c.Client.String() != "198.51.100.7" {
+			t.Errorf("%+v", c)
+		}
+	})
+}
+
+// The sender of a report about a local user's mail is not treated as a spammer, whatever the report's format. A message
+// that a user moves to Junk counts against its sender, whatever is attached.
+func TestParseDistinguishesReportsFromSpam(t *testing.T) {
+	const (
+		came    = "Received: from mail.reader.example (mail.reader.example [198.51.100.7])\n\tby mx.ours.example (Postfix) with ESMTP id 4Xk1ZW2cJi\n\tfor <%s@ours.example>; Wed, 23 Dec 2026 09:15:00 +0000\nFrom: joe@reader.example\n"
+		mixed   = "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: message/rfc822\n\n%sMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\nBuy\n--b--\n"
+		private = "Content-Type: multipart/report; report-type=feedback-report; boundary=b\n\n--b\nContent-Type: message/feedback-report\n\nFeedback-Type: abuse\nUser-Agent: x\nVersion: 1\n\n" +
+			"--b\nContent-Type: text/rfc822-headers\n\nMessage-ID: <m1@pc.ours.example>\nFrom: anna@ours.example\n\n--b--\n"
+		older = "X-HmXmrOriginalRecipient: joe@reader.example\n"
+	)
+	for _, c := range []struct {
+		name, to, body string
+		junk           bool
+		want           string
+	}{
+		{"anonymous ARF", "feedback", private, false, "report m1@pc.ours.example"},
+		{"Microsoft's older form", "feedback", fmt.Sprintf(mixed, older), false, "report m1@pc.ours.example"},
+		{"a reader, with the mail", "abuse", fmt.Sprintf(mixed, ""), false, "report m1@pc.ours.example"},
+		{"a reader, in words", "Abuse", "\nAnna sends spam\n", false, "no_complaint"},
+		{"spam to a user", "joe", fmt.Sprintf(mixed, ""), false, "about 198.51.100.7"},
+		{"spam that looks like a report, in Junk", "joe", fmt.Sprintf(mixed, older), true, "about 198.51.100.7"},
+		{"spam to the desk, in Junk", "abuse", "\nBuy\n", true, "about 198.51.100.7"},
+		{"spam that names the desk itself", "joe", "Delivered-To: abuse@ours.example\n\nBuy\n", false, "about 198.51.100.7"},
+	} {
+		got := ""
+		switch x, err := Parse([]byte(fmt.Sprintf(came, c.to)+c.body), isInternal, c.junk); {
+		case err != nil:
+			var r *RejectError
+			if errors.As(err, &r) {
+				got = string(r.Cause)
+			}
+		case x.Feedback:
+			got = "report " + x.MessageID
+		default:
+			got = "about " + x.Client.String()
+		}
+		if got != c.want {
+			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package complaints
+
+import (
+	"encoding/json"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+)
+
+// Readers estimates the number of users on this host from the mailboxes that received mail in the last one to two
+// weeks. The zero value is ready to use.
+type Readers struct {
+	mu      sync.Mutex
+	state   readersState
+	changed bool
+}
+
+type readersState struct {
+	Since     time.Time       `json:"since"` // time of the first delivery
+	WeekStart time.Time       `json:"week"`  // start of the current week
+	ThisWeek  sketch.Distinct `json:"this"`  // mailbox hashes of the current week
+	LastWeek  sketch.Distinct `json:"last"`
+}
+
+// The number of users who must complain about a source within a day to block it ranges from minReporters on a small
+// host to MaxReporters on a large one.
+const (
+	MaxReporters   = 20
+	minReporters   = 2
+	week           = 7 * day
+	smallSiteUsers = 30 // site size at which minReporters suffice; four times the users need twice as many
+
+)
+
+// RecordDelivery records that a mailbox received a message.
+func (r *Readers) RecordDelivery(mailbox uint64, at time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := &r.state
+	if k.Since.IsZero() || at.Before(k.Since) {
+		k.Since = at
+	}
+	if at.Sub(k.WeekStart) >= week {
+		if k.LastWeek = k.ThisWeek; at.Sub(k.WeekStart) >= 2*week {
+			k.LastWeek = sketch.Distinct{}
+		}
+		k.WeekStart, k.ThisWeek = at, sketch.Distinct{}
+	}
+	if !k.ThisWeek.Has(mailbox) {
+		k.ThisWeek.Add(mailbox)
+		r.changed = true
+	}
+}
+
+// RequiredReporters returns how many users must complain to block a source. In the first week the number of users is
+// unknown, so it returns MaxReporters.
+func (r *Readers) RequiredReporters(now time.Time) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	both := r.state.ThisWeek.With(&r.state.LastWeek)
+	n := both.Len()
+	if n == 0 || now.Sub(r.state.Since) < week {
+		return MaxReporters
+	}
+	return min(max(int(math.Round(minReporters*math.Sqrt(float64(n)/smallSiteUsers))), minReporters), MaxReporters)
+}
+
+// Save returns the encoded state for Load. It returns false if nothing has changed since the last call.
+func (r *Readers) Save() ([]byte, bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.changed {
+		return nil, false
+	}
+	text, err := json.Marshal(&r.state)
+	r.changed = err != nil
+	return text, err == nil
+}
+
+// Load restores the state that Save returned.
+func (r *Readers) Load(text []byte) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var state readersState
+	if err := json.Unmarshal(text, &state); err != nil {
+		return err
+	}
+	r.state = state
+	return nil
+}

@@ -1,0 +1,35 @@
+package complaints
+
+import (
+	"testing"
+	"time"
+)
+
+// Two of thirty users suffice for a block, and twenty of five thousand. A host that has not yet counted its users
+// requires twenty.
+func TestRequiredReportersScalesWithSiteSize(t *testing.T) {
+	start := time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
+	for users, want := range map[int]int{0: 20, 1: 2, 30: 2, 120: 4, 500: 8, 5000: 20, 50_000: 20} {
+		var r Readers
+		for day := range 9 {
+			for i := range users {
+				r.RecordDelivery(uint64(i+1)*0x9e3779b97f4a7c15, start.AddDate(0, 0, day))
+			}
+			if got := r.RequiredReporters(start.AddDate(0, 0, day)); day < 7 && got != MaxReporters {
+				t.Errorf("%d users, day %d: %d reporters required", users, day, got)
+			}
+		}
+		saved, _ := r.Save()
+		var again Readers
+		if saved != nil {
+			if err := again.Load(saved); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, x := range []*Readers{&r, &again} {
+			if got := x.RequiredReporters(start.AddDate(0, 0, 8)); got < want-1 || got > want+1 {
+				t.Errorf("%d users: %d reporters required, want %d", users, got, want)
+			}
+		}
+	}
+}
