@@ -264,6 +264,8 @@ func TestGlobScalesToThousandFiles(t *testing.T) {
 		r = startGlob(t, filepath.Join(dir, "*.log"), r, func(o *GlobOptions) { o.File.Poll = 0; o.Scan = 0 })
 		r.waitFor("all files to be read to the end", func() bool { return r.caughtUp && len(r.lines) == n })
 		took := time.Since(started)
+		// A sync.Pool releases its unused read buffers only at the second collection.
+		runtime.GC()
 		runtime.GC()
 		runtime.ReadMemStats(&after)
 		each := int64(after.HeapInuse+after.StackInuse-before.HeapInuse-before.StackInuse) / n
