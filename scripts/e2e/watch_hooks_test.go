@@ -91,7 +91,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 		return string(out)
 	}
 	r.startWatchHook("nft.sh", append(in, "nft", "-f", "-")...)
-	db := r.startWatchHook("database.sh", append(in, "sqlite3", "-bail", "/run/panel.db")...)
+	db := r.startWatchHook("database.sh", append(in, "sqlite3", "-bail", "-cmd", ".timeout 60000", "/run/panel.db")...)
 	syslog, err := net.ListenPacket("unixgram", filepath.Join(r.dir, "syslog"))
 	if err != nil {
 		t.Fatal(err)

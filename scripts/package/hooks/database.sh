@@ -2,7 +2,7 @@
 # Mirrors the blocklist to the SQL table `blocked`, for a control panel or reports:
 #
 #     mxshieldctl watch -- ./database.sh mysql mail
-#     mxshieldctl watch -- ./database.sh sqlite3 -bail /var/lib/panel/mail.db
+#     mxshieldctl watch -- ./database.sh sqlite3 -bail -cmd '.timeout 10000' /var/lib/panel/mail.db
 #
 # The arguments are the command that reads the SQL. The service passes none, so change the default here:
 [ $# -gt 0 ] || set -- psql -q -v ON_ERROR_STOP=1 mail
