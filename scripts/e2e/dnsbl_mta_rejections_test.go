@@ -359,7 +359,12 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 			r.runRejectedSession(mtaDNSBL, src[1])
 			r.runRejectedSession(mtaDNSBL, src[0])
 			r.awaitLogRead()
-			r.expectNotBlocked("after one session", src...)
+			// Do not connect to check this: Sendmail rejects at connect time, so that would be a second session.
+			for _, a := range src {
+				if w := r.why(a); w.Decision.Drop {
+					t.Errorf("after one session: %s", w.Words)
+				}
+			}
 			// The client reconnects every few seconds until it is dropped.
 			again := lab.Dictionary(t.Context(), r.topology.Net, src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 10, PerSession: 1, Pause: 3 * time.Second})
 			if again.Sessions == 0 || again.Accepted > 0 {
