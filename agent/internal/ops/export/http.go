@@ -17,27 +17,29 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Limits for clients.
+// These limits protect the metrics endpoint from slow or abusive clients.
 const (
-	maxConns    = 64 // if all are in use, the connection that was silent longest is closed: see package door
-	maxScrapes  = 2  // how many are answered at a time; others wait
-	maxHeader   = 8 << 10
-	readTime    = 5 * time.Second
-	scrapeTime  = 10 * time.Second // with the wait for a turn; Prometheus waits as long by default
-	writeTime   = 15 * time.Second // from the header on
-	idleTime    = 90 * time.Second // Prometheus keeps its connection, and scrapes once a minute
-	goodbyeTime = time.Second
+	// maxConns limits open connections. At the limit, the one that was idle longest is closed; see package door.
+	maxConns        = 64
+	maxScrapes      = 2 // concurrent scrapes; further requests wait
+	maxHeaderBytes  = 8 << 10
+	readTimeout     = 5 * time.Second
+	scrapeTimeout   = 10 * time.Second // includes queueing; equals Prometheus's default scrape timeout
+	writeTimeout    = 15 * time.Second // measured from the end of the request header
+	idleTimeout     = 90 * time.Second // Prometheus reuses its connection and scrapes once a minute
+	shutdownTimeout = time.Second
 )
 
-// Serve answers GET /metrics and GET /healthz on l until ctx ends, and closes l. Invalid requests are logged at debug level.
-func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status func() control.Status, log *slog.Logger) error {
+// Serve handles GET /metrics and GET /healthz on l until ctx is canceled, and then closes l. Invalid requests are
+// logged at debug level.
+func Serve(ctx context.Context, l net.Listener, gatherer prometheus.Gatherer, status func() control.Status, log *slog.Logger) error {
 	srv := &http.Server{
-		Handler:           handler(from, status),
-		ReadHeaderTimeout: readTime,
-		ReadTimeout:       readTime,
-		WriteTimeout:      writeTime,
-		IdleTimeout:       idleTime,
-		MaxHeaderBytes:    maxHeader,
+		Handler:           newHandler(gatherer, status),
+		ReadHeaderTimeout: readTimeout,
+		ReadTimeout:       readTimeout,
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	g, ctx := task.WithContext(ctx)
@@ -49,7 +51,7 @@ func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status
 		return err
 	case <-ctx.Done():
 	}
-	end, cancel := context.WithTimeout(context.Background(), goodbyeTime)
+	end, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if srv.Shutdown(end) != nil {
 		srv.Close()
@@ -57,23 +59,25 @@ func Serve(ctx context.Context, l net.Listener, from prometheus.Gatherer, status
 	return nil
 }
 
-func handler(from prometheus.Gatherer, status func() control.Status) http.Handler {
+func newHandler(gatherer prometheus.Gatherer, status func() control.Status) http.Handler {
 	mux := http.NewServeMux()
-	page := promhttp.HandlerFor(from, promhttp.HandlerOpts{
-		DisableCompression: true, // compression would take longer than everything else
+	page := promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
+		DisableCompression: true, // compression would dominate the cost of a scrape
 		ErrorHandling:      promhttp.ContinueOnError,
 	})
-	// The TimeoutHandler buffers the page. So the next scrape can begin when the page is complete, and does not wait for a
-	// client that reads slowly.
-	mux.Handle("GET /metrics", http.TimeoutHandler(inTurn(page, maxScrapes), scrapeTime, "the figures are not ready in time: too many ask, or the agent is too busy; try again later\n"))
-	mux.Handle("GET /healthz", http.TimeoutHandler(inTurn(healthz(status), maxScrapes), scrapeTime, "CRITICAL - the agent does not respond\n"))
+	// TimeoutHandler buffers the response, so the next scrape can start as soon as the page is rendered and does not
+	// wait for a slow reader.
+	mux.Handle("GET /metrics", http.TimeoutHandler(limitConcurrency(page, maxScrapes), scrapeTimeout, "the figures are not ready in time: too many ask, or the agent is too busy; try again later\n"))
+	mux.Handle("GET /healthz", http.TimeoutHandler(limitConcurrency(healthz(status), maxScrapes), scrapeTimeout, "CRITICAL - the agent does not respond\n"))
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, "mxshield: the figures are at /metrics\n") // who does not read it has not asked for it
+		// A write error only means that the client has disconnected.
+		_, _ = io.WriteString(w, "mxshield: the figures are at /metrics\n")
 	})
 	return mux
 }
 
-// healthz responds with 503 in the critical state and otherwise with 200. The body has the state, but not the text of warnings.
+// healthz responds with 503 in the critical state and otherwise with 200. The body has the state, but not the text of
+// warnings.
 func healthz(status func() control.Status) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		s := status()
@@ -86,15 +90,15 @@ func healthz(status func() control.Status) http.Handler {
 	})
 }
 
-// inTurn limits how many requests are answered at a time. The limit of promhttp would not do. It refuses the other requests, so
-// two clients that ask all the time would make it refuse everybody. Or it shares one answer among overlapping requests, which
-// then gets old.
-func inTurn(h http.Handler, n int) http.Handler {
-	turns := make(chan struct{}, n)
+// limitConcurrency lets h handle at most n requests at a time and queues the rest. The limits that promhttp offers are
+// unsuitable: one rejects excess requests, so two busy clients could lock out all others, and the other shares one
+// response among overlapping requests, which makes it stale.
+func limitConcurrency(h http.Handler, n int) http.Handler {
+	sem := make(chan struct{}, n)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
-		case turns <- struct{}{}:
-			defer func() { <-turns }()
+		case sem <- struct{}{}:
+			defer func() { <-sem }()
 			h.ServeHTTP(w, r)
 		case <-r.Context().Done():
 		}

@@ -1,5 +1,5 @@
 // Package export serves data to other programs: the block table as a DNSBL (publish.go) and the Prometheus metrics
-// (scrapes.go, metrics.go). If a port cannot be opened, blocking continues and the status has a warning.
+// (metrics_server.go, collector.go). If a port cannot be opened, blocking continues and the status shows a warning.
 package export
 
 import (
@@ -17,25 +17,25 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// serveAgain is how long to wait before trying again to serve.
-const serveAgain = 30 * time.Second
+// listenRetryInterval is the delay before a failed server is started again.
+const listenRetryInterval = 30 * time.Second
 
-// Addresses returns the addresses where the agent listens. systemd keeps these sockets open for the next agent.
+// ListenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
 func Addresses(cfg *config.Config) (list []net.Addr) {
-	both := func(at netip.AddrPort) {
-		list = append(list, net.UDPAddrFromAddrPort(at), net.TCPAddrFromAddrPort(at))
+	both := func(addr netip.AddrPort) {
+		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
 	}
 	if p := cfg.DNS.Publish; p != nil {
 		both(p.Listen)
 	}
 	if c := cfg.Cluster; c != nil {
-		if at, err := gossip.ParseBind(cmp.Or(c.Bind, "0.0.0.0")); err == nil { // cannot fail, because the config was checked
-			both(at)
+		if addr, err := gossip.ParseBind(cmp.Or(c.Bind, "0.0.0.0")); err == nil { // cannot fail: the config is validated
+			both(addr)
 		}
 	}
 	for _, l := range cfg.Logs {
-		if at, err := netip.ParseAddrPort(l.Syslog); err == nil { // otherwise it is the path of a socket
-			list = append(list, net.UDPAddrFromAddrPort(at))
+		if addr, err := netip.ParseAddrPort(l.Syslog); err == nil { // other values are Unix socket paths
+			list = append(list, net.UDPAddrFromAddrPort(addr))
 		}
 	}
 	if cfg.Metrics.IsValid() {
@@ -44,23 +44,23 @@ func Addresses(cfg *config.Config) (list []net.Addr) {
 	return list
 }
 
-// Retry calls serve until ctx ends. If serve fails, it warns and tries again.
-func Retry(ctx context.Context, alarms *health.Warnings, key, text string, serve func() error) {
+// ServeWithRetry calls serve until ctx is canceled. When serve fails, it raises a warning and retries after a delay.
+func Retry(ctx context.Context, warnings *health.Warnings, key, text string, serve func() error) {
 	for {
 		err := serve()
 		if ctx.Err() != nil {
 			return
 		}
-		alarms.Warn(key, text, hint.Add(err, listenHint(err)))
+		warnings.Warn(key, text, hint.Add(err, listenHint(err)))
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(serveAgain):
+		case <-time.After(listenRetryInterval):
 		}
 	}
 }
 
-// listenHint returns what to do if listening failed.
+// listenHint returns advice for the operator about a listen error, or "" if there is none.
 func listenHint(err error) string {
 	switch {
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):

@@ -23,8 +23,8 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// full returns a status with something in every part. Some names in it were chosen by others.
-func full() control.Status {
+// fullStatus returns a status in which every section is populated. Some of its names simulate untrusted input.
+func fullStatus() control.Status {
 	return control.Status{
 		Version: "v1", Node: "mx1\xff", Started: time.Unix(1000, 5e8), Warnings: []string{"w"},
 		Off:        &control.Off{},
@@ -57,9 +57,9 @@ func full() control.Status {
 	}
 }
 
-func TestFigures(t *testing.T) {
-	reg := prometheus.NewPedanticRegistry() // this registry compares the metrics with their descriptions
-	if err := reg.Register(newCollector(full)); err != nil {
+func TestCollectorExportsStatusAsMetrics(t *testing.T) {
+	reg := prometheus.NewPedanticRegistry() // a pedantic registry checks metrics against their descriptors
+	if err := reg.Register(newCollector(fullStatus)); err != nil {
 		t.Fatal(err)
 	}
 	got, err := reg.Gather()
@@ -114,7 +114,7 @@ func TestFigures(t *testing.T) {
 	}
 	for name := range have {
 		if strings.Contains(name, "/a1") || strings.Contains(name, "/a2") {
-			t.Errorf("%s: files of a glob come and go", name)
+			t.Errorf("%s: a file that matches a glob has its own series", name)
 		}
 	}
 	problems, err := testutil.GatherAndLint(reg)
@@ -134,8 +134,8 @@ func TestFigures(t *testing.T) {
 	}
 }
 
-// scrapes serves a registry with one collector, and returns its address.
-func scrapes(t *testing.T, status func() control.Status) string {
+// startMetricsServer serves the metrics of status on loopback and returns the address.
+func startMetricsServer(t *testing.T, status func() control.Status) string {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	if err := reg.Register(newCollector(status)); err != nil {
@@ -147,7 +147,7 @@ func scrapes(t *testing.T, status func() control.Status) string {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Serve(ctx, l, reg, full, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- Serve(ctx, l, reg, fullStatus, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {
@@ -157,11 +157,11 @@ func scrapes(t *testing.T, status func() control.Status) string {
 	return l.Addr().String()
 }
 
-func TestServe(t *testing.T) {
-	at := scrapes(t, full)
+func TestServeExposesOnlyMetricsEndpoints(t *testing.T) {
+	addr := startMetricsServer(t, fullStatus)
 	get := func(method, path string) (int, string) {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+at+path, nil)
+		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+addr+path, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -193,22 +193,22 @@ func TestServe(t *testing.T) {
 	}
 }
 
-// TestScrapersAreBounded: two scrapes are answered at a time, and the others wait. Requests with large headers are refused.
-func TestScrapersAreBounded(t *testing.T) {
+// Two scrapes are handled at a time and the others wait. Requests with oversized headers are rejected.
+func TestConcurrentScrapesAreLimited(t *testing.T) {
 	entered, leave := make(chan struct{}, maxConns), make(chan struct{})
-	var now, most atomic.Int32
-	at := scrapes(t, func() control.Status {
-		if n := now.Add(1); n > most.Load() {
-			most.Store(n)
+	var active, peak atomic.Int32
+	addr := startMetricsServer(t, func() control.Status {
+		if n := active.Add(1); n > peak.Load() {
+			peak.Store(n)
 		}
-		defer now.Add(-1)
+		defer active.Add(-1)
 		entered <- struct{}{}
 		<-leave
 		return control.Status{}
 	})
-	ask := func(header string) *bufio.Reader {
+	sendRequest := func(header string) *bufio.Reader {
 		t.Helper()
-		c, err := net.Dial("tcp", at)
+		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -218,7 +218,7 @@ func TestScrapersAreBounded(t *testing.T) {
 		}
 		return bufio.NewReader(c)
 	}
-	answer := func(r *bufio.Reader, what string, want int) {
+	wantStatus := func(r *bufio.Reader, what string, want int) {
 		t.Helper()
 		res, err := http.ReadResponse(r, nil)
 		if err != nil {
@@ -231,25 +231,25 @@ func TestScrapersAreBounded(t *testing.T) {
 	}
 	var all []*bufio.Reader
 	for range maxScrapes + 5 {
-		all = append(all, ask(""))
+		all = append(all, sendRequest(""))
 	}
 	for range maxScrapes {
 		<-entered
 	}
-	answer(ask("X: "+strings.Repeat("x", 3*maxHeader)+"\r\n"), "a large header", http.StatusRequestHeaderFieldsTooLarge)
+	wantStatus(sendRequest("X: "+strings.Repeat("x", 3*maxHeaderBytes)+"\r\n"), "a large header", http.StatusRequestHeaderFieldsTooLarge)
 	close(leave)
 	for _, r := range all {
-		answer(r, "one of many", http.StatusOK)
+		wantStatus(r, "one of many", http.StatusOK)
 	}
-	if n := most.Load(); n != maxScrapes {
-		t.Errorf("%d were answered at once", n)
+	if n := peak.Load(); n != maxScrapes {
+		t.Errorf("%d scrapes ran concurrently", n)
 	}
 }
 
-// TestAScrapeAlwaysWorks: clients on the same host open more connections than there are places. They send nothing, or a byte
-// now and then, and come back when they are closed. A scrape must still work.
-func TestAScrapeAlwaysWorks(t *testing.T) {
-	at := scrapes(t, full)
+// Local clients open more connections than the server has slots. They send nothing or an occasional byte, and reconnect
+// when they are evicted. A scrape must still succeed.
+func TestScrapeSucceedsDuringConnectionFlood(t *testing.T) {
+	addr := startMetricsServer(t, fullStatus)
 	conns := make([]net.Conn, 3*maxConns)
 	hold := func() {
 		for i, c := range conns {
@@ -259,7 +259,7 @@ func TestAScrapeAlwaysWorks(t *testing.T) {
 				}
 				c.Close()
 			}
-			c, err := net.Dial("tcp", at)
+			c, err := net.Dial("tcp", addr)
 			if err != nil {
 				t.Error(err)
 				return
@@ -275,7 +275,7 @@ func TestAScrapeAlwaysWorks(t *testing.T) {
 			select {
 			case <-stop:
 				return
-			case <-time.After(5 * time.Millisecond): // the clients and the server share this machine
+			case <-time.After(5 * time.Millisecond): // leaves CPU time for the server
 				hold()
 			}
 		}
@@ -291,7 +291,7 @@ func TestAScrapeAlwaysWorks(t *testing.T) {
 		client := http.Client{Transport: &http.Transport{DisableKeepAlives: !keep}, Timeout: 30 * time.Second}
 		defer client.CloseIdleConnections()
 		for i := range 10 {
-			res, err := client.Get("http://" + at + "/metrics")
+			res, err := client.Get("http://" + addr + "/metrics")
 			if err != nil {
 				t.Fatalf("scrape %d: %v", i, err)
 			}
@@ -304,7 +304,7 @@ func TestAScrapeAlwaysWorks(t *testing.T) {
 	}
 }
 
-func TestHealthz(t *testing.T) {
+func TestHealthzReflectsAgentHealth(t *testing.T) {
 	attached := []control.Interface{{Name: "eth0"}}
 	for _, c := range []struct {
 		status control.Status
@@ -318,7 +318,7 @@ func TestHealthz(t *testing.T) {
 		{control.Status{}, 503, "CRITICAL - not attached to any interface, 0 blocks\n"},
 	} {
 		w := httptest.NewRecorder()
-		handler(prometheus.NewRegistry(), func() control.Status { return c.status }).ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
+		newHandler(prometheus.NewRegistry(), func() control.Status { return c.status }).ServeHTTP(w, httptest.NewRequest("GET", "/healthz", nil))
 		if w.Code != c.code || w.Body.String() != c.body {
 			t.Errorf("got %d %q, want %d %q", w.Code, w.Body, c.code, c.body)
 		}
@@ -328,7 +328,7 @@ func TestHealthz(t *testing.T) {
 // BenchmarkScrape measures the time and the memory of one scrape, without the network.
 func BenchmarkScrape(b *testing.B) {
 	reg := prometheus.NewRegistry()
-	if err := reg.Register(newCollector(full)); err != nil {
+	if err := reg.Register(newCollector(fullStatus)); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()

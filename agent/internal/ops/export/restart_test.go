@@ -20,13 +20,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 )
 
-func TestScrapesRestartAfterPanic(t *testing.T) {
+func TestMetricsServerRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
 	var fault tasktest.Fault
 	log := slog.New(slog.DiscardHandler)
 	s := NewScrapes(netip.MustParseAddrPort("127.0.0.1:0"), nil, func() control.Status {
 		fault.Check()
-		return full()
+		return fullStatus()
 	}, log, health.NewWarnings(log))
 	run := func(ctx context.Context) {
 		if err := s.Run(ctx); err != nil {

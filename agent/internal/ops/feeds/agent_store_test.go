@@ -52,7 +52,7 @@ func TestConfiguredFeedFollowsConfig(t *testing.T) {
 	}
 	wait(true)
 	if agent.Drops(sender) || !agent.Drops("198.18.9.1") {
-		t.Error("a known sender is blocked, or the other feed is gone")
+		t.Error("a known sender is blocked, or the manual feed was removed")
 	}
 	var s control.Status
 	warnings := map[string]string{}
@@ -73,7 +73,7 @@ func TestConfiguredFeedFollowsConfig(t *testing.T) {
 	wait(false)
 	stop() // waits until the file is removed
 	if _, err := os.Stat(agent.Feeds.Path("bad")); !os.IsNotExist(err) || !agent.Drops("198.18.9.1") {
-		t.Errorf("its file is still there, or the other feed is gone: %v", err)
+		t.Errorf("the feed file still exists, or the manual feed was removed: %v", err)
 	}
 }
 
@@ -84,7 +84,8 @@ func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 	agent := agenttest.New(t)
 	if err := agent.Table.SetNever([]block.Never{
 		{Prefix: netip.MustParsePrefix("198.18.4.0/22"), Rule: "spf:google.com", Sender: true},
-		{Prefix: netip.MustParsePrefix("198.18.9.9/32"), Rule: "domain:yahoo.com", Sender: true}, // proved by its reverse name
+		// This entry was verified by forward-confirmed reverse DNS.
+		{Prefix: netip.MustParsePrefix("198.18.9.9/32"), Rule: "domain:yahoo.com", Sender: true},
 	}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
@@ -98,8 +99,8 @@ func TestFeedDoesNotBlockAllowlistedProvider(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if trial := agent.Feeds.Try(&p); trial.Allowed != want {
-			t.Errorf("%s: %q", list, trial.Allowed)
+		if trial := agent.Feeds.Assess(&p); trial.AllowRule != want {
+			t.Errorf("%s: %q", list, trial.AllowRule)
 		}
 		if _, err := agent.Feeds.Put(block.FeedList{Name: "bad", Source: "x", List: p}, true); err != nil {
 			t.Fatal(err)

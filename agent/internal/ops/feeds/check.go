@@ -8,28 +8,28 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// checkTime is how long Check waits for a server.
-const checkTime = 10 * time.Second
+// checkTimeout is how long Check waits for a server.
+const checkTimeout = 10 * time.Second
 
-// Check finds out whether the feed can be had, and asks for no list. It reads a file, connects to the server of a URL, and asks CrowdSec
-// whether it takes the key. agent is as in Options.
+// Check verifies that a feed is available without downloading its list. It reads a file feed, connects to the server of
+// a URL feed, or verifies the API key of a CrowdSec feed. agent is the User-Agent, as in Options.
 func Check(ctx context.Context, f Feed, agent string) error {
-	ctx, cancel := context.WithTimeout(ctx, checkTime)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if f.File != "" {
 		_, err := readFile(f.File)
 		return err
 	}
 	if f.LAPI != "" {
-		key, err := keyOf(f)
+		key, err := readAPIKey(f)
 		if err != nil {
 			return err
 		}
-		return newLAPI(f.LAPI, key, agent).check(ctx)
+		return newLAPI(f.LAPI, key, agent).checkKey(ctx)
 	}
 	u, err := url.Parse(f.URL)
 	if err != nil {
-		return err // the config has refused it before
+		return err // unreachable: config validation rejects invalid URLs
 	}
 	return fetch.Reach(ctx, u)
 }

@@ -13,81 +13,82 @@ import (
 	"github.com/mxshield/mxshield/agent/listfile"
 )
 
-// This file follows the decisions of CrowdSec, as one of its bouncers. Its local API (LAPI) tells all of them once, and then what is new and
-// what is over since it was asked last. It keeps that time for each key. So whoever uses the same key takes decisions away from us, and an
-// answer that is lost is not repeated. Both heal when all is asked for again.
+// This file implements a CrowdSec bouncer. CrowdSec's local API (LAPI) first returns all decisions, and then only those
+// added or deleted since the previous request. It tracks the time of that request per API key. Updates are therefore
+// missed if another client uses the same key or a response is lost. A periodic full sync repairs both cases.
 const (
-	pollEvery  = 10 * time.Second // as CrowdSec's own firewall bouncer does by default
-	pollFailed = 30 * time.Second // after a failure; doubles up to pollRarely
-	pollRarely = 5 * time.Minute
-	allEvery   = time.Hour
-	doubtFor   = 3 * time.Minute // how long an answer that lacks many decisions must stay so
-	doubtFrom  = 10              // ... which are so many, and a tenth of all
-	grace      = time.Minute     // after which a decision ends whose end the LAPI has not told
+	pollInterval        = 10 * time.Second // the default of CrowdSec's own firewall bouncer
+	pollRetryInterval   = 30 * time.Second // delay after a failure; doubles up to maxPollInterval
+	maxPollInterval     = 5 * time.Minute
+	fullSyncInterval    = time.Hour
+	partialSyncTimeout  = 3 * time.Minute // how long a suspiciously small full sync is distrusted
+	minMissingDecisions = 10              // a full sync is suspicious if it lacks this many and 10% of all
+	expiryGracePeriod   = time.Minute     // delay before an expired decision is dropped locally
 )
 
-// decision is one of CrowdSec that is in force here.
+// decision is an active CrowdSec ban.
 type decision struct {
-	origin string // for the usage metrics
-	until  time.Time
-	drops  uint64 // that the usage metrics have counted
+	origin        string // origin label for the usage metrics
+	expiresAt     time.Time
+	reportedDrops uint64 // dropped packets already reported in the usage metrics
 }
 
-// crowd is what CrowdSec has decided.
-type crowd struct {
+// decisionSet is the local copy of CrowdSec's active bans.
+type decisionSet struct {
 	decisions map[netip.Prefix]decision
-	complete  bool // it has told all at least once: before that, the list in force may be an old one
+	synced    bool // a full sync has completed; until then the active list may be stale
 	changed   bool
 }
 
-// take takes over what the LAPI told. all means that it told everything.
-func (c *crowd) take(s *stream, all bool, now time.Time) {
-	old := c.decisions
-	if all || c.decisions == nil {
-		c.decisions = make(map[netip.Prefix]decision, len(s.bans))
+// apply merges a LAPI response into the set. If full is true, the response replaces the set.
+func (ds *decisionSet) apply(s *decisionStream, full bool, now time.Time) {
+	old := ds.decisions
+	if full || ds.decisions == nil {
+		ds.decisions = make(map[netip.Prefix]decision, len(s.bans))
 	}
-	if !all { // first what is over: the same address may have a new decision
-		for _, p := range s.over {
-			c.remove(p)
+	if !full { // deletions come first, because the same address may have a new ban
+		for _, p := range s.deleted {
+			ds.remove(p)
 		}
 	}
 	for _, b := range s.bans {
-		was, there := old[b.prefix]
-		c.changed = c.changed || !there
-		until := now.Add(b.lasts)
-		if twice := c.decisions[b.prefix]; twice.until.After(until) {
-			until = twice.until
+		was, found := old[b.prefix]
+		ds.changed = ds.changed || !found
+		until := now.Add(b.duration)
+		if twice := ds.decisions[b.prefix]; twice.expiresAt.After(until) {
+			until = twice.expiresAt
 		}
-		c.decisions[b.prefix] = decision{origin: b.origin, until: until, drops: was.drops}
+		ds.decisions[b.prefix] = decision{origin: b.origin, expiresAt: until, reportedDrops: was.reportedDrops}
 	}
-	if all {
-		c.changed = c.changed || !c.complete || len(old) != len(c.decisions)
-		c.complete = true
+	if full {
+		ds.changed = ds.changed || !ds.synced || len(old) != len(ds.decisions)
+		ds.synced = true
 	}
-	for p, d := range c.decisions {
-		if now.Sub(d.until) > grace {
-			c.remove(p)
+	for p, d := range ds.decisions {
+		if now.Sub(d.expiresAt) > expiryGracePeriod {
+			ds.remove(p)
 		}
 	}
 }
 
-func (c *crowd) remove(p netip.Prefix) {
-	if _, there := c.decisions[p]; there {
-		delete(c.decisions, p)
-		c.changed = true
+func (ds *decisionSet) remove(p netip.Prefix) {
+	if _, found := ds.decisions[p]; found {
+		delete(ds.decisions, p)
+		ds.changed = true
 	}
 }
 
-func (c *crowd) list() *block.Prefixes {
+func (ds *decisionSet) prefixes() *block.Prefixes {
 	list := new(block.Prefixes)
-	for p := range c.decisions {
-		_ = list.Add(p) // prefix has left out what is too wide
+	for p := range ds.decisions {
+		_ = list.Add(p) // cannot fail: lapiDecision.prefix filters out wide prefixes
 	}
 	return list
 }
 
-// prefix returns what a decision is about, if it is a ban of an address or a network that can be a mail client's.
-func (d *told) prefix() (p netip.Prefix, ok bool) {
+// prefix returns the banned address or network. ok is false if the decision is not a ban or cannot apply to an SMTP
+// client.
+func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
 	if d.Type != "ban" {
 		return p, false
 	}
@@ -99,164 +100,166 @@ func (d *told) prefix() (p netip.Prefix, ok bool) {
 		if p, err = netip.ParsePrefix(d.Value); err == nil {
 			p, err = block.ParsePrefix(p.Masked().String())
 		}
-	default: // a country, a provider, a user
+	default: // other scopes, such as country, AS or user name
 		return p, false
 	}
 	return p, err == nil && !listfile.Nowhere(p) && new(block.Prefixes).Add(p) == nil
 }
 
-// from is the origin as CrowdSec's other bouncers write it: of a subscribed list it has the name.
-func (d *told) from() string {
+// originLabel returns the origin in the format of CrowdSec's other bouncers, which includes the name of a subscribed
+// list.
+func (d *lapiDecision) originLabel() string {
 	if d.Origin == "lists" {
 		return "lists:" + d.Scenario
 	}
 	return d.Origin
 }
 
-// follow asks the LAPI again and again until ctx ends.
-func (w *watch) follow(ctx context.Context) {
-	f := newFollower(w, time.Now())
+// pollCrowdSec polls the LAPI until ctx is canceled.
+func (w *feedWorker) pollCrowdSec(ctx context.Context) {
+	f := newCrowdSecPoller(w, time.Now())
 	for {
-		wait := f.ask(ctx, time.Now())
+		wait := f.poll(ctx, time.Now())
 		if !sleep(ctx, wait) {
 			return
 		}
 	}
 }
 
-// follower is what one who follows the decisions must remember.
-type follower struct {
-	*watch
-	crowd crowd
-	lapi  *lapi
-	tries int       // that failed, since the last success
-	all   time.Time // when all decisions were told last; zero: they must be told anew
-	doubt time.Time // since when such an answer lacks many; zero: it does not
-	usage usage
+// crowdSecPoller holds the state of a CrowdSec feed between polls.
+type crowdSecPoller struct {
+	*feedWorker
+	state        decisionSet
+	lapi         *lapiClient
+	failures     int       // consecutive failed polls
+	lastFullSync time.Time // time of the last full sync; zero forces a new one
+	partialSince time.Time // when full syncs began to lack many decisions; zero if they do not
+	usage        usageReporter
 }
 
-func newFollower(w *watch, now time.Time) *follower {
-	return &follower{watch: w, usage: usage{began: now, sent: now}}
+func newCrowdSecPoller(w *feedWorker, now time.Time) *crowdSecPoller {
+	return &crowdSecPoller{feedWorker: w, usage: usageReporter{startedAt: now, lastSent: now}}
 }
 
-// ask takes over what CrowdSec has decided since the last call. It returns how long to wait for the next one.
-func (f *follower) ask(ctx context.Context, now time.Time) (wait time.Duration) {
-	asked := time.Now()
-	if now.Sub(f.all).Abs() >= allEvery {
-		f.all = time.Time{}
+// poll fetches and applies the decisions made since the last call. It returns the delay until the next poll.
+func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Duration) {
+	start := time.Now()
+	if now.Sub(p.lastFullSync).Abs() >= fullSyncInterval {
+		p.lastFullSync = time.Time{}
 	}
-	s, err := f.news(ctx)
+	s, err := p.fetchDecisions(ctx)
 	if ctx.Err() != nil {
 		return 0
 	}
 	if err != nil {
-		f.crowd.take(new(stream), false, now) // some may have ended meanwhile
-		f.told(&f.crowd, err, now)
-		f.all = time.Time{}
+		p.state.apply(new(decisionStream), false, now) // drops the decisions that have expired
+		p.applyDecisions(&p.state, err, now)
+		p.lastFullSync = time.Time{}
 		var later *fetch.Later
 		if errors.As(err, &later) {
 			return time.Until(later.Until)
 		}
-		f.tries++
-		return min(pollFailed<<min(f.tries-1, 8), pollRarely)
+		p.failures++
+		return min(pollRetryInterval<<min(p.failures-1, 8), maxPollInterval)
 	}
-	f.tries = 0
-	if f.all.IsZero() {
-		if lack := f.lack(s, now); lack > 0 {
-			if f.crowd.decisions != nil { // else the list in force is all that is known
-				f.crowd.take(&stream{bans: s.bans}, false, now)
+	p.failures = 0
+	if p.lastFullSync.IsZero() {
+		if missing := p.countMissing(s, now); missing > 0 {
+			if p.state.decisions != nil { // nil after a restart, when only the active list is known
+				p.state.apply(&decisionStream{bans: s.bans}, false, now)
 			}
-			f.told(&f.crowd, fmt.Errorf("its answer lacks %d decisions whose end has not come, as if its database were busy; it is asked again, and believed if it stays so", lack), now)
-			return pollFailed
+			p.applyDecisions(&p.state, fmt.Errorf("its answer lacks %d decisions whose end has not come, as if its database were busy; it is asked again, and believed if it stays so", missing), now)
+			return pollRetryInterval
 		}
-		f.all = now
-		f.crowd.take(s, true, now)
+		p.lastFullSync = now
+		p.state.apply(s, true, now)
 	} else {
-		f.crowd.take(s, false, now)
+		p.state.apply(s, false, now)
 	}
-	f.told(&f.crowd, nil, now)
-	f.usage.send(ctx, f.lapi, f.of, &f.crowd, now)
-	return min(max(pollEvery, 20*time.Since(asked)), pollRarely) // a million decisions take seconds
+	p.applyDecisions(&p.state, nil, now)
+	p.usage.send(ctx, p.lapi, p.feeds, &p.state, now)
+	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval) // a million decisions take seconds to process
 }
 
-// lack returns how many decisions that are in force are missing in what should be all, as long as that is not to be believed. While its
-// database does not answer, the LAPI tells none or some, as if these were all (CrowdSec's issue 4691).
-func (f *follower) lack(s *stream, now time.Time) (n int) {
-	told := make(map[netip.Prefix]bool, len(s.bans))
+// countMissing returns how many active decisions a full sync lacks, or 0 if the response should be trusted. While its
+// database is unavailable, the LAPI returns an empty or partial list as if it were complete (CrowdSec issue 4691).
+func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) {
+	received := make(map[netip.Prefix]bool, len(s.bans))
 	for _, b := range s.bans {
-		told[b.prefix] = true
+		received[b.prefix] = true
 	}
-	known := len(f.crowd.decisions)
-	for p, d := range f.crowd.decisions {
-		if !told[p] && d.until.After(now.Add(grace)) {
+	known := len(p.state.decisions)
+	for prefix, d := range p.state.decisions {
+		if !received[prefix] && d.expiresAt.After(now.Add(expiryGracePeriod)) {
 			n++
 		}
 	}
-	if f.crowd.decisions == nil { // the agent has started, and has only the list
-		l, _ := f.inForce()
+	if p.state.decisions == nil { // after a restart only the stored list is available
+		l, _ := p.activeList()
 		known = l.List.Len()
-		l.List.Each(func(p netip.Prefix) bool {
-			if !told[p] {
+		l.List.Each(func(prefix netip.Prefix) bool {
+			if !received[prefix] {
 				n++
 			}
 			return true
 		})
 	}
-	if n < doubtFrom || n*10 < known {
-		f.doubt = time.Time{}
+	if n < minMissingDecisions || n*10 < known {
+		p.partialSince = time.Time{}
 		return 0
 	}
-	if f.doubt.IsZero() {
-		f.doubt = now
+	if p.partialSince.IsZero() {
+		p.partialSince = now
 	}
-	if now.Sub(f.doubt).Abs() >= doubtFor {
-		f.doubt = time.Time{}
+	if now.Sub(p.partialSince).Abs() >= partialSyncTimeout {
+		p.partialSince = time.Time{}
 		return 0
 	}
 	return n
 }
 
-// news asks for what is new, or for all. Before that it reads the key, which may be another one by now.
-func (f *follower) news(ctx context.Context) (s *stream, err error) {
-	defer f.of.survive(&err)
-	if f.all.IsZero() {
-		key, err := keyOf(f.Feed)
+// fetchDecisions requests the changes since the last poll, or all decisions if a full sync is due. Before a full sync
+// it rereads the API key, which may have been rotated.
+func (p *crowdSecPoller) fetchDecisions(ctx context.Context) (s *decisionStream, err error) {
+	defer p.feeds.recoverPanic(&err)
+	if p.lastFullSync.IsZero() {
+		key, err := readAPIKey(p.Feed)
 		if err != nil {
 			return nil, err
 		}
-		f.lapi = newLAPI(f.LAPI, key, f.of.o.Agent)
+		p.lapi = newLAPI(p.LAPI, key, p.feeds.o.UserAgent)
 	}
-	return f.lapi.stream(ctx, f.all.IsZero())
+	return p.lapi.fetchStream(ctx, p.lastFullSync.IsZero())
 }
 
-// told brings the decisions into force if they have changed. err is what asking for them came to.
-func (w *watch) told(c *crowd, err error, now time.Time) {
-	_ = w.update(func(r *record) {
+// applyDecisions activates the decisions if they have changed. err is the error of the poll, if any.
+func (w *feedWorker) applyDecisions(c *decisionSet, err error, now time.Time) {
+	_ = w.updateRecord(func(r *sourceRecord) {
 		was := *r
 		switch {
 		case c.changed || err == nil && !w.hasCopy(r):
-			w.offer(r, c.list(), now)
-			if r.Waiting != nil {
-				w.withdraw(c, now)
+			w.submitList(r, c.prefixes(), now)
+			if r.Pending != nil {
+				w.removeDeleted(c, now)
 			}
 			c.changed = false
 		case err == nil:
-			w.confirm(r, now)
+			w.confirmUnchanged(r, now)
 		}
 		if err != nil {
-			r.Checked, r.Problem, r.Since, r.Tries = was.Checked, was.Problem, was.Since, was.Tries
-			r.failed(now, short(err))
+			r.LastConfirmed, r.LastError, r.FailingSince, r.Failures = was.LastConfirmed, was.LastError, was.FailingSince, was.Failures
+			r.recordFailure(now, shortError(err))
 		}
 	})
 }
 
-// withdraw takes out of the list in force what CrowdSec has deleted, while the new list waits.
-func (w *watch) withdraw(c *crowd, now time.Time) {
-	l, _ := w.inForce()
+// removeDeleted removes the bans that CrowdSec has deleted from the active list while a new list awaits approval.
+func (w *feedWorker) removeDeleted(c *decisionSet, now time.Time) {
+	l, _ := w.activeList()
 	var rest block.Prefixes
 	l.List.Each(func(p netip.Prefix) bool {
-		if _, there := c.decisions[p]; there {
-			_ = rest.Add(p) // it was in a list before
+		if _, found := c.decisions[p]; found {
+			_ = rest.Add(p) // cannot fail: p comes from a valid list
 		}
 		return true
 	})
@@ -264,7 +267,7 @@ func (w *watch) withdraw(c *crowd, now time.Time) {
 		return
 	}
 	l.List = rest
-	if _, err := w.of.o.Table.Put(l, true); err != nil {
-		w.of.o.Log.Warn("deleted decisions of CrowdSec are still in force", "feed", w.Name, "error", err)
+	if _, err := w.feeds.o.Table.Put(l, true); err != nil {
+		w.feeds.o.Log.Warn("deleted decisions of CrowdSec are still in force", "feed", w.Name, "error", err)
 	}
 }

@@ -1,17 +1,18 @@
-// Package feeds keeps lists in force that others publish: Spamhaus DROP, plain lists at URLs and in files, and the decisions of CrowdSec.
+// Package feeds fetches and enforces third-party blocklists: Spamhaus DROP, plain lists at URLs or in files, and
+// CrowdSec decisions.
 //
 //	f := feeds.New(feeds.Options{Feeds: cfg.Feeds, Saved: saved, Save: save, Table: table, Log: log})
 //	f.Run(ctx)
 //
-// A list goes through the same steps wherever it comes from:
+// Every list goes through the same steps, whatever its source:
 //
-//	list.go     asks for it, not more often than its publisher allows, and reads it; crowdsec.go does that for CrowdSec
-//	trial.go    looks whom it would hit, and compares it with the one before
-//	offer.go    puts it into force, or lets it wait until somebody agrees
-//	store.go    writes it to a file and to the block table, without the known senders on it
+//	download.go  fetches and parses it, within the publisher's rate limit; crowdsec.go does so for CrowdSec
+//	impact.go    finds the legitimate senders on it and compares it with the previous version
+//	activate.go  activates it, or holds it until an operator approves it
+//	store.go     writes it to a file and to the block table, exempting known senders
 //
-// Whatever goes wrong, the last good list stays. It ends a week after it was last known to be the present one, and at once if the config
-// names its source no more. record.go is what is kept over restarts.
+// After any failure, the last good list stays active. It expires a week after it was last confirmed to be current, or
+// immediately when its source is removed from the config. record.go defines the state that survives restarts.
 package feeds
 
 import (
@@ -28,77 +29,82 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Table is where lists are in force.
+// Feed is the configuration of one external blocklist.
+type Feed = config.Feed
+
+// Table stores and enforces the active lists.
 type Table interface {
-	Lists() []block.FeedList // their prefixes must not be changed
-	Try(list *block.Prefixes) Trial
-	// Put brings a list into force. If it is not stored, the one before is there again after a restart.
+	Lists() []block.FeedList // callers must not modify the returned prefixes
+	Assess(list *block.Prefixes) Impact
+	// Put activates a list. If the list is not stored on disk, a restart restores the previous one.
 	Put(list block.FeedList, store bool) (stored bool, err error)
 	Remove(name string)
 }
 
 // Options configure Feeds.
 type Options struct {
-	Feeds []Feed
-	Agent string             // User-Agent: a name and a version with a slash between them
-	Saved []byte             // what Save got before the restart
-	Save  func([]byte) error // returns when it is on disk
-	Table Table
-	Log   *slog.Logger
+	Feeds     []Feed
+	UserAgent string             // User-Agent header, in the form name/version
+	Saved     []byte             // data passed to Save before the restart
+	Save      func([]byte) error // returns once the data is on disk
+	Table     Table
+	Log       *slog.Logger
 	// Panics records a panic while a list is read; that list is skipped. If it is nil, the panic is not recovered.
 	Panics *health.Panics
 
-	// For the usage metrics of CrowdSec. Nil: nothing is counted.
-	Drops   func(netip.Prefix) uint64 // packets that were dropped because of a prefix since it is blocked
-	Packets func() uint64             // all packets that were looked at
+	// DroppedPackets and TotalPackets supply CrowdSec's usage metrics. If they are nil, no metrics are sent.
+	DroppedPackets func(netip.Prefix) uint64 // packets dropped since the prefix was blocked
+	TotalPackets   func() uint64             // total number of packets inspected
 }
 
-// Feeds keeps lists in force. Its methods may be called at the same time.
+// Feeds keeps the configured lists up to date. It is safe for concurrent use.
 type Feeds struct {
 	o       Options
 	changed chan struct{}
-	apply   sync.Mutex // held while a list is tried and comes into force
+	applyMu sync.Mutex // held while a list is assessed and activated
 
 	mu      sync.Mutex // guards the fields below
-	list    []*watch
-	records map[string]*record // by source
+	workers []*feedWorker
+	records map[string]*sourceRecord // keyed by feed source
 }
 
-// watch is a feed that the config names.
-type watch struct {
+// feedWorker fetches one configured feed.
+type feedWorker struct {
 	Feed
-	of *Feeds
+	feeds *Feeds
 
-	waiting *block.Prefixes // the list of record.Waiting; nil after a restart. Guarded by Feeds.apply
-	stored  time.Time       // when Put last stored the list. Guarded by Feeds.apply
+	// pendingList is the list that awaits approval. It is nil after a restart. Feeds.applyMu guards it.
+	pendingList *block.Prefixes
+	lastStored  time.Time // when Put last stored the list; guarded by Feeds.applyMu
 }
 
-// New returns Feeds. Run asks for the lists.
+// New returns a Feeds with the saved state restored. Call Run to start fetching.
 func New(o Options) *Feeds {
-	f := &Feeds{o: o, changed: make(chan struct{}, 1), records: readRecords(o.Saved)}
+	f := &Feeds{o: o, changed: make(chan struct{}, 1), records: decodeRecords(o.Saved)}
 	f.Configure(o.Feeds)
 	return f
 }
 
-// Configure takes over the feeds of a new config.
+// Configure replaces the set of feeds after a config reload.
 func (f *Feeds) Configure(list []Feed) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	old := f.list
-	f.list = nil
+	old := f.workers
+	f.workers = nil
 	for _, x := range list {
-		i := slices.IndexFunc(old, func(w *watch) bool { return w.Feed == x })
+		i := slices.IndexFunc(old, func(w *feedWorker) bool { return w.Feed == x })
 		if i >= 0 {
-			f.list = append(f.list, old[i])
+			f.workers = append(f.workers, old[i])
 		} else {
-			f.list = append(f.list, &watch{Feed: x, of: f})
+			f.workers = append(f.workers, &feedWorker{Feed: x, feeds: f})
 		}
 		if f.records[x.Source()] == nil {
-			f.records[x.Source()] = &record{}
+			f.records[x.Source()] = &sourceRecord{}
 		}
 	}
 	select {
@@ -107,24 +113,24 @@ func (f *Feeds) Configure(list []Feed) {
 	}
 }
 
-func (f *Feeds) watched() []*watch {
+func (f *Feeds) currentWorkers() []*feedWorker {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Clone(f.list)
+	return slices.Clone(f.workers)
 }
 
-// Run asks for the lists until ctx ends. It may be called again after a panic.
+// Run fetches the lists until ctx is canceled. It may be called again after a panic.
 func (f *Feeds) Run(ctx context.Context) {
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
-	running := map[*watch]func(){}
+	running := map[*feedWorker]func(){}
 	defer func() {
 		for _, stop := range running {
 			stop()
 		}
 	}()
 	for {
-		list := f.watched()
+		list := f.currentWorkers()
 		for w, stop := range running {
 			if !slices.Contains(list, w) {
 				stop()
@@ -134,7 +140,7 @@ func (f *Feeds) Run(ctx context.Context) {
 		f.Tidy(time.Now())
 		for _, w := range list {
 			if running[w] == nil {
-				running[w] = start(ctx, g, w.run)
+				running[w] = startWorker(ctx, g, w.run)
 			}
 		}
 		select {
@@ -145,25 +151,25 @@ func (f *Feeds) Run(ctx context.Context) {
 	}
 }
 
-// start runs a function, and returns one that ends it.
-func start(ctx context.Context, g *task.Group, run func(context.Context)) (stop func()) {
+// startWorker calls run in a goroutine of g. The returned function cancels it and waits for it to return.
+func startWorker(ctx context.Context, g *task.Group, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	g.Go(func() { defer close(done); run(ctx) })
 	return func() { cancel(); <-done }
 }
 
-// Tidy ends the lists whose source the config names no more. A list whose feed has another name now gets that name.
+// SyncWithConfig removes the lists whose source is no longer configured, and renames those whose feed was renamed.
 func (f *Feeds) Tidy(now time.Time) {
-	f.apply.Lock()
-	defer f.apply.Unlock()
-	feeds := f.watched()
-	of := func(l block.FeedList) int {
-		return slices.IndexFunc(feeds, func(w *watch) bool { return w.Source() == l.Source })
+	f.applyMu.Lock()
+	defer f.applyMu.Unlock()
+	feeds := f.currentWorkers()
+	workerIndex := func(l block.FeedList) int {
+		return slices.IndexFunc(feeds, func(w *feedWorker) bool { return w.Source() == l.Source })
 	}
 	var renamed []block.FeedList
 	for _, l := range f.o.Table.Lists() {
-		if i := of(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // the first are made by hand
+		if i := workerIndex(l); l.Source == "" || i >= 0 && feeds[i].Name == l.Name { // manual lists have no source
 			continue
 		} else if i >= 0 {
 			renamed = append(renamed, l)
@@ -172,19 +178,19 @@ func (f *Feeds) Tidy(now time.Time) {
 		}
 		f.o.Table.Remove(l.Name)
 	}
-	for _, l := range renamed { // after all are removed: two may have changed their names
-		f.rename(l, feeds[of(l)])
+	for _, l := range renamed { // runs after the removals, because two feeds may have swapped names
+		f.renameList(l, feeds[workerIndex(l)])
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.records, func(source string, r *record) bool {
-		return now.Sub(r.Asked) > remember && !slices.ContainsFunc(f.list, func(w *watch) bool { return w.Source() == source })
+	maps.DeleteFunc(f.records, func(source string, r *sourceRecord) bool {
+		return now.Sub(r.LastRequest) > removedSourceTTL && !slices.ContainsFunc(f.workers, func(w *feedWorker) bool { return w.Source() == source })
 	})
 }
 
-// rename puts a list into force under the name that the config has for it now.
-func (f *Feeds) rename(l block.FeedList, w *watch) {
-	if _, there := w.inForce(); there { // the agent ended before it had removed the old one
+// renameList activates l under the name that its feed now has in the config.
+func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
+	if _, found := w.activeList(); found { // the agent stopped halfway through an earlier rename
 		return
 	}
 	f.o.Log.Info("a feed has another name now", "feed", w.Name, "before", l.Name)
@@ -194,26 +200,27 @@ func (f *Feeds) rename(l block.FeedList, w *watch) {
 	}
 }
 
-// record returns a copy of what is known of a source.
-func (w *watch) record() record {
-	w.of.mu.Lock()
-	defer w.of.mu.Unlock()
-	return *w.of.records[w.Source()]
+// loadRecord returns a copy of the record for the feed's source.
+func (w *feedWorker) loadRecord() sourceRecord {
+	w.feeds.mu.Lock()
+	defer w.feeds.mu.Unlock()
+	return *w.feeds.records[w.Source()]
 }
 
-// update changes what is known of a source, and returns when that is on disk. The lists of all feeds come into force in it, one after the
-// other. Nothing is written if a list is only confirmed. For files and CrowdSec, which are asked all the time, the times are not written either.
-func (w *watch) update(change func(r *record)) error {
-	f := w.of
-	f.apply.Lock()
-	defer f.apply.Unlock()
-	r := w.record()
+// updateRecord applies change to the source's record and returns once it is on disk. It also serializes list activation
+// across all feeds. Nothing is written if a list was only confirmed. For files and CrowdSec, which are polled
+// frequently, changed timestamps do not cause a write either.
+func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
+	f := w.feeds
+	f.applyMu.Lock()
+	defer f.applyMu.Unlock()
+	r := w.loadRecord()
 	was := r
 	change(&r)
 	b, err := f.setRecord(w.Source(), &r)
-	was.Checked = r.Checked
+	was.LastConfirmed = r.LastConfirmed
 	if w.URL == "" {
-		was.Asked, was.Tries, was.Tried, was.Put = r.Asked, r.Tries, r.Tried, r.Put
+		was.LastRequest, was.Failures, was.LastAssessed, was.LastActivated = r.LastRequest, r.Failures, r.LastAssessed, r.LastActivated
 	}
 	if err != nil || r == was {
 		return err
@@ -222,15 +229,15 @@ func (w *watch) update(change func(r *record)) error {
 }
 
 // setRecord replaces the record of a source and returns the encoding of all records.
-func (f *Feeds) setRecord(source string, r *record) ([]byte, error) {
+func (f *Feeds) setRecord(source string, r *sourceRecord) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.records[source] = r
 	return json.Marshal(f.records)
 }
 
-// survive makes an error of a panic over what somebody else has written.
-func (f *Feeds) survive(err *error) {
+// recoverPanic converts a panic while parsing untrusted input into an error. It must be deferred.
+func (f *Feeds) recoverPanic(err *error) {
 	if f.o.Panics == nil {
 		return
 	}
@@ -240,9 +247,9 @@ func (f *Feeds) survive(err *error) {
 	}
 }
 
-// inForce returns the list that is in force from this source.
-func (w *watch) inForce() (l block.FeedList, ok bool) {
-	for _, l := range w.of.o.Table.Lists() {
+// activeList returns the list that is currently enforced for this feed.
+func (w *feedWorker) activeList() (l block.FeedList, ok bool) {
+	for _, l := range w.feeds.o.Table.Lists() {
 		if l.Name == w.Name && l.Source == w.Source() {
 			return l, true
 		}
@@ -250,22 +257,22 @@ func (w *watch) inForce() (l block.FeedList, ok bool) {
 	return l, false
 }
 
-// firstWithin is the time in which the first requests after a start are spread: many hosts start at the same time.
-const firstWithin = time.Minute
+// startupJitter is the period over which the first requests are spread, because many hosts start at the same time.
+const startupJitter = time.Minute
 
-// run asks for the list again and again until ctx ends.
-func (w *watch) run(ctx context.Context) {
+// run refreshes the list periodically until ctx is canceled.
+func (w *feedWorker) run(ctx context.Context) {
 	if w.LAPI != "" {
-		w.follow(ctx)
+		w.pollCrowdSec(ctx)
 		return
 	}
 	first := time.Now()
 	if w.URL != "" {
-		first = first.Add(rand.N(firstWithin))
+		first = first.Add(rand.N(startupJitter))
 	}
 	for {
 		now := time.Now()
-		wait := w.due(now).Sub(now)
+		wait := w.nextFetch(now).Sub(now)
 		if !first.IsZero() {
 			wait = max(wait, first.Sub(now))
 		}
@@ -274,13 +281,13 @@ func (w *watch) run(ctx context.Context) {
 			first = time.Time{}
 			wait = time.Second
 		}
-		if !sleep(ctx, min(wait, time.Minute)) { // not longer: the clock may be set, or the host sleep
+		if !sleep(ctx, min(wait, time.Minute)) { // wakes each minute to notice clock changes and suspends
 			return
 		}
 	}
 }
 
-// sleep returns false if ctx ended.
+// sleep waits for d. It returns false if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -7,56 +7,57 @@ import (
 	"time"
 )
 
-// record is what is kept of a source over restarts.
-type record struct {
-	Asked   time.Time `json:"asked,omitzero"`   // the last request
-	Next    time.Time `json:"next,omitzero"`    // not before
-	Checked time.Time `json:"checked,omitzero"` // when its list was last known to be the present one
-	Tried   time.Time `json:"tried,omitzero"`   // when a list was last tried on the senders
-	Put     time.Time `json:"put,omitzero"`     // when one last came into force
-	Tries   int       `json:"tries,omitempty"`  // that failed, since the last success
+// sourceRecord is the state of a feed source that survives restarts.
+type sourceRecord struct {
+	LastRequest   time.Time `json:"asked,omitzero"`   // time of the last request
+	NextRequest   time.Time `json:"next,omitzero"`    // earliest time of the next request
+	LastConfirmed time.Time `json:"checked,omitzero"` // when the list was last confirmed to be current
+	LastAssessed  time.Time `json:"tried,omitzero"`   // when a list was last compared with the known senders
+	LastActivated time.Time `json:"put,omitzero"`     // when a list was last activated
+	Failures      int       `json:"tries,omitempty"`  // consecutive failed attempts
 
-	ETag     string `json:"etag,omitempty"`
-	Modified string `json:"modified,omitempty"` // the header Last-Modified
+	ETag         string `json:"etag,omitempty"`
+	LastModified string `json:"modified,omitempty"` // value of the Last-Modified header
 
-	Problem string    `json:"problem,omitempty"` // of the last try
-	Since   time.Time `json:"since,omitzero"`    // of the problem
+	LastError    string    `json:"problem,omitempty"` // error of the last attempt
+	FailingSince time.Time `json:"since,omitzero"`    // time of the first consecutive failure
 
-	Waiting *Waiting `json:"waiting,omitempty"`
-	Agreed  measure  `json:"agreed,omitzero"`
+	Pending  *PendingList `json:"waiting,omitempty"`
+	Approved listStats    `json:"agreed,omitzero"`
 }
 
-// Waiting is a list that does not come into force before somebody agrees.
-type Waiting struct {
+// PendingList describes a list that is not activated until an operator approves it.
+type PendingList struct {
 	Since   time.Time      `json:"since"`
-	Why     string         `json:"why"`
-	Senders []netip.Prefix `json:"senders,omitempty"` // the first ten on it whose mail was accepted lately
-	measure
+	Reason  string         `json:"why"`
+	Senders []netip.Prefix `json:"senders,omitempty"` // the first ten known senders on the list
+	listStats
 }
 
-// failed notes a problem.
-func (r *record) failed(now time.Time, problem string) {
-	if r.Problem == "" {
-		r.Since = now
+// recordFailure records a failed attempt to fetch or activate the list.
+func (r *sourceRecord) recordFailure(now time.Time, problem string) {
+	if r.LastError == "" {
+		r.FailingSince = now
 	}
-	r.Problem = problem
-	r.Tries++
+	r.LastError = problem
+	r.Failures++
 }
 
-// worked notes that the list of the source is the present one.
-func (r *record) worked(now time.Time) {
-	r.Checked, r.Problem, r.Since, r.Tries = now, "", time.Time{}, 0
+// recordSuccess records that the list is current and clears any error.
+func (r *sourceRecord) recordSuccess(now time.Time) {
+	r.LastConfirmed, r.LastError, r.FailingSince, r.Failures = now, "", time.Time{}, 0
 }
 
-// remember is how long the limits of a publisher are kept whose list the config names no more: it may come back.
-const remember = 2 * 24 * time.Hour
+// removedSourceTTL is how long the rate limit state of a source is kept after it leaves the config, in case it is added
+// again.
+const removedSourceTTL = 2 * 24 * time.Hour
 
-// readRecords reads what saveRecords wrote. What cannot be read is as if it had never been there.
-func readRecords(saved []byte) map[string]*record {
-	all := map[string]*record{}
+// decodeRecords decodes the records that setRecord encoded. Invalid data is ignored.
+func decodeRecords(saved []byte) map[string]*sourceRecord {
+	all := map[string]*sourceRecord{}
 	if json.Unmarshal(saved, &all) != nil {
-		return map[string]*record{}
+		return map[string]*sourceRecord{}
 	}
-	maps.DeleteFunc(all, func(_ string, r *record) bool { return r == nil })
+	maps.DeleteFunc(all, func(_ string, r *sourceRecord) bool { return r == nil })
 	return all
 }

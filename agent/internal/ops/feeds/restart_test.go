@@ -12,15 +12,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
 )
 
-// faultyTable panics in Put, which the goroutine of a feed calls.
+// faultyTable panics in Put, which is called from a feed's goroutine.
 type faultyTable struct {
-	*book
+	*fakeTable
 	fault tasktest.Fault
 }
 
 func (t *faultyTable) Put(l block.FeedList, store bool) (bool, error) {
 	t.fault.Check()
-	return t.book.Put(l, store)
+	return t.fakeTable.Put(l, store)
 }
 
 func TestRunRestartsAfterPanic(t *testing.T) {
@@ -29,7 +29,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		table := &faultyTable{book: &book{lists: map[string]block.FeedList{}}}
+		table := &faultyTable{fakeTable: &fakeTable{lists: map[string]block.FeedList{}}}
 		f := New(Options{
 			Feeds: []Feed{{Name: "local", File: path}}, Table: table, Save: func([]byte) error { return nil },
 			Log: slog.New(slog.DiscardHandler),

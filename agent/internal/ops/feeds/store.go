@@ -24,11 +24,12 @@ import (
 type Store struct {
 	o   StoreOptions
 	dir string
-	mu  sync.Mutex // held during a change by hand
+	mu  sync.Mutex // serializes manual changes
 
-	Fetched *Feeds // gets the feeds that the config names
-	// files is held while a feed changes in the table and in its file. The keeper takes it too, so nobody waits for the keeper with it.
-	files sync.Mutex
+	Fetched *Feeds // fetches the configured feeds
+	// filesMu is held while a feed is changed in the table and in its file. The state writer also acquires it, so its
+	// holder must not wait for the state writer.
+	filesMu sync.Mutex
 }
 
 // StoreOptions are the options of NewStore.
@@ -40,65 +41,65 @@ type StoreOptions struct {
 	Panics   *health.Panics
 	Log      *slog.Logger
 	Shield   *bpf.Shield                 // nil in a dry run
-	Score    func(func(s *score.Scorer)) // calls a function with the scores, which nobody changes meanwhile
+	Score    func(func(s *score.Scorer)) // runs a function with exclusive access to the scorer
 }
 
 func NewStore(o StoreOptions) *Store {
 	f := &Store{o: o, dir: filepath.Join(filepath.Dir(o.Config.State), store.FeedFolder)}
-	f.fetch()
+	f.initFetcher()
 	o.State.OnRecreate(f.rewriteAll)
 	return f
 }
 
-// Load reads the feeds that an earlier agent stored. If a file cannot be read, only that feed is lost.
-func (f *Store) Load(now time.Time) {
-	store.TidyFeeds(f.dir)
-	files, _ := filepath.Glob(filepath.Join(f.dir, "*"+store.FeedSuffix))
+// Load restores the feeds that were stored before the restart. If a file cannot be read, only that feed is lost.
+func (s *Store) Load(now time.Time) {
+	store.TidyFeeds(s.dir)
+	files, _ := filepath.Glob(filepath.Join(s.dir, "*"+store.FeedSuffix))
 	for _, path := range files {
 		list, err := store.ReadFeed(path)
 		if err == nil && !list.Until.IsZero() && !list.Until.After(now) {
-			f.o.Log.Info("a feed has ended", "feed", list.Name, "until", list.Until)
+			s.o.Log.Info("a feed has ended", "feed", list.Name, "until", list.Until)
 			_ = os.Remove(path)
 			continue
 		}
 		if err == nil {
-			err = f.o.Table.LoadFeed(list)
+			err = s.o.Table.LoadFeed(list)
 		}
 		if err != nil {
-			f.o.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
+			s.o.Warnings.Warn("feed "+filepath.Base(path), "a feed could not be read, and blocks nobody: load it again", err)
 		}
 	}
 }
 
-// rewriteAll writes all feeds again, because the state folder was removed.
-func (f *Store) rewriteAll() error {
-	f.files.Lock()
-	defer f.files.Unlock()
-	for _, list := range f.o.Table.FeedLists() {
-		if err := store.WriteFeed(f.Path(list.Name), &list); err != nil {
+// rewriteAll writes all feed files again after the state directory was removed.
+func (s *Store) rewriteAll() error {
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
+	for _, list := range s.o.Table.FeedLists() {
+		if err := store.WriteFeed(s.Path(list.Name), &list); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (f *Store) Path(name string) string { return filepath.Join(f.dir, name+store.FeedSuffix) }
+func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+store.FeedSuffix) }
 
-// firstPrefixes returns the first prefixes of a set, for an answer.
-func firstPrefixes(all *block.Prefixes, most int) (list []netip.Prefix) {
+// firstPrefixes returns up to limit prefixes of a set, as a sample for display.
+func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 	all.Each(func(p netip.Prefix) bool {
 		list = append(list, p)
-		return len(list) < most
+		return len(list) < limit
 	})
 	return list
 }
 
-// KnownIn returns the sources in a list whose mail was accepted before.
-func (f *Store) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
-	const atOnce = 4096
+// KnownSendersIn returns the sources in list from which mail has been accepted.
+func (s *Store) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefixes) {
+	const batchSize = 4096
 	for from := 0; ; {
-		f.o.Score(func(score *score.Scorer) {
-			from = score.EachKnown(from, atOnce, now, func(p netip.Prefix) {
+		s.o.Score(func(score *score.Scorer) {
+			from = score.EachKnown(from, batchSize, now, func(p netip.Prefix) {
 				if list.Covers(p) {
 					_ = known.Add(p) // cannot fail: a source is never too wide
 				}
@@ -110,15 +111,15 @@ func (f *Store) KnownIn(list *block.Prefixes, now time.Time) (known block.Prefix
 	}
 }
 
-// SetFeed puts a feed into force in the table and in the kernel, and then stores it.
-func (f *Store) SetFeed(who string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
+// SetFeed activates a manual feed in the table and in the kernel, and then stores it.
+func (s *Store) SetFeed(user string, r control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
 	now := time.Now()
-	if err := f.byConfig(r.Name); err != nil && !r.DryRun {
+	if err := s.rejectIfConfigured(r.Name); err != nil && !r.DryRun {
 		return control.FeedDone{}, err
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	known := f.KnownIn(&list, now)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.KnownIn(&list, now)
 	done := control.FeedDone{Feed: block.FeedInfo{Name: r.Name, Reason: r.Reason, Since: now.UTC(), Prefixes: list.Len(), Known: known.Len()}}
 	done.Known = firstPrefixes(&known, 100)
 	if r.DryRun {
@@ -128,63 +129,65 @@ func (f *Store) SetFeed(who string, r control.FeedRequest, list block.Prefixes) 
 	if r.For > 0 {
 		feed.Until = now.Add(r.For).Round(time.Second)
 	}
-	info, err, unwritten := f.set(&feed, now, true)
+	info, err, writeErr := s.setAndWrite(&feed, now, true)
 	if err != nil && info.Name == "" {
 		return done, err
 	}
 	if err != nil {
-		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table tries again
+		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err) // the table retries the kernel update
 	}
 	done.Feed = info
-	f.o.State.ByHand(who, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
-	if unwritten != nil {
-		return done, f.o.State.NotWritten(unwritten)
+	s.o.State.ByHand(user, "feed", netip.Prefix{}, fmt.Sprintf("%s: %s, %s spared", r.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), hint.Count(info.Known, "known sender", "known senders")))
+	if writeErr != nil {
+		return done, s.o.State.NotWritten(writeErr)
 	}
-	return done, f.o.State.Sync()
+	return done, s.o.State.Sync()
 }
 
-// set puts a feed into the table and, if write is set, into its file. The first error is the table's.
-func (f *Store) set(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, unwritten error) {
-	f.files.Lock()
-	defer f.files.Unlock()
-	info, err = f.o.Table.SetFeed(*feed, now)
+// setAndWrite puts a feed into the table and, if write is set, into its file. err comes from the table and writeErr
+// from the file.
+func (s *Store) setAndWrite(feed *block.FeedList, now time.Time, write bool) (info block.FeedInfo, err, writeErr error) {
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
+	info, err = s.o.Table.SetFeed(*feed, now)
 	if err != nil && info.Name == "" || !write {
 		return info, err, nil
 	}
 	feed.Since = info.Since
-	return info, err, store.WriteFeed(f.Path(feed.Name), feed)
+	return info, err, store.WriteFeed(s.Path(feed.Name), feed)
 }
 
-// remove takes a feed out of the table and removes its file. The first error is the table's.
-func (f *Store) remove(name string, now time.Time) (there bool, err, unwritten error) {
-	f.files.Lock()
-	defer f.files.Unlock()
-	if there, err = f.o.Table.RemoveFeed(name, now); !there {
+// removeFeedAndFile removes a feed from the table and deletes its file. err comes from the table and writeErr from the
+// file.
+func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
+	if found, err = s.o.Table.RemoveFeed(name, now); !found {
 		return false, err, nil
 	}
-	if unwritten = os.Remove(f.Path(name)); os.IsNotExist(unwritten) {
-		unwritten = nil
+	if writeErr = os.Remove(s.Path(name)); os.IsNotExist(writeErr) {
+		writeErr = nil
 	}
-	return there, err, unwritten
+	return found, err, writeErr
 }
 
-// RemoveFeed ends a feed.
-func (f *Store) RemoveFeed(who, name string) error {
-	if err := f.byConfig(name); err != nil {
+// RemoveFeed removes a manual feed.
+func (s *Store) RemoveFeed(user, name string) error {
+	if err := s.rejectIfConfigured(name); err != nil {
 		return err
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	there, err, unwritten := f.remove(name, time.Now())
-	if !there {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	found, err, writeErr := s.removeFeedAndFile(name, time.Now())
+	if !found {
 		return &control.Error{Status: http.StatusNotFound, Text: fmt.Sprintf("there is no feed %.64q", name), Hint: "mxshieldctl feed list shows all"}
 	}
 	if err != nil {
-		f.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
+		s.o.Warnings.Warn("kernel", "not every block is in the kernel", err)
 	}
-	f.o.State.ByHand(who, "feed", netip.Prefix{}, name+": removed")
-	if unwritten != nil {
-		return f.o.State.NotWritten(unwritten)
+	s.o.State.ByHand(user, "feed", netip.Prefix{}, name+": removed")
+	if writeErr != nil {
+		return s.o.State.NotWritten(writeErr)
 	}
-	return f.o.State.Sync()
+	return s.o.State.Sync()
 }

@@ -40,7 +40,7 @@ type webhook struct {
 
 func (h *webhook) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	var m struct{ Event, State, Subject, Text string }
-	_ = json.NewDecoder(r.Body).Decode(&m) // an empty one fails the test
+	_ = json.NewDecoder(r.Body).Decode(&m) // a decoding error leaves m empty, which fails the test
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.list = append(h.list, m.Event+" "+m.State+": "+m.Subject+"\n"+m.Text)
@@ -265,7 +265,7 @@ func TestFloodIsReported(t *testing.T) {
 		o.Status = func() (control.Status, map[string]string) { return status, maps.Clone(warnings) }
 	})
 	for i := range 300 {
-		c.Notifier.Blocked(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
+		c.Notifier.RecordBlock(netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i)}), 32), now, true)
 	}
 	for range 20 {
 		c.Look(now)

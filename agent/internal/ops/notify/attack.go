@@ -7,80 +7,81 @@ import (
 	"time"
 )
 
-// What is an attack: at least leastTimes as much as usual, and more than twice of what the busiest hours have.
+// An attack is a rate of at least minAttackFactor times the hourly median and at least twice that of the busiest hours.
 const (
-	leastTimes  = 10
-	window      = 10 // minutes that are compared with the usual
-	leastBlocks = 50 // blocks in a window; on a host that does not know the usual yet it takes newTimes as many
-	leastDrops  = 100_000
-	newTimes    = 4
-	enoughHours = 24 // from when on the usual is known
-	weekHours   = 7 * 24
-	maxNetworks = 50_000
-	calmTimes   = 3 // an attack pauses when there is less than that many times the usual
+	minAttackFactor     = 10
+	windowMinutes       = 10 // length of the period that is compared with the baseline
+	minAttackBlocks     = 50 // per window; multiplied by noBaselineFactor until a baseline exists
+	minAttackDrops      = 100_000
+	noBaselineFactor    = 4
+	minBaselineHours    = 24 // hours of data needed for a baseline
+	hoursPerWeek        = 7 * 24
+	maxNetworks         = 50_000
+	ongoingAttackFactor = 3 // an attack pauses when the rate falls below this multiple of the baseline
 )
 
-// meter learns how much of something is usual in an hour.
-type meter struct {
-	Hours  []uint64 `json:"hours,omitempty"` // of the last week: only time in which the agent ran counts
-	Part   uint64   `json:"part,omitempty"`  // in the hour that is not full yet
-	Passed int      `json:"passed,omitempty"`
+// rateMeter counts events and learns their usual hourly rate.
+type rateMeter struct {
+	Hours          []uint64 `json:"hours,omitempty"` // hourly totals for the last week of agent uptime
+	CurrentHour    uint64   `json:"part,omitempty"`  // total for the current, incomplete hour
+	ElapsedMinutes int      `json:"passed,omitempty"`
 
-	minutes [window]uint64 // the last ones, the newest first
-	now     uint64
+	minutes       [windowMinutes]uint64 // per-minute totals, newest first
+	currentMinute uint64
 }
 
-// minute ends a minute.
-func (m *meter) minute() {
+// advanceMinute closes the current minute and, after 60 minutes, the current hour.
+func (m *rateMeter) advanceMinute() {
 	copy(m.minutes[1:], m.minutes[:])
-	m.minutes[0] = m.now
-	m.Part += m.now
-	m.now = 0
-	if m.Passed++; m.Passed < 60 {
+	m.minutes[0] = m.currentMinute
+	m.CurrentHour += m.currentMinute
+	m.currentMinute = 0
+	if m.ElapsedMinutes++; m.ElapsedMinutes < 60 {
 		return
 	}
-	m.Hours = append(m.Hours, m.Part)
-	if n := len(m.Hours) - weekHours; n > 0 {
+	m.Hours = append(m.Hours, m.CurrentHour)
+	if n := len(m.Hours) - hoursPerWeek; n > 0 {
 		m.Hours = slices.Delete(m.Hours, 0, n)
 	}
-	m.Part, m.Passed = 0, 0
+	m.CurrentHour, m.ElapsedMinutes = 0, 0
 }
 
-// recent counts the last minutes.
-func (m *meter) recent() uint64 {
-	n := m.now
+// recentTotal returns the number of events in the window, including the current minute.
+func (m *rateMeter) recentTotal() uint64 {
+	n := m.currentMinute
 	for _, x := range m.minutes {
 		n += x
 	}
 	return n
 }
 
-// usual returns what half of the hours had at most, and what all but a twentieth had. It is not known on a new host.
-func (m *meter) usual() (median, busy uint64, known bool) {
-	if len(m.Hours) < enoughHours {
+// baseline returns the median and the 95th percentile of the hourly totals. known is false until there is enough data.
+func (m *rateMeter) baseline() (median, busy uint64, known bool) {
+	if len(m.Hours) < minBaselineHours {
 		return 0, 0, false
 	}
 	h := slices.Sorted(slices.Values(m.Hours))
 	return h[len(h)/2], h[len(h)*19/20], true
 }
 
-// over says whether the last minutes had more than some times the usual, and at least so much.
-func (m *meter) over(times, least uint64) bool {
-	median, busy, known := m.usual()
+// exceedsBaseline reports whether the window has at least minCount events and at least factor times the usual rate.
+func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
+	median, busy, known := m.baseline()
 	if !known {
-		return m.recent() >= newTimes*least
+		return m.recentTotal() >= noBaselineFactor*minCount
 	}
-	hourly := m.recent() * 60 / window
-	return m.recent() >= least && hourly >= times*median && hourly >= 2*busy
+	hourly := m.recentTotal() * 60 / windowMinutes
+	return m.recentTotal() >= minCount && hourly >= factor*median && hourly >= 2*busy
 }
 
-// times is how many times the usual came at least, in the fastest three or more of the last minutes; 0 if that is not known.
-func (m *meter) times() (n uint64) {
-	median, _, known := m.usual()
+// peakFactor returns a lower bound for the recent rate as a multiple of the median. It uses the trailing period of
+// three or more minutes with the highest rate, and returns 0 if there is no baseline.
+func (m *rateMeter) peakFactor() (n uint64) {
+	median, _, known := m.baseline()
 	if !known || median == 0 {
 		return 0
 	}
-	sum := m.now
+	sum := m.currentMinute
 	for i, x := range m.minutes {
 		if sum += x; i >= 2 {
 			n = max(n, sum*60/uint64(i+2)/median)
@@ -89,23 +90,23 @@ func (m *meter) times() (n uint64) {
 	return n
 }
 
-// attacks tells an attack from a usual day.
-type attacks struct {
-	Blocks  meter     `json:"blocks"` // sources that this host blocked
-	Drops   meter     `json:"drops"`  // packets
-	Since   time.Time `json:"since,omitzero"`
-	Last    time.Time `json:"last,omitzero"`     // when it went on
-	Blocked uint64    `json:"blocked,omitempty"` // since then
-	Dropped uint64    `json:"dropped,omitempty"`
-	Times   uint64    `json:"times,omitempty"` // the most that it was
+// attackDetector detects attacks by comparing the rates of blocks and dropped packets with their baselines.
+type attackDetector struct {
+	Blocks     rateMeter `json:"blocks"` // sources blocked by this host
+	Drops      rateMeter `json:"drops"`  // dropped packets
+	Since      time.Time `json:"since,omitzero"`
+	LastActive time.Time `json:"last,omitzero"`     // when the attack was last seen
+	Blocked    uint64    `json:"blocked,omitempty"` // sources blocked since the attack started
+	Dropped    uint64    `json:"dropped,omitempty"`
+	PeakFactor uint64    `json:"times,omitempty"` // highest multiple of the baseline during the attack
 
-	began    time.Time                  // the minute
-	networks map[netip.Prefix]time.Time // of blocked sources, with the time of the last block
+	minuteStart time.Time                  // start of the current minute
+	networks    map[netip.Prefix]time.Time // time of the last block in each source network
 }
 
-// block counts a source that was blocked.
-func (a *attacks) block(p netip.Prefix, now time.Time) {
-	a.Blocks.now++
+// recordBlock counts a newly blocked source.
+func (a *attackDetector) recordBlock(p netip.Prefix, now time.Time) {
+	a.Blocks.currentMinute++
 	a.Blocked++
 	bits := min(p.Bits(), 24)
 	if p.Addr().Is6() {
@@ -119,75 +120,75 @@ func (a *attacks) block(p netip.Prefix, now time.Time) {
 	}
 }
 
-func (a *attacks) drop(packets uint64) {
-	a.Drops.now += packets
+func (a *attackDetector) recordDrops(packets uint64) {
+	a.Drops.currentMinute += packets
 	a.Dropped += packets
 }
 
-// look returns the attack that goes on, if there is one.
-func (a *attacks) look(now time.Time) (text, subject string, since time.Time) {
-	switch passed := now.Sub(a.began); {
-	case passed < 0 || passed > window*time.Minute: // at the start, and after the host slept
-		a.began = now
+// evaluate advances the meters and describes the ongoing attack. text is empty if there is none.
+func (a *attackDetector) evaluate(now time.Time) (text, subject string, since time.Time) {
+	switch passed := now.Sub(a.minuteStart); {
+	case passed < 0 || passed > windowMinutes*time.Minute: // first call, clock change or system suspend
+		a.minuteStart = now
 	default:
-		for ; now.Sub(a.began) >= time.Minute; a.began = a.began.Add(time.Minute) {
-			a.Blocks.minute()
-			a.Drops.minute()
+		for ; now.Sub(a.minuteStart) >= time.Minute; a.minuteStart = a.minuteStart.Add(time.Minute) {
+			a.Blocks.advanceMinute()
+			a.Drops.advanceMinute()
 		}
 	}
-	if !a.goesOn(now) {
+	if !a.isOngoing(now) {
 		return "", "", time.Time{}
 	}
-	a.Last = now
-	if a.Blocks.over(calmTimes, leastBlocks/2) {
-		a.Times = max(a.Times, a.Blocks.times())
+	a.LastActive = now
+	if a.Blocks.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) {
+		a.PeakFactor = max(a.PeakFactor, a.Blocks.peakFactor())
 	}
-	if a.Drops.over(calmTimes, leastDrops/2) {
-		a.Times = max(a.Times, a.Drops.times())
+	if a.Drops.exceedsBaseline(ongoingAttackFactor, minAttackDrops/2) {
+		a.PeakFactor = max(a.PeakFactor, a.Drops.peakFactor())
 	}
-	subject = fmt.Sprintf("%s sources blocked", Number(a.Blocked))
-	if a.Blocked < leastBlocks/2 {
-		subject = fmt.Sprintf("%s packets dropped", Number(a.Dropped))
+	subject = fmt.Sprintf("%s sources blocked", FormatCount(a.Blocked))
+	if a.Blocked < minAttackBlocks/2 {
+		subject = fmt.Sprintf("%s packets dropped", FormatCount(a.Dropped))
 	}
-	text = fmt.Sprintf("Under attack: %s sources blocked", Number(a.Blocked))
+	text = fmt.Sprintf("Under attack: %s sources blocked", FormatCount(a.Blocked))
 	if a.Dropped > 0 {
-		text += fmt.Sprintf(", %s packets dropped", Number(a.Dropped))
+		text += fmt.Sprintf(", %s packets dropped", FormatCount(a.Dropped))
 	}
 	switch {
-	case a.Times > 0:
-		subject = fmt.Sprintf("%s times the usual", Number(round(a.Times)))
-		text += fmt.Sprintf(", %s times the usual.", Number(round(a.Times)))
-	case len(a.Blocks.Hours) < enoughHours:
+	case a.PeakFactor > 0:
+		subject = fmt.Sprintf("%s times the usual", FormatCount(roundToTwoDigits(a.PeakFactor)))
+		text += fmt.Sprintf(", %s times the usual.", FormatCount(roundToTwoDigits(a.PeakFactor)))
+	case len(a.Blocks.Hours) < minBaselineHours:
 		text += ". What is usual here is not known yet: mxshield learns that in a day."
 	default:
 		text += ". Usually there is next to nothing."
 	}
 	if n := len(a.networks); n > 1 {
-		subject += fmt.Sprintf(", from %s networks", Number(uint64(n)))
+		subject += fmt.Sprintf(", from %s networks", FormatCount(uint64(n)))
 	}
 	return text, "under attack: " + subject, a.Since
 }
 
-// goesOn says whether there is an attack now. After a short pause it is the same one.
-func (a *attacks) goesOn(now time.Time) bool {
-	if !a.Since.IsZero() && now.Sub(a.Last) < calm {
-		return a.Blocks.over(calmTimes, leastBlocks/2) || a.Drops.over(calmTimes, leastDrops/2)
+// isOngoing reports whether an attack is in progress. Activity after a short pause belongs to the same attack.
+func (a *attackDetector) isOngoing(now time.Time) bool {
+	if !a.Since.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
+		return a.Blocks.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2) || a.Drops.exceedsBaseline(ongoingAttackFactor, minAttackDrops/2)
 	}
 	for n, last := range a.networks {
-		if now.Sub(last) > window*time.Minute {
+		if now.Sub(last) > windowMinutes*time.Minute {
 			delete(a.networks, n)
 		}
 	}
 	a.Since = time.Time{}
-	if !a.Blocks.over(leastTimes, leastBlocks) && !a.Drops.over(leastTimes, leastDrops) {
+	if !a.Blocks.exceedsBaseline(minAttackFactor, minAttackBlocks) && !a.Drops.exceedsBaseline(minAttackFactor, minAttackDrops) {
 		return false
 	}
-	a.Since, a.Times, a.Blocked, a.Dropped = now, 0, a.Blocks.recent(), a.Drops.recent()
+	a.Since, a.PeakFactor, a.Blocked, a.Dropped = now, 0, a.Blocks.recentTotal(), a.Drops.recentTotal()
 	return true
 }
 
-// round leaves the first two digits of a number: more would be no truth.
-func round(n uint64) uint64 {
+// roundToTwoDigits rounds n down to two significant digits, because more would overstate its precision.
+func roundToTwoDigits(n uint64) uint64 {
 	unit := uint64(1)
 	for n/unit >= 100 {
 		unit *= 10
@@ -195,8 +196,8 @@ func round(n uint64) uint64 {
 	return n / unit * unit
 }
 
-// Number writes a number for people: 1,234 or 5.6 million.
-func Number(n uint64) string {
+// FormatCount formats n for display, such as 1,234 or 5.6 million.
+func FormatCount(n uint64) string {
 	switch {
 	case n >= 1e9:
 		return fmt.Sprintf("%.1f billion", float64(n)/1e9)

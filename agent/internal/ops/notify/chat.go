@@ -7,33 +7,35 @@ import (
 	"strings"
 )
 
-// chat is a service that does not read the format of Slack, or not at each of its URLs.
-type chat int
+// chatService identifies a chat service that does not accept Slack's webhook format, or accepts it only at certain
+// URLs.
+type chatService int
 
 const (
-	otherChat    chat = iota
-	teams             // takes every message, and shows only cards
-	discordPlain      // refuses a message without the key content
+	otherChat     chatService = iota
+	teamsChat                 // accepts any message but displays only cards
+	discordNative             // rejects a message without a "content" key
 )
 
-// errDiscord is about the URL as Discord shows it ("Execute Slack-Compatible Webhook" in its API documentation).
-var errDiscord = errors.New("the URL lacks /slack at its end, which Discord needs")
+// errDiscordNeedsSlackSuffix is returned for a webhook URL as copied from Discord. See "Execute Slack-Compatible
+// Webhook" in Discord's API documentation.
+var errDiscordNeedsSlackSuffix = errors.New("the URL lacks /slack at its end, which Discord needs")
 
-func chatAt(u *url.URL) chat {
+func detectChatService(u *url.URL) chatService {
 	host := "." + strings.ToLower(u.Hostname())
 	in := func(domain string) bool { return strings.HasSuffix(host, "."+domain) }
 	switch {
 	case in("logic.azure.com"), in("powerplatform.com"), in("webhook.office.com"):
-		return teams
+		return teamsChat
 	case (in("discord.com") || in("discordapp.com")) && !strings.HasSuffix(u.Path, "/slack"):
-		return discordPlain
+		return discordNative
 	}
 	return otherChat
 }
 
-// cardOf returns the attachment that Teams shows ("Send Adaptive Cards using an Incoming Webhook" in its documentation). Each line has a
-// block of its own, because the versions of Teams do not agree on what ends a line.
-func cardOf(lines []string) any {
+// adaptiveCard returns the attachment that Teams displays; see "Send Adaptive Cards using an Incoming Webhook" in its
+// documentation. Each line is a separate block, because Teams versions handle line breaks differently.
+func adaptiveCard(lines []string) any {
 	type object = map[string]any
 	var blocks []object
 	for _, line := range lines {
@@ -46,10 +48,11 @@ func cardOf(lines []string) any {
 	}
 }
 
-// shows says what people should see of a message that was taken. Many services take what they cannot show.
-func (w *webhook) shows(m *Message) string {
+// displayHint describes what the operator should see in the chat after m was accepted. Many services accept messages
+// that they cannot display.
+func (w *webhook) displayHint(m *Message) string {
 	subject := chatLines(w.node, m)[0]
-	if w.chat == teams {
+	if w.chat == teamsChat {
 		return fmt.Sprintf("Teams should show a card %q now. If it does not, the run history of the workflow says why", subject)
 	}
 	return fmt.Sprintf("a chat should show %q now. If it does not, it does not read the key text: `mxshieldctl manual messages`", subject)

@@ -22,11 +22,12 @@ func mustURL(t *testing.T, text string) *url.URL {
 	return u
 }
 
-// channel is what people see, and what services write into it: each as its documentation says.
-type channel struct{ sees []string }
+// fakeChat imitates chat services according to their documentation, and records the text that they would display.
+type fakeChat struct{ displayed []string }
 
-// workflow is that of Teams, "Post to a channel when a webhook request is received". It answers before it looks at the message.
-func (c *channel) workflow(w http.ResponseWriter, r *http.Request) {
+// serveTeams imitates the Teams workflow "Post to a channel when a webhook request is received", which responds before
+// it validates the message.
+func (c *fakeChat) serveTeams(w http.ResponseWriter, r *http.Request) {
 	var body struct {
 		Text        string
 		Type        string
@@ -51,14 +52,14 @@ func (c *channel) workflow(w http.ResponseWriter, r *http.Request) {
 		}
 		for _, b := range a.Content.Body {
 			if b.Type == "TextBlock" && b.Wrap {
-				c.sees = append(c.sees, b.Text)
+				c.displayed = append(c.displayed, b.Text)
 			}
 		}
 	}
 }
 
-// discord refuses an empty message. The address with /slack takes the format of Slack.
-func (c *channel) discord(w http.ResponseWriter, r *http.Request) {
+// serveDiscord imitates Discord, which rejects an empty message and accepts Slack's format at URLs that end in /slack.
+func (c *fakeChat) serveDiscord(w http.ResponseWriter, r *http.Request) {
 	var body struct{ Content, Text string }
 	_ = json.NewDecoder(r.Body).Decode(&body)
 	text := body.Content
@@ -70,39 +71,39 @@ func (c *channel) discord(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, `{"message": "Cannot send an empty message", "code": 50006}`)
 		return
 	}
-	c.sees = append(c.sees, text)
+	c.displayed = append(c.displayed, text)
 }
 
-// TestChats: people see the message in each chat, or read what the URL lacks.
-func TestChats(t *testing.T) {
-	m := &Message{ID: "id", Time: began, Event: "attack", State: Begins, Subject: "under attack", Lines: []string{"[a](http://x)", "see"}}
+// Each chat service displays the message, or the error explains what is wrong with the URL.
+func TestWebhookFormatsMessageForChatService(t *testing.T) {
+	m := &Message{ID: "id", Time: testStart, Event: "attack", State: StateBegins, Subject: "under attack", Lines: []string{"[a](http://x)", "see"}}
 	for _, x := range []struct {
-		url    string
-		mock   func(*channel, http.ResponseWriter, *http.Request)
-		sees   []string
-		says   string // of a message that was taken, or of the error
-		refuse bool
+		url       string
+		mock      func(*fakeChat, http.ResponseWriter, *http.Request)
+		displayed []string
+		response  string // expected substring of the display hint or the error
+		wantErr   bool
 	}{
-		{"https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY", (*channel).workflow, []string{"mx1: under attack", "[a] (http://x)", "see"}, `a card "mx1: under attack"`, false},
-		{"https://default1.ab.environment.api.powerplatform.com:443/powerautomate/1", (*channel).workflow, []string{"mx1: under attack", "[a] (http://x)", "see"}, "run history", false},
-		{"https://example.webhook.office.com/webhookb2/KEY", (*channel).workflow, []string{"mx1: under attack", "[a] (http://x)", "see"}, "Teams", false},
-		{"https://logic.azure.com.example.org/KEY", (*channel).workflow, nil, "does not read the key text", false},
-		{"https://discord.com/api/webhooks/1/KEY/slack", (*channel).discord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "a chat should show", false},
-		{"https://discord.com/api/webhooks/1/KEY", (*channel).discord, nil, "400 Bad Request; the URL lacks /slack", true},
+		{"https://prod-07.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke?sig=KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, `a card "mx1: under attack"`, false},
+		{"https://default1.ab.environment.api.powerplatform.com:443/powerautomate/1", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "run history", false},
+		{"https://example.webhook.office.com/webhookb2/KEY", (*fakeChat).serveTeams, []string{"mx1: under attack", "[a] (http://x)", "see"}, "Teams", false},
+		{"https://logic.azure.com.example.org/KEY", (*fakeChat).serveTeams, nil, "does not read the key text", false},
+		{"https://discord.com/api/webhooks/1/KEY/slack", (*fakeChat).serveDiscord, []string{"mx1: under attack  \n[a] (http://x)  \nsee"}, "a chat should show", false},
+		{"https://discord.com/api/webhooks/1/KEY", (*fakeChat).serveDiscord, nil, "400 Bad Request; the URL lacks /slack", true},
 	} {
-		var c channel
+		var c fakeChat
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { x.mock(&c, w, r) }))
 		to := mustURL(t, x.url)
-		w := webhook{url: mustURL(t, srv.URL+to.Path), node: "mx1", client: fetch.New(fetch.Options{}), chat: chatAt(to)} // nothing leaves this host
+		w := webhook{url: mustURL(t, srv.URL+to.Path), node: "mx1", client: fetch.New(fetch.Options{}), chat: detectChatService(to)} // all requests go to the local test server
 		_, err := w.send(t.Context(), m)
 		checked := w.check(t.Context())
 		srv.Close()
-		says := w.shows(m)
+		response := w.displayHint(m)
 		if err != nil {
-			says = err.Error()
+			response = err.Error()
 		}
-		if (err != nil) != x.refuse || (checked != nil) != x.refuse || !strings.Contains(says, x.says) || strings.Contains(says, "KEY") || !slices.Equal(c.sees, x.sees) {
-			t.Errorf("%s: %v, check: %v, it says %q, people see %q", to.Host, err, checked, says, c.sees)
+		if (err != nil) != x.wantErr || (checked != nil) != x.wantErr || !strings.Contains(response, x.response) || strings.Contains(response, "KEY") || !slices.Equal(c.displayed, x.displayed) {
+			t.Errorf("%s: %v, check: %v, result %q, displayed %q", to.Host, err, checked, response, c.displayed)
 		}
 	}
 }

@@ -28,16 +28,18 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// This file collects what people get messages about: warnings of status that need somebody, and a few things that status has no
-// warning for. The Notifier knows what was told already, and delivers.
+// This file collects alerts: status warnings that need an operator's attention, and a few conditions that have no
+// warning. The Notifier deduplicates and delivers them.
 
 const (
-	messagesKey = "messages" // in the state file
-	lookEvery   = 30 * time.Second
-	ownHook     = "own_hook"
-	accountHook = "account_hook"
-	unlockHook  = "unlock_hook"
-	Backlog     = 10 * time.Minute // offences that are older are read late, many at once: that is no attack
+	stateKey     = "messages" // key in the state file
+	pollInterval = 30 * time.Second
+	ownHook      = "own_hook"
+	accountHook  = "account_hook"
+	unlockHook   = "unlock_hook"
+	// MaxAttackEventAge excludes older events from attack detection. They come from a log backlog that is read in a
+	// burst.
+	Backlog = 10 * time.Minute
 )
 
 // CollectorOptions are the options of NewCollector.
@@ -49,57 +51,57 @@ type CollectorOptions struct {
 	Accounts *accounts.Tracker
 	Log      *slog.Logger
 	Status   func() (control.Status, map[string]string)
-	Listed   func() []reputation.Own // our own addresses that DNS lists name
-	Members  func() *gossip.Cluster  // nil while this host is in no cluster
+	Listed   func() []reputation.Own // returns our addresses that are listed on a DNSBL
+	Members  func() *gossip.Cluster  // returns nil while this host is not in a cluster
 }
 
-// Collector tells people what they should know.
+// Collector gathers alerts from the agent's components and passes them to a Notifier.
 type Collector struct {
 	o        CollectorOptions
 	Notifier *Notifier
 }
 
-// NewCollector knows what an earlier agent has told.
+// NewCollector returns a Collector that restores its notification history from the state file.
 func NewCollector(o CollectorOptions) *Collector {
 	if o.Listed == nil {
 		o.Listed = func() []reputation.Own { return nil }
 	}
 	m := &Collector{o: o}
 	m.Notifier = New(Options{
-		Node: o.Node, Ways: waysOf(o.Config, o.Node), Topics: topics, Saved: o.State.Saved(messagesKey), Stored: o.State.ScheduleCommit, Sent: m.tellMembers, Log: o.Log,
+		Node: o.Node, Channels: configuredChannels(o.Config, o.Node), Topics: topics, Saved: o.State.Saved(stateKey), ScheduleSave: o.State.ScheduleCommit, OnSent: m.announceToPeers, Log: o.Log,
 	})
-	o.State.Register(messagesKey, m.Notifier.Save)
+	o.State.Register(stateKey, m.Notifier.Save)
 	return m
 }
 
-// waysOf returns the ways that the config names.
-func waysOf(cfg *config.Config, node string) (list []Way) {
+// configuredChannels returns the notification channels and hooks that cfg defines.
+func configuredChannels(cfg *config.Config, node string) (list []Channel) {
 	c := cfg.Notify
-	host, _ := os.Hostname() // without a name the recipient is the sender
+	host, _ := os.Hostname() // without a host name, senderAddress uses the recipient
 	for _, to := range c.Mail {
-		list = append(list, Mail(c.SMTP, node, letterSender(cfg, host, to), to))
+		list = append(list, MailChannel(c.SMTP, node, senderAddress(cfg, host, to), to))
 	}
 	if u, err := url.Parse(c.Webhook); err == nil && c.Webhook != "" {
-		list = append(list, Webhook(u, node))
+		list = append(list, WebhookChannel(u, node))
 	}
 	if c.Command != "" {
-		list = append(list, Command(c.Command, node))
+		list = append(list, CommandChannel(c.Command, node))
 	}
 	if cfg.DNS.OwnHook != "" {
-		list = append(list, Hook(ownHook, cfg.DNS.OwnHook, node))
+		list = append(list, HookChannel(ownHook, cfg.DNS.OwnHook, node))
 	}
 	if cfg.AccountHook != "" {
-		list = append(list, Hook(accountHook, cfg.AccountHook, node))
+		list = append(list, HookChannel(accountHook, cfg.AccountHook, node))
 	}
 	if cfg.UnlockHook != "" {
-		list = append(list, Hook(unlockHook, cfg.UnlockHook, node))
+		list = append(list, HookChannel(unlockHook, cfg.UnlockHook, node))
 	}
 	return list
 }
 
-// letterSender returns the sender of mails to an address. It is the address itself if that is in a domain of ours. Others refuse mail
-// that we send in their own name (RFC 7208, RFC 7489).
-func letterSender(cfg *config.Config, host, to string) string {
+// senderAddress returns the sender address for notifications to the given recipient. It is the recipient's own address
+// if that is in a local domain. Other providers reject mail that uses their domain as the sender (RFC 7208, RFC 7489).
+func senderAddress(cfg *config.Config, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	switch {
@@ -115,86 +117,88 @@ func letterSender(cfg *config.Config, host, to string) string {
 	return to
 }
 
-// hurry is how many times faster than others the clock of the messages runs. A test of the whole program is linked with another value,
-// because it takes half an hour until something is over.
-var hurry = "1"
+// timeScale is the factor by which the notification clock runs faster than real time. End-to-end tests set it with the
+// linker, because an alert takes half an hour to resolve.
+var timeScale = "1"
 
-// Run looks for news and delivers messages until ctx ends. It may be called again after a panic.
-func (m *Collector) Run(ctx context.Context) {
+// Run collects alerts and delivers notifications until ctx is canceled. It may be called again after a panic.
+func (c *Collector) Run(ctx context.Context) {
 	all, ctx := task.WithContext(ctx)
-	all.Go(func() { m.Notifier.Run(ctx) })
-	all.Go(func() { m.poll(ctx) })
+	all.Go(func() { c.Notifier.Run(ctx) })
+	all.Go(func() { c.pollLoop(ctx) })
 	all.Wait()
 }
 
-// poll calls Look periodically until ctx ends.
-func (m *Collector) poll(ctx context.Context) {
-	if !m.Notifier.Speaks() {
+// pollLoop calls Collect periodically until ctx is canceled.
+func (c *Collector) pollLoop(ctx context.Context) {
+	if !c.Notifier.HasRecipients() {
 		return
 	}
-	times, err := strconv.Atoi(hurry)
+	scale, err := strconv.Atoi(timeScale)
 	if err != nil {
-		times = 1
+		scale = 1
 	}
-	began, first := time.Now(), true
-	task.Every(ctx, lookEvery/time.Duration(times), func(now time.Time) {
-		if first { // after a restart of all members each would take itself for the only one that speaks
+	start, first := time.Now(), true
+	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
+		// The first round only announces this node. Otherwise, after a restart of the whole cluster, every node would
+		// assume that it is the only one that sends notifications.
+		if first {
 			first = false
-			m.tellMembers()
+			c.announceToPeers()
 			return
 		}
-		// Not began.Add(...): that would not see when the clock is set, or the time that the host slept.
-		m.Look(now.Add(now.Sub(began) * time.Duration(times-1)))
+		// The scaled time is derived from now, because start.Add would miss clock changes and system suspends.
+		c.Look(now.Add(now.Sub(start) * time.Duration(scale-1)))
 	})
 }
 
-// Look passes on what is wrong now.
-func (m *Collector) Look(now time.Time) {
-	s, warnings := m.o.Status()
-	v := View{Attack: attackTopic, Packets: droppedOf(s.Packets), Open: control.PassWords(s.Off != nil, s.DryRun)}
-	v.Troubles = slices.Concat(troublesOf(&s, warnings), m.listings(), m.Guessed(now), m.Hacked())
-	if v.Open == "" && slices.ContainsFunc(v.Troubles, func(t Trouble) bool { return t.Topic == packetsTopic }) {
-		v.Open = "some of them get through"
+// Collect gathers the current alerts and passes them to the Notifier.
+func (c *Collector) Look(now time.Time) {
+	s, warnings := c.o.Status()
+	v := Snapshot{AttackTopic: attackTopic, DroppedPackets: totalDropped(s.Packets), PassReason: control.PassWords(s.Off != nil, s.DryRun)}
+	v.Alerts = slices.Concat(alertsFromStatus(&s, warnings), c.listingAlerts(), c.Guessed(now), c.Hacked())
+	if v.PassReason == "" && slices.ContainsFunc(v.Alerts, func(t Alert) bool { return t.Topic == unenforcedTopic }) {
+		v.PassReason = "some of them get through"
 	}
-	v.Next = nextStep(&s, v.Troubles)
-	if g := m.o.Members(); g != nil {
-		v.Others = othersIn(g.Members(), s.Cluster.Suspended)
+	v.NextStep = nextStep(&s, v.Alerts)
+	if g := c.o.Members(); g != nil {
+		v.Peers = peerStateFrom(g.Members(), s.Cluster.Suspended)
 	}
-	m.Notifier.Look(now, v)
-	m.tellMembers()
+	c.Notifier.Update(now, v)
+	c.announceToPeers()
 }
 
-// tellMembers tells the other members what people have heard from this one.
-func (m *Collector) tellMembers() {
-	if g := m.o.Members(); g != nil && m.Notifier.Speaks() {
-		g.Tell(m.Notifier.Told())
+// announceToPeers gossips which cluster-wide alerts this node has sent notifications for.
+func (c *Collector) announceToPeers() {
+	if g := c.o.Members(); g != nil && c.Notifier.HasRecipients() {
+		g.Tell(c.Notifier.NotifiedHashes())
 	}
 }
 
-// maxTurn bounds how long a host leaves it to the others to tell what all see.
-const maxTurn = 10 * time.Minute
+// maxPeerDelay limits how long a node waits for a peer to send the notification for a cluster-wide alert.
+const maxPeerDelay = 10 * time.Minute
 
-// othersIn returns what the other members tell people about. They speak in the order of their names. A suspended one does not count: it
-// could hide what it does.
-func othersIn(list []gossip.Member, suspended []string) Others {
-	o := Others{Told: map[uint32]bool{}}
+// peerStateFrom returns the alerts that peers have reported and how long this node should wait for them. Nodes take
+// turns in name order. Suspended peers are ignored, because they could suppress the alert about themselves.
+func peerStateFrom(list []gossip.Member, suspended []string) PeerState {
+	o := PeerState{Notified: map[uint32]bool{}}
 	self := slices.IndexFunc(list, func(m gossip.Member) bool { return m.Self })
 	for i := range list {
 		m := &list[i]
 		if m.Self || m.Told == nil || m.State != gossip.Alive || slices.Contains(suspended, m.Name) {
 			continue
 		}
-		for _, mark := range m.Told {
-			o.Told[mark] = true
+		for _, hash := range m.Told {
+			o.Notified[hash] = true
 		}
 		if self >= 0 && m.Name < list[self].Name {
-			o.Wait = min(o.Wait+2*lookEvery, maxTurn)
+			o.Delay = min(o.Delay+2*pollInterval, maxPeerDelay)
 		}
 	}
 	return o
 }
 
-func droppedOf(packets map[string]uint64) (n uint64) {
+func totalDropped(packets map[string]uint64) (n uint64) {
 	for reason, x := range packets {
 		if strings.HasPrefix(reason, "drop") {
 			n += x
@@ -203,69 +207,70 @@ func droppedOf(packets map[string]uint64) (n uint64) {
 	return n
 }
 
-// troublesOf returns what in the status needs somebody.
-func troublesOf(s *control.Status, warnings map[string]string) (list []Trouble) {
+// alertsFromStatus returns alerts for the conditions in the status that need an operator's attention.
+func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Alert) {
 	for _, key := range slices.Sorted(maps.Keys(warnings)) {
-		for _, t := range topicOf {
+		for _, t := range warningTopics {
 			if !strings.HasPrefix(key, t.key) {
 				continue
 			}
 			if t.topic != nil {
-				list = append(list, Trouble{Topic: t.topic, Key: key, Text: warnings[key]})
+				list = append(list, Alert{Topic: t.topic, Key: key, Text: warnings[key]})
 			}
 			break
 		}
 	}
-	list = append(append(list, floodOf(s.Flood, "the mail server")...), floodOf(s.FloodSubmission, "the submission ports")...)
+	list = append(append(list, floodAlerts(s.Flood, "the mail server")...), floodAlerts(s.FloodSubmission, "the submission ports")...)
 	if off := s.Off; off != nil {
 		text := fmt.Sprintf("The shield is off since %s, by %s", control.LocalTime(off.Since), off.By)
 		if off.Reason != "" {
 			text += ": " + off.Reason
 		}
-		list = append(list, Trouble{Topic: offTopic, Text: text, Since: off.Since})
+		list = append(list, Alert{Topic: offTopic, Text: text, Since: off.Since})
 	}
 	if k := s.Cluster; k != nil {
 		for _, name := range k.Suspended {
-			list = append(list, Trouble{Topic: memberTopic, Key: name, Text: "The host " + name + " would have blocked known senders, or somebody suspended it.", Cure: "`mxshieldctl origin resume " + name + "` trusts it again."})
+			list = append(list, Alert{Topic: suspendedPeerTopic, Key: name, Text: "The host " + name + " would have blocked known senders, or somebody suspended it.", Hint: "`mxshieldctl origin resume " + name + "` trusts it again."})
 		}
-		if away := k.Peers - k.Alive - k.States["left"]; away > k.Alive {
-			list = append(list, Trouble{Topic: clusterTopic, Text: fmt.Sprintf("This host reaches %d of %d other hosts.", k.Alive, k.Alive+away)})
+		if unreachable := k.Peers - k.Alive - k.States["left"]; unreachable > k.Alive {
+			list = append(list, Alert{Topic: clusterTopic, Text: fmt.Sprintf("This host reaches %d of %d other hosts.", k.Alive, k.Alive+unreachable)})
 		}
 	}
 	return list
 }
 
-// floodOf returns a flood of strangers.
-func floodOf(f *control.Flood, door string) []Trouble {
+// floodAlerts returns an alert if service is being flooded by unknown clients.
+func floodAlerts(f *control.Flood, service string) []Alert {
 	if f == nil || f.Since.IsZero() {
 		return nil
 	}
-	return []Trouble{{
-		Topic: floodTopic, Key: door, Text: "Strangers fill all processes of " + door + ".", Since: f.Since,
+	return []Alert{{
+		Topic: floodTopic, Key: service, Text: "Strangers fill all processes of " + service + ".", Since: f.Since,
 		Subject: floodTopic.Subject + "; known senders go on, nothing to do",
 	}}
 }
 
-// listings returns what DNS lists have about our own addresses. The warnings of status name only the first of them.
-func (m *Collector) listings() (list []Trouble) {
-	for _, o := range m.o.Listed() {
+// listingAlerts returns an alert for each DNSBL listing of our own addresses. The status warnings cover only the first
+// few.
+func (c *Collector) listingAlerts() (list []Alert) {
+	for _, o := range c.o.Listed() {
 		for _, l := range o.Lists {
-			if l.Says == dnslist.Listed {
+			if l.Result == dnslist.Listed {
 				text := fmt.Sprintf("Your address %s is listed by %s%s.", o.Address, l.List, control.InBrackets(l.Answer.Words))
-				cure := fmt.Sprintf("`mxshieldctl lookup %s` says where to ask for removal.", o.Address)
-				list = append(list, Trouble{Topic: listedTopic, Key: o.Address.String() + " " + l.List, Text: text, Cure: cure, Since: l.Since})
+				remedy := fmt.Sprintf("`mxshieldctl lookup %s` says where to ask for removal.", o.Address)
+				list = append(list, Alert{Topic: listedTopic, Key: o.Address.String() + " " + l.List, Text: text, Hint: remedy, Since: l.Since})
 			}
 		}
 	}
 	return list
 }
 
-// nextStep says what people should do next, for the weekly page.
-func nextStep(s *control.Status, troubles []Trouble) string {
-	act := slices.IndexFunc(troubles, func(t Trouble) bool { return t.Topic.Act })
+// nextStep returns the recommended action for the weekly summary, or "" if there is none.
+func nextStep(s *control.Status, alerts []Alert) string {
+	act := slices.IndexFunc(alerts, func(t Alert) bool { return t.Topic.NeedsAction })
 	switch {
 	case act >= 0:
-		return troubles[act].Text + " " + cmp.Or(troubles[act].Cure, troubles[act].Topic.Command)
+		return alerts[act].Text + " " + cmp.Or(alerts[act].Hint, alerts[act].Topic.Command)
 	case s.DryRun:
 		return "this is a dry run: take dry_run out of the config, and attackers are dropped"
 	case len(s.Warnings) > 0:
@@ -274,28 +279,30 @@ func nextStep(s *control.Status, troubles []Trouble) string {
 	return ""
 }
 
-// Blocked counts a new block, and tells if the sender had mail accepted. The core's lock may be held.
-func (m *Collector) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
-	if !m.Notifier.Speaks() {
-		return // nobody looks at it, and who is told some day must not hear of today
+// RecordBlock counts a new block, and raises an alert if mail from the source was accepted before. The caller may hold
+// the pipeline's lock.
+func (c *Collector) Blocked(v *score.Verdict, e *block.Entry, now time.Time) {
+	if !c.Notifier.HasRecipients() {
+		return // a recipient that is configured later must not get stale alerts
 	}
-	m.Notifier.Blocked(v.Prefix, now, now.Sub(v.Evidence.Last) < Backlog)
+	c.Notifier.RecordBlock(v.Prefix, now, now.Sub(v.Evidence.Last) < Backlog)
 	if v.Evidence.Accepted > 0 {
 		who := control.ShortPrefix(v.Prefix)
-		m.Notifier.Happened(now, Trouble{
-			Topic: senderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Words()),
-			Cure: fmt.Sprintf("`mxshieldctl why %s` says why, `mxshieldctl unblock %s` lets it in.", who, who),
+		c.Notifier.AddOneShot(now, Alert{
+			Topic: blockedSenderTopic, Key: v.Prefix.String(), Text: fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Words()),
+			Hint: fmt.Sprintf("`mxshieldctl why %s` says why, `mxshieldctl unblock %s` lets it in.", who, who),
 		})
 	}
 }
 
-// Spared counts a source that offended and was not blocked.
-func (m *Collector) Spared() { m.Notifier.Count(Count{Spared: 1}) }
+// RecordExemption counts a source that would have been blocked but is exempt.
+func (c *Collector) Spared() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
 
-// LetIn counts the senders that a person let in: the automatic blocks of them were wrong. Those who let themselves in are named.
-func (m *Collector) LetIn(r *block.Result) {
+// RecordUnblock counts the automatic blocks that an operator removed, which are false positives. Self-service
+// delistings are recorded by address instead.
+func (c *Collector) LetIn(r *block.Result) {
 	if r.Entry.OwnWish() {
-		m.Notifier.Count(Count{OwnWish: []string{control.ShortPrefix(r.Entry.Prefix)}})
+		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(r.Entry.Prefix)}})
 		return
 	}
 	all := map[netip.Prefix]bool{}
@@ -307,52 +314,52 @@ func (m *Collector) LetIn(r *block.Result) {
 		}
 	}
 	if len(all) > 0 {
-		m.Notifier.Count(Count{LetIn: uint64(len(all))})
+		c.Notifier.AddCounts(WeeklyCounts{Unblocked: uint64(len(all))})
 	}
 }
 
-// TellHacked runs account_hook for a login that somebody else uses.
-func (m *Collector) TellHacked(now time.Time, login, text string) {
-	m.Notifier.Call(accountHook, now, login, text)
+// CallAccountHook runs account_hook for a compromised account.
+func (c *Collector) TellHacked(now time.Time, login, text string) {
+	c.Notifier.CallHook(accountHook, now, login, text)
 }
 
-// TellCleared runs unlock_hook for such a login, after somebody has cleared it.
-func (m *Collector) TellCleared(now time.Time, login, text string) {
-	m.Notifier.Call(unlockHook, now, login, text)
+// CallUnlockHook runs unlock_hook after an operator has cleared a compromised account.
+func (c *Collector) TellCleared(now time.Time, login, text string) {
+	c.Notifier.CallHook(unlockHook, now, login, text)
 }
 
-// Edit changes what is kept of messages, so that nothing is left of somebody who has to be forgotten.
-func (m *Collector) Edit(without func(string) string) { m.Notifier.Edit(without) }
+// Redact applies without to all stored notification texts, to erase personal data.
+func (c *Collector) Edit(without func(string) string) { c.Notifier.Redact(without) }
 
 // CallOwnHook runs dns.own_hook.
-func (m *Collector) CallOwnHook(now time.Time, args ...string) {
-	m.Notifier.Call(ownHook, now, args...)
+func (c *Collector) CallOwnHook(now time.Time, args ...string) {
+	c.Notifier.CallHook(ownHook, now, args...)
 }
 
-// Report adds the ways to the status, with a warning for each that does not work.
-func (m *Collector) Report(to *control.Status, warnings map[string]string) {
-	for _, s := range m.Notifier.States() {
+// Report adds the notification channels to the status, with a warning for each that is failing.
+func (c *Collector) Report(to *control.Status, warnings map[string]string) {
+	for _, s := range c.Notifier.States() {
 		to.Notify = append(to.Notify, control.NotifyWay{
-			Way: s.Kind, To: s.To, Sent: s.Sent, Failed: s.Failed, Waiting: s.Waiting, Problem: s.Problem, Since: s.Since, Next: s.Next,
+			Way: s.Kind, To: s.To, Sent: s.Sent, Failed: s.Failed, Waiting: s.Waiting, Problem: s.LastError, Since: s.FailingSince, Next: s.NextAttempt,
 		})
-		if s.Problem == "" {
+		if s.LastError == "" {
 			continue
 		}
-		text := fmt.Sprintf("messages by %s to %s do not arrive since %s: %s", s.Kind, s.To, control.LocalTime(s.Since), s.Problem)
+		text := fmt.Sprintf("messages by %s to %s do not arrive since %s: %s", s.Kind, s.To, control.LocalTime(s.FailingSince), s.LastError)
 		if s.Waiting > 0 {
-			text += fmt.Sprintf("; %d waiting, the next try is at %s", s.Waiting, control.LocalTime(s.Next))
+			text += fmt.Sprintf("; %d waiting, the next try is at %s", s.Waiting, control.LocalTime(s.NextAttempt))
 		}
 		warnings["messages "+s.Kind+" "+s.To] = text
 	}
 }
 
-// Test sends a message to all, and says how it went.
-func (m *Collector) Test(ctx context.Context) (t control.NotifyTest, err error) {
-	if !m.Notifier.Speaks() {
+// SendTest sends a test message on every channel and returns the results.
+func (c *Collector) Test(ctx context.Context) (t control.NotifyTest, err error) {
+	if !c.Notifier.HasRecipients() {
 		return t, &control.Error{Status: http.StatusConflict, Text: "nobody gets messages", Hint: "notify: {mail: [postmaster@example.org]} in the config, and a restart of the agent; `mxshieldctl manual messages` says more"}
 	}
-	for _, a := range m.Notifier.Test(ctx, time.Now()) {
-		x := control.NotifyAnswer{Way: a.Kind, To: a.To, Says: a.Says, Shows: a.Shows}
+	for _, a := range c.Notifier.SendTest(ctx, time.Now()) {
+		x := control.NotifyAnswer{Way: a.Kind, To: a.To, Says: a.Response, Shows: a.DisplayHint}
 		if a.Err != nil {
 			x.Error = a.Err.Error()
 		}

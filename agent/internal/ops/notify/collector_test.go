@@ -9,19 +9,19 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// TestOthers: members speak in the order of their names, and none can hide its own suspension.
-func TestOthers(t *testing.T) {
-	o := othersIn([]gossip.Member{
+// Nodes notify in name order, and a suspended node cannot suppress the alert about itself.
+func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
+	o := peerStateFrom([]gossip.Member{
 		{Name: "mx1", State: gossip.Alive, Told: []uint32{1}}, {Name: "mx2", State: gossip.Alive}, {Name: "mx3", State: gossip.Failed, Told: []uint32{2}},
 		{Name: "mx4", State: gossip.Alive, Told: []uint32{3}}, {Name: "mx5", State: gossip.Alive, Self: true, Told: []uint32{4}}, {Name: "mx6", State: gossip.Alive, Told: []uint32{5}},
 	}, []string{"mx4"})
-	if o.Wait != time.Minute || !maps.Equal(o.Told, map[uint32]bool{1: true, 5: true}) {
+	if o.Delay != time.Minute || !maps.Equal(o.Notified, map[uint32]bool{1: true, 5: true}) {
 		t.Errorf("%+v", o)
 	}
 }
 
-// TestLetterSender: a provider refuses mail in its own name from us.
-func TestLetterSender(t *testing.T) {
+// Other providers reject mail from this host that uses their domain as the sender.
+func TestSenderAddressPrefersOwnDomain(t *testing.T) {
 	for _, tt := range []struct{ from, own, host, to, want string }{
 		{"", "", "mx1.ours.example", "admin@ours.example", "admin@ours.example"},
 		{"", "ours.example", "mx1", "admin@ours.example", "admin@ours.example"},
@@ -34,7 +34,7 @@ func TestLetterSender(t *testing.T) {
 		if tt.own != "" {
 			cfg.OwnDomains = []string{tt.own}
 		}
-		if got := letterSender(cfg, tt.host, tt.to); got != tt.want {
+		if got := senderAddress(cfg, tt.host, tt.to); got != tt.want {
 			t.Errorf("%+v: %s", tt, got)
 		}
 	}

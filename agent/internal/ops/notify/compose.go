@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// TextType is the content type of the text that a Composer writes.
+// TextContentType is the content type of the body that a Composer writes.
 const TextType = "text/plain; charset=utf-8"
 
 // A Composer builds a mail message (RFC 5322, RFC 2045). The caller must pass values without line breaks.
 type Composer struct {
 	bytes.Buffer
-	domain string // of the sender
+	domain string // the sender's domain, used in message IDs
 }
 
 // NewComposer starts a message with the header fields that every message has. id is the left part of its Message-ID.
@@ -47,8 +47,8 @@ func (c *Composer) Text(text string) []byte {
 	return c.Bytes()
 }
 
-// WriteQuoted writes text in the quoted-printable encoding with CRLF line ends. It ignores errors, so w must write to
-// memory.
+// WriteQuotedPrintable writes text in the quoted-printable encoding with CRLF line endings. It ignores errors, so w
+// must write to memory.
 func WriteQuoted(w io.Writer, text string) {
 	q := quotedprintable.NewWriter(w)
 	_, _ = q.Write([]byte(strings.ReplaceAll(text, "\n", "\r\n")))

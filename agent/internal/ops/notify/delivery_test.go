@@ -25,24 +25,25 @@ import (
 	"github.com/emersion/go-smtp"
 )
 
-// sink is a mail server that keeps what it gets. It refuses recipients that begin with "no", and defers those with "later".
-type sink struct {
+// smtpSink is an SMTP server that records messages. It rejects recipients that start with "no" and defers those that
+// start with "later".
+type smtpSink struct {
 	mu    sync.Mutex
-	mails []sunk
+	mails []receivedMail
 }
 
-type sunk struct {
+type receivedMail struct {
 	from, to, text string
 	encrypted      bool
 }
 
-func (s *sink) NewSession(c *smtp.Conn) (smtp.Session, error) {
+func (s *smtpSink) NewSession(c *smtp.Conn) (smtp.Session, error) {
 	_, encrypted := c.TLSConnectionState()
 	return &sinkSession{sink: s, encrypted: encrypted}, nil
 }
 
 type sinkSession struct {
-	sink      *sink
+	sink      *smtpSink
 	from, to  string
 	encrypted bool
 }
@@ -65,18 +66,18 @@ func (s *sinkSession) Data(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	s.sink.mu.Lock()
 	defer s.sink.mu.Unlock()
-	s.sink.mails = append(s.sink.mails, sunk{s.from, s.to, string(b), s.encrypted})
+	s.sink.mails = append(s.sink.mails, receivedMail{s.from, s.to, string(b), s.encrypted})
 	return err
 }
 
-// serveMail starts a sink on a free port of loopback.
-func serveMail(t *testing.T, certificates ...tls.Certificate) (*sink, string) {
+// serveMail starts an smtpSink on a free loopback port.
+func serveMail(t *testing.T, certificates ...tls.Certificate) (*smtpSink, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &sink{}
+	s := &smtpSink{}
 	srv := smtp.NewServer(s)
 	if certificates != nil {
 		srv.TLSConfig = &tls.Config{Certificates: certificates}
@@ -87,16 +88,15 @@ func serveMail(t *testing.T, certificates ...tls.Certificate) (*sink, string) {
 	return s, l.Addr().String()
 }
 
-// TestMail: what arrives is a correct mail, whatever somebody managed to write into it.
-func TestMail(t *testing.T) {
+func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 	s, at := serveMail(t)
-	w := Mail(at, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
+	w := MailChannel(at, "mx1\r\nBcc: x@example.org", "shield@example.org", "postmaster@example.org")
 	m := &Message{
-		ID: "id2", Time: began, Event: "logs", State: Ends, Subject: "größer\r\nBcc: y@example.org\r\n\r\nbody", Follows: "id1",
+		ID: "id2", Time: testStart, Event: "logs", State: StateEnds, Subject: "größer\r\nBcc: y@example.org\r\n\r\nbody", InReplyTo: "id1",
 		Lines: []string{".", "From here: größer " + strings.Repeat("x", 2000), "."},
 	}
-	if says, err := w.send(t.Context(), m); err != nil || !strings.HasPrefix(says, "250 ") {
-		t.Fatal(says, err)
+	if response, err := w.send(t.Context(), m); err != nil || !strings.HasPrefix(response, "250 ") {
+		t.Fatal(response, err)
 	}
 	if err := w.Check(t.Context()); err != nil || len(s.mails) != 1 {
 		t.Errorf("check: %v, %d mails", err, len(s.mails))
@@ -110,11 +110,11 @@ func TestMail(t *testing.T) {
 			t.Errorf("a line of %d bytes: %.100q", len(line), line)
 		}
 	}
-	letter, err := mail.ReadMessage(strings.NewReader(got.text))
+	raw, err := mail.ReadMessage(strings.NewReader(got.text))
 	if err != nil {
 		t.Fatal(err)
 	}
-	subject, err := new(mime.WordDecoder).DecodeHeader(letter.Header.Get("Subject"))
+	subject, err := new(mime.WordDecoder).DecodeHeader(raw.Header.Get("Subject"))
 	if err != nil || subject != "mx1 Bcc: x@example.org: größer Bcc: y@example.org body" {
 		t.Errorf("%q %v", subject, err)
 	}
@@ -123,62 +123,61 @@ func TestMail(t *testing.T) {
 		"To": "<postmaster@example.org>", "From": `"mxshield on mx1 Bcc: x@example.org" <shield@example.org>`, "Mime-Version": "1.0",
 		"Content-Type": "text/plain; charset=utf-8",
 	} {
-		if got := letter.Header.Get(name); !strings.HasPrefix(got, want) {
+		if got := raw.Header.Get(name); !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
-	if len(letter.Header) != 11 || letter.Header.Get("Bcc") != "" {
-		t.Errorf("%v", letter.Header)
+	if len(raw.Header) != 11 || raw.Header.Get("Bcc") != "" {
+		t.Errorf("%v", raw.Header)
 	}
 }
 
-// TestTLS: a mail that leaves the host is encrypted if the server can do that.
-func TestTLS(t *testing.T) {
-	web := httptest.NewTLSServer(nil) // it has a certificate for tests
+func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
+	web := httptest.NewTLSServer(nil) // started only for its test certificate
 	defer web.Close()
 	s, at := serveMail(t, web.TLS.Certificates...)
-	l := &letters{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", plain: func(net.Addr) bool { return false }}
-	if says, err := l.send(t.Context(), &Message{ID: "id", Time: began}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
-		t.Errorf("%s %v %+v", says, err, s.mails)
+	l := &mailSender{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", allowPlaintext: func(net.Addr) bool { return false }}
+	if response, err := l.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
+		t.Errorf("%s %v %+v", response, err, s.mails)
 	}
-	l.plain = isLoopback
-	if _, err := l.send(t.Context(), &Message{ID: "id", Time: began}); err != nil || len(s.mails) != 2 || s.mails[1].encrypted {
+	l.allowPlaintext = isLoopback
+	if _, err := l.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 2 || s.mails[1].encrypted {
 		t.Errorf("%v %+v", err, s.mails)
 	}
 }
 
-// TestRefused: what a server refuses for good is given up, and what it puts off is kept, also over a restart.
-func TestRefused(t *testing.T) {
+// A 5xx reply discards the message. After a 4xx reply it stays queued, even across a restart.
+func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	_, at := serveMail(t)
-	ways := []Way{Mail(at, "mx1", "a@example.org", "nobody@example.org"), Mail(at, "mx1", "a@example.org", "later@example.org"), Mail(at, "mx1", "a@example.org", "yes@example.org")}
+	channels := []Channel{MailChannel(at, "mx1", "a@example.org", "nobody@example.org"), MailChannel(at, "mx1", "a@example.org", "later@example.org"), MailChannel(at, "mx1", "a@example.org", "yes@example.org")}
 	start := func(saved []byte) (*Notifier, func()) {
-		n := New(Options{Node: "mx1", Ways: ways, Topics: []*Topic{listed}, Saved: saved, Log: slog.New(slog.DiscardHandler)})
+		n := New(Options{Node: "mx1", Channels: channels, Topics: []*Topic{testListedTopic}, Saved: saved, Log: slog.New(slog.DiscardHandler)})
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { n.Run(ctx); close(done) }()
 		return n, func() { stop(); <-done }
 	}
 	n, stop := start(nil)
-	n.Look(time.Now(), View{Troubles: []Trouble{{Topic: listed}}, Attack: attack})
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	await(t, func() bool {
 		s := n.States()
-		return s[0].Failed == 1 && s[1].Problem != "" && s[2].Sent == 1
+		return s[0].Failed == 1 && s[1].LastError != "" && s[2].Sent == 1
 	})
 	s := n.States()
-	if s[0].Waiting != 0 || s[0].Problem != "the mail server answers 550 User unknown 5.0.0 in [2J table" || s[1].Waiting != 1 || s[1].Failed != 0 || s[1].Next.IsZero() {
+	if s[0].Waiting != 0 || s[0].LastError != "the mail server answers 550 User unknown 5.0.0 in [2J table" || s[1].Waiting != 1 || s[1].Failed != 0 || s[1].NextAttempt.IsZero() {
 		t.Errorf("%+v", s)
 	}
 	stop()
 	saved, _ := n.Save()
 	n, stop = start(saved)
 	defer stop()
-	n.Look(time.Now(), View{Troubles: []Trouble{{Topic: listed}}, Attack: attack})
-	await(t, func() bool { return n.States()[1].Problem != "" })
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
+	await(t, func() bool { return n.States()[1].LastError != "" })
 	if s := n.States(); s[1].Waiting != 1 || s[2].Sent != 0 {
 		t.Errorf("after a restart: %+v", s)
 	}
-	m := n.boxes[1].waiting[0]
-	n.tried(n.boxes[1], m, errors.New("no"), m.Time.Add(keepTrying))
+	m := n.outboxes[1].queue[0]
+	n.recordAttempt(n.outboxes[1], m, errors.New("no"), m.Time.Add(maxMessageAge))
 	if s := n.States(); s[1].Waiting != 0 || s[1].Failed != 1 {
 		t.Errorf("after three days: %+v", s[1])
 	}
@@ -188,32 +187,30 @@ func await(t *testing.T, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("it does not happen")
+			t.Fatal("timed out waiting for the condition")
 		}
 	}
 }
 
-// TestWorksAgain: after a successful test nothing waits for the next try.
-func TestWorksAgain(t *testing.T) {
-	mark := filepath.Join(t.TempDir(), "works")
-	n := New(Options{Node: "mx1", Topics: []*Topic{listed}, Log: slog.New(slog.DiscardHandler), Ways: []Way{Command(script(t, "test -e "+mark), "mx1")}})
+func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
+	flagFile := filepath.Join(t.TempDir(), "works")
+	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), Channels: []Channel{CommandChannel(writeScript(t, "test -e "+flagFile), "mx1")}})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { n.Run(ctx); close(done) }()
 	defer func() { stop(); <-done }()
-	n.Look(time.Now(), View{Troubles: []Trouble{{Topic: listed}}, Attack: attack})
-	await(t, func() bool { return n.States()[0].Problem != "" })
-	if err := os.WriteFile(mark, nil, 0o600); err != nil {
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
+	await(t, func() bool { return n.States()[0].LastError != "" })
+	if err := os.WriteFile(flagFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if a := n.Test(t.Context(), time.Now()); a[0].Err != nil {
+	if a := n.SendTest(t.Context(), time.Now()); a[0].Err != nil {
 		t.Fatal(a[0].Err)
 	}
-	await(t, func() bool { s := n.States()[0]; return s.Sent == 1 && s.Waiting == 0 && s.Problem == "" })
+	await(t, func() bool { s := n.States()[0]; return s.Sent == 1 && s.Waiting == 0 && s.LastError == "" })
 }
 
-// TestWebhook: the chat gets a text, and nobody else the secret.
-func TestWebhook(t *testing.T) {
+func TestWebhookPostsTextAndHidesURLSecrets(t *testing.T) {
 	var got map[string]any
 	status := 200
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -229,10 +226,10 @@ func TestWebhook(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := Webhook(u, "mx1")
-	m := &Message{ID: "id", Time: began, Event: "attack", State: Begins, Subject: "under attack", Lines: []string{"<!channel> @all [a](http://x)", "see"}}
-	if says, err := w.send(t.Context(), m); err != nil || says != "200 OK" {
-		t.Fatal(says, err)
+	w := WebhookChannel(u, "mx1")
+	m := &Message{ID: "id", Time: testStart, Event: "attack", State: StateBegins, Subject: "under attack", Lines: []string{"<!channel> @all [a](http://x)", "see"}}
+	if response, err := w.send(t.Context(), m); err != nil || response != "200 OK" {
+		t.Fatal(response, err)
 	}
 	if got["text"] != "mx1: under attack  \n‹!channel› @\u200ball [a] (http://x)  \nsee" || got["event"] != "attack" || got["host"] != "mx1" {
 		t.Errorf("%q", got)
@@ -240,7 +237,7 @@ func TestWebhook(t *testing.T) {
 	fail := func(again bool, words string) {
 		t.Helper()
 		_, err := w.send(t.Context(), m)
-		var last final
+		var last permanentError
 		if err == nil || errors.As(err, &last) == again || !strings.Contains(err.Error(), words) || strings.Contains(err.Error()+w.To, "secret") {
 			t.Errorf("%v", err)
 		}
@@ -261,8 +258,8 @@ func TestWebhook(t *testing.T) {
 	}
 }
 
-// script writes a program to a file.
-func script(t *testing.T, text string) string {
+// writeScript writes a shell script and returns its path.
+func writeScript(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "hook")
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o755); err != nil {
@@ -271,99 +268,96 @@ func script(t *testing.T, text string) string {
 	return path
 }
 
-// TestCommand: a program gets the message as arguments, and a hook only what is meant for it.
-func TestCommand(t *testing.T) {
-	told := filepath.Join(t.TempDir(), "told")
-	write := `printf '%s|' "$MXSHIELD_NODE" "$@" >>` + told
-	n := New(Options{Node: "mx1", Topics: []*Topic{listed}, Log: slog.New(slog.DiscardHandler), Ways: []Way{
-		Command(script(t, write), "mx1"), Hook("own_hook", script(t, write+"; exit 3"), "mx1"),
+func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
+	output := filepath.Join(t.TempDir(), "told")
+	write := `printf '%s|' "$MXSHIELD_NODE" "$@" >>` + output
+	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), Channels: []Channel{
+		CommandChannel(writeScript(t, write), "mx1"), HookChannel("own_hook", writeScript(t, write+"; exit 3"), "mx1"),
 	}})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { n.Run(ctx); close(done) }()
 	defer func() { stop(); <-done }()
-	n.Look(time.Now(), View{Troubles: []Trouble{{Topic: listed, Text: "$(touch x); \"listed\""}}, Attack: attack})
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic, Text: "$(touch x); \"listed\""}}, AttackTopic: testAttackTopic})
 	await(t, func() bool { return n.States()[0].Sent == 1 })
-	n.Call("own_hook", time.Now(), "delisted", "192.0.2.1", "")
+	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
 	await(t, func() bool { return n.States()[1].Failed == 1 })
-	b, err := os.ReadFile(told)
+	b, err := os.ReadFile(output)
 	if !strings.HasPrefix(string(b), "mx1|listed|begins|mx1: needs you: own address on a DNS list|$(touch x); \"listed\"\nSince ") || !strings.HasSuffix(string(b), "\n|mx1|delisted|192.0.2.1||") {
 		t.Errorf("%v %q", err, b)
 	}
-	if s := n.States(); s[1].Problem != "exit status 3" || s[1].Waiting != 0 {
+	if s := n.States(); s[1].LastError != "exit status 3" || s[1].Waiting != 0 {
 		t.Errorf("%+v", s[1])
 	}
-	if a := n.Test(t.Context(), time.Now()); len(a) != 1 || a[0].Err != nil || a[0].Says != "exit status 0" {
+	if a := n.SendTest(t.Context(), time.Now()); len(a) != 1 || a[0].Err != nil || a[0].Response != "exit status 0" {
 		t.Errorf("%+v", a)
 	}
 }
 
-// TestManyCalls: a thousand accounts are hacked at once, and the hook hears of each.
-func TestManyCalls(t *testing.T) {
-	n := New(Options{Log: slog.New(slog.DiscardHandler), Stored: func() {}, Ways: []Way{Hook("own_hook", "/nowhere", "mx1")}})
+// If a thousand accounts are compromised at once, no hook call is discarded.
+func TestHookQueueHoldsThousandCalls(t *testing.T) {
+	n := New(Options{Log: slog.New(slog.DiscardHandler), ScheduleSave: func() {}, Channels: []Channel{HookChannel("own_hook", "/nowhere", "mx1")}})
 	for i := range 1000 {
-		n.Call("own_hook", time.Now(), "user"+strconv.Itoa(i)+"@example.org", "why")
+		n.CallHook("own_hook", time.Now(), "user"+strconv.Itoa(i)+"@example.org", "why")
 	}
 	if s := n.States()[0]; s.Waiting != 1000 || s.Failed != 0 {
 		t.Errorf("%+v", s)
 	}
 }
 
-// TestEdit: a name that must go is in nothing that is stored. What is on its way meanwhile stays as it is, and is sent once.
-func TestEdit(t *testing.T) {
-	n := New(Options{Node: "mx1", Topics: []*Topic{listed}, Log: slog.New(slog.DiscardHandler), Stored: func() {}, Sent: func() {}, Ways: []Way{
-		Command("/bin/true", "mx1"), Hook("account_hook", "/bin/true", "mx1"),
+// A redacted name appears nowhere in the saved state. A message that is being sent is unchanged and is sent only once.
+func TestRedactRemovesNameFromSavedState(t *testing.T) {
+	n := New(Options{Node: "mx1", Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler), ScheduleSave: func() {}, OnSent: func() {}, Channels: []Channel{
+		CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
 	}})
 	now := time.Now()
-	n.Look(now, View{Troubles: []Trouble{{Topic: listed, Key: "anna", Text: "anna is guessed", Cure: "ask anna", Subject: "anna"}}, Attack: attack})
-	n.Call("account_hook", now, "anna", "reason")
-	n.Call("account_hook", now, "berta", "reason")
-	sent, _ := n.first(n.boxes[0], now)
-	n.Edit(func(s string) string { return strings.ReplaceAll(s, "anna", "(forgotten)") })
+	n.Update(now, Snapshot{Alerts: []Alert{{Topic: testListedTopic, Key: "anna", Text: "anna is guessed", Hint: "ask anna", Subject: "anna"}}, AttackTopic: testAttackTopic})
+	n.CallHook("account_hook", now, "anna", "reason")
+	n.CallHook("account_hook", now, "berta", "reason")
+	sent, _ := n.nextMessage(n.outboxes[0], now)
+	n.Redact(func(s string) string { return strings.ReplaceAll(s, "anna", "(forgotten)") })
 	if b, _ := n.Save(); bytes.Contains(b, []byte("anna")) || !bytes.Contains(b, []byte("berta")) {
 		t.Errorf("%s", b)
 	}
 	if !strings.Contains(sent.Text(), "anna") {
-		t.Errorf("it changed while it was sent: %q", sent.Text())
+		t.Errorf("the message changed while it was being sent: %q", sent.Text())
 	}
-	if n.tried(n.boxes[0], sent, nil, now); n.States()[0].Waiting != 0 {
-		t.Error("it is sent again")
+	if n.recordAttempt(n.outboxes[0], sent, nil, now); n.States()[0].Waiting != 0 {
+		t.Error("the delivered message is still queued")
 	}
 }
 
-// TestPutOff: a greylist is no fault of the config.
-func TestPutOff(t *testing.T) {
+func TestGreylistingCountsAsDeferral(t *testing.T) {
 	_, at := serveMail(t)
 	for to, want := range map[string]bool{"later@example.org": true, "nobody@example.org": false, "yes@example.org": false} {
-		w := Mail(at, "mx1", "a@example.org", to)
-		if err := w.Check(t.Context()); PutOff(err) != want {
+		w := MailChannel(at, "mx1", "a@example.org", to)
+		if err := w.Check(t.Context()); IsDeferred(err) != want {
 			t.Errorf("%s: %v", to, err)
 		}
 	}
 }
 
-// TestPatience: who ends a session before the server has taken the message gets it delivered again and again (RFC 5321, section 4.5.3.2.6).
-func TestPatience(t *testing.T) {
-	w := Mail("127.0.0.1:25", "mx1", "a@example.org", "b@example.org")
+// A client that disconnects before the final reply causes duplicate deliveries (RFC 5321, section 4.5.3.2.6).
+func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
+	w := MailChannel("127.0.0.1:25", "mx1", "a@example.org", "b@example.org")
 	left := make(chan time.Duration, 1)
 	w.send = func(ctx context.Context, _ *Message) (string, error) {
 		end, _ := ctx.Deadline()
 		left <- time.Until(end)
 		return "", nil
 	}
-	n := New(Options{Node: "mx1", Ways: []Way{w}, Topics: []*Topic{listed}, Log: slog.New(slog.DiscardHandler)})
+	n := New(Options{Node: "mx1", Channels: []Channel{w}, Topics: []*Topic{testListedTopic}, Log: slog.New(slog.DiscardHandler)})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { n.Run(ctx); close(done) }()
 	defer func() { stop(); <-done }()
-	n.Look(time.Now(), View{Troubles: []Trouble{{Topic: listed}}, Attack: attack})
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
 	if got := <-left; got < 10*time.Minute {
-		t.Errorf("the server has %s", got)
+		t.Errorf("the timeout is only %s", got)
 	}
 }
 
-// TestHang: a server that says nothing is named as such.
-func TestHang(t *testing.T) {
+func TestSilentMailServerCausesTimeoutError(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -371,50 +365,49 @@ func TestHang(t *testing.T) {
 	defer l.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	w := Mail(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
+	w := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
 	if err := w.check(ctx); err == nil || err.Error() != "the mail server does not answer in time" {
 		t.Error(err)
 	}
 }
 
-// strict refuses mail without TLS, as a server with "smtpd_tls_security_level = encrypt" does on loopback too.
-type strict struct{ *sink }
+// tlsOnlySink rejects mail without TLS, as Postfix with "smtpd_tls_security_level = encrypt" does even on loopback.
+type tlsOnlySink struct{ *smtpSink }
 
-func (s strict) NewSession(c *smtp.Conn) (smtp.Session, error) {
-	in, err := s.sink.NewSession(c)
-	return strictSession{in.(*sinkSession)}, err
+func (s tlsOnlySink) NewSession(c *smtp.Conn) (smtp.Session, error) {
+	in, err := s.smtpSink.NewSession(c)
+	return tlsOnlySession{in.(*sinkSession)}, err
 }
 
-type strictSession struct{ *sinkSession }
+type tlsOnlySession struct{ *sinkSession }
 
-func (s strictSession) Mail(from string, o *smtp.MailOptions) error {
+func (s tlsOnlySession) Mail(from string, o *smtp.MailOptions) error {
 	if !s.encrypted {
 		return &smtp.SMTPError{Code: 530, EnhancedCode: smtp.EnhancedCode{5, 7, 0}, Message: "Must issue a STARTTLS command first"}
 	}
 	return s.sinkSession.Mail(from, o)
 }
 
-// TestOddTLS: a server may demand TLS on loopback, and another may offer TLS that does not work.
-func TestOddTLS(t *testing.T) {
+func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
 	web := httptest.NewTLSServer(nil)
 	defer web.Close()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &sink{}
-	srv := smtp.NewServer(strict{s})
+	s := &smtpSink{}
+	srv := smtp.NewServer(tlsOnlySink{s})
 	srv.TLSConfig, srv.ErrorLog = &tls.Config{Certificates: web.TLS.Certificates}, slog.NewLogLogger(slog.DiscardHandler, 0)
 	go srv.Serve(l)
 	defer srv.Close()
-	w := Mail(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
-	if _, err := w.send(t.Context(), &Message{ID: "id", Time: began}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
-		t.Errorf("it demands TLS: %v %+v", err, s.mails)
+	w := MailChannel(l.Addr().String(), "mx1", "a@example.org", "b@example.org")
+	if _, err := w.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 || !s.mails[0].encrypted {
+		t.Errorf("server that requires TLS: %v %+v", err, s.mails)
 	}
 
-	s, at := serveMail(t, tls.Certificate{}) // no handshake works
-	odd := &letters{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", plain: func(net.Addr) bool { return false }}
-	if _, err := odd.send(t.Context(), &Message{ID: "id", Time: began}); err != nil || len(s.mails) != 1 {
-		t.Errorf("its TLS does not work: %v %+v", err, s.mails)
+	s, at := serveMail(t, tls.Certificate{}) // an empty certificate makes every handshake fail
+	odd := &mailSender{server: at, node: "mx1", from: "a@example.org", to: "b@example.org", allowPlaintext: func(net.Addr) bool { return false }}
+	if _, err := odd.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil || len(s.mails) != 1 {
+		t.Errorf("server with broken TLS: %v %+v", err, s.mails)
 	}
 }

@@ -9,37 +9,37 @@ import (
 
 // The values of Message.State.
 const (
-	Begins = "begins"
-	Ends   = "ends"
-	Report = "report" // nothing begins or ends: the weekly page, a test
+	StateBegins = "begins"
+	StateEnds   = "ends"
+	StateReport = "report" // informational: the weekly summary or a test message
 )
 
-// Message is what people or programs are told.
+// Message is a notification for an operator or a program.
 type Message struct {
-	ID      string    `json:"id"` // random; the same at each try
-	Time    time.Time `json:"time"`
-	Event   string    `json:"event"` // name of the topic, "week" or "test"
-	State   string    `json:"state"`
-	Act     bool      `json:"act"` // somebody has to do something
-	Subject string    `json:"subject"`
-	Lines   []string  `json:"lines"`
-	Follows string    `json:"follows,omitempty"` // ID of the message that told of the beginning
-	Args    []string  `json:"args,omitempty"`    // for a hook, which gets nothing else
+	ID          string    `json:"id"` // random, and unchanged across retries
+	Time        time.Time `json:"time"`
+	Event       string    `json:"event"` // topic name, "week" or "test"
+	State       string    `json:"state"`
+	NeedsAction bool      `json:"act"` // an operator has to take action
+	Subject     string    `json:"subject"`
+	Lines       []string  `json:"lines"`
+	InReplyTo   string    `json:"follows,omitempty"` // ID of the message that first reported the alert
+	Args        []string  `json:"args,omitempty"`    // command-line arguments, used only for hooks
 }
 
-// Text returns the body.
+// Text returns the message body.
 func (m *Message) Text() string { return strings.Join(m.Lines, "\n") + "\n" }
 
 func newID() string { return strings.ToLower(rand.Text()) }
 
-// Bounds in characters.
+// These length limits are in characters.
 const (
-	maxLine    = 400
-	maxSubject = 120
+	maxLineLength    = 400
+	maxSubjectLength = 120
 )
 
-// Clean makes one line of plain text of s. Parts of it may come from strangers: so control characters and those that nobody sees go,
-// and at most max characters stay.
+// Sanitize converts s, which may be untrusted, to one line of plain text. It removes control and invisible characters
+// and truncates the result to max characters.
 func Clean(s string, max int) string {
 	s = strings.Map(func(r rune) rune {
 		switch {
@@ -57,5 +57,7 @@ func Clean(s string, max int) string {
 	return s
 }
 
-// subjectOf says first which host it is about.
-func subjectOf(node string, m *Message) string { return Clean(node, 64) + ": " + Clean(m.Subject, 200) }
+// subjectWithNode returns the subject of m, prefixed with the node name.
+func subjectWithNode(node string, m *Message) string {
+	return Clean(node, 64) + ": " + Clean(m.Subject, 200)
+}

@@ -1,16 +1,18 @@
-// Package notify tells people what they should know: one message when something begins, one when it is over, and one page a week. It
-// knows what it has told, also after a restart.
+// Package notify sends notifications to operators: one message when an alert fires, one when it resolves, and a weekly
+// summary. The notification history is persisted, so a restart causes no duplicates.
 //
-//	n := notify.New(notify.Options{Node: "mx1", Ways: ways, Topics: topics, Saved: saved, Log: log})
-//	go n.Run(ctx)                      // delivers
-//	n.Look(now, notify.View{...})      // every now and then, with all that is wrong at that time
+//	n := notify.New(notify.Options{Node: "mx1", Channels: channels, Topics: topics, Saved: saved, Log: log})
+//	go n.Run(ctx)                        // delivers queued messages
+//	n.Update(now, notify.Snapshot{...})  // called periodically with all current alerts
 //
 // A [Collector] (collector.go) finds the conditions that topics.go lists and passes them to a [Notifier].
 //
-// The files, in the order in which a message goes through them: attack.go and week.go count, diary.go decides what is new, message.go is
-// the message, outbox.go keeps it until it is delivered, and mail.go, webhook.go with chat.go, and program.go deliver it.
+// attack.go detects attacks and weekly_summary.go keeps the weekly counts. alertlog.go deduplicates and groups alerts
+// into messages (message.go), and outbox.go queues and retries them. mail.go, webhook.go, chat.go and command.go
+// implement the delivery channels.
 //
-// A message is stored before it is sent. If the agent dies between sending and storing that it was sent, it is sent again with the same ID.
+// Delivery is at least once. A message is persisted before it is sent, and if the agent crashes before it records the
+// delivery, the message is sent again with the same ID.
 package notify
 
 import (
@@ -25,245 +27,248 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Way is how messages get to somebody. [Mail], [Webhook], [Command] and [Hook] return one.
-type Way struct {
-	Kind string // mail, webhook, command; of a hook its name
-	To   string // without secrets
+// Channel is a destination for notifications. Create one with [MailChannel], [WebhookChannel], [CommandChannel] or
+// [HookChannel].
+type Channel struct {
+	Kind string // "mail", "webhook", "command" or the name of a hook
+	To   string // destination for display, without credentials
 
-	patience time.Duration // for one try; zero: the usual
+	timeout time.Duration // per delivery attempt; zero means sendTimeout
 
-	hook  bool // it gets only what [Notifier.Call] sends to it, and each message once
-	send  func(context.Context, *Message) (answer string, err error)
-	check func(context.Context) error
-	shows func(*Message) string // nil: a message that was taken arrives
+	isHook      bool // receives only messages from [Notifier.CallHook], without retries
+	send        func(context.Context, *Message) (answer string, err error)
+	check       func(context.Context) error
+	displayHint func(*Message) string // nil if an accepted message is certain to be shown
 }
 
-// Check finds out whether the way would work, and sends nothing.
-func (w *Way) Check(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// Check verifies that the channel is usable, without sending a message.
+func (w *Channel) Check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
 	return w.check(ctx)
 }
 
 // Options configure a Notifier.
 type Options struct {
-	Node   string
-	Ways   []Way
-	Topics []*Topic // of all troubles that Look can get
-	Saved  []byte   // what Save returned before the restart
-	Stored func()   // asks for a Save soon
-	Sent   func()   // is called after each delivery: Told may return more
-	Log    *slog.Logger
+	Node         string
+	Channels     []Channel
+	Topics       []*Topic // topics of all alerts that may be passed to Update
+	Saved        []byte   // data that Save returned before the restart
+	ScheduleSave func()   // requests that Save be called soon
+	OnSent       func()   // called after each delivery, which may change NotifiedHashes
+	Log          *slog.Logger
 }
 
-// Notifier tells people what they should know. Its methods may be called at the same time.
+// Notifier turns alerts into messages and delivers them. It is safe for concurrent use.
 type Notifier struct {
-	o     Options
-	boxes []*outbox
+	o        Options
+	outboxes []*outbox
 
-	mu      sync.Mutex // guards the fields below, and what the boxes have
-	diary   diary
-	attacks attacks
-	week    week
-	packets *uint64 // that were dropped by the last Look, perhaps of an earlier agent
-	looked  bool    // this agent has looked
-	dirty   bool
-	stored  time.Time // when dirty was last set because of counts alone
+	mu              sync.Mutex // guards the fields below and the contents of the outboxes
+	alertLog        alertLog
+	attacks         attackDetector
+	week            weeklySummary
+	lastDropTotal   *uint64 // kernel drop counter at the last Update, possibly before a restart
+	hasUpdated      bool    // Update has been called since the agent started
+	dirty           bool
+	lastSaveRequest time.Time // when Update last set dirty
 }
 
-// storeEvery is how often counts are stored while nothing else happens.
-const storeEvery = 5 * time.Minute
+// saveInterval is how often the counters are saved when nothing else changes.
+const saveInterval = 5 * time.Minute
 
-// file is what is stored.
-type file struct {
-	Diary   diary                 `json:"diary"`
-	Attacks attacks               `json:"attacks"`
-	Week    week                  `json:"week"`
-	Packets *uint64               `json:"packets,omitempty"`
-	Waiting map[string][]*Message `json:"waiting,omitempty"` // by way
+// savedState is the part of a Notifier that is persisted.
+type savedState struct {
+	AlertLog alertLog              `json:"diary"`
+	Attacks  attackDetector        `json:"attacks"`
+	Week     weeklySummary         `json:"week"`
+	Packets  *uint64               `json:"packets,omitempty"`
+	Queued   map[string][]*Message `json:"waiting,omitempty"` // keyed by channel kind and destination
 }
 
-// New returns a Notifier. Run delivers.
+// New returns a Notifier with the saved state restored. Call Run to start delivery.
 func New(o Options) *Notifier {
-	var was file
+	var was savedState
 	if err := json.Unmarshal(o.Saved, &was); len(o.Saved) > 0 && err != nil {
 		o.Log.Warn("what was told before the restart cannot be read; it may be told again", "error", err)
-		was = file{}
+		was = savedState{}
 	}
-	if o.Stored == nil {
-		o.Stored = func() {}
+	if o.ScheduleSave == nil {
+		o.ScheduleSave = func() {}
 	}
-	if o.Sent == nil {
-		o.Sent = func() {}
+	if o.OnSent == nil {
+		o.OnSent = func() {}
 	}
-	n := &Notifier{o: o, diary: was.Diary, attacks: was.Attacks, week: was.Week, packets: was.Packets}
-	for i := range o.Ways {
-		w := &o.Ways[i]
-		n.boxes = append(n.boxes, &outbox{way: w, waiting: was.Waiting[w.Kind+" "+w.To], more: make(chan struct{}, 1)})
+	n := &Notifier{o: o, alertLog: was.AlertLog, attacks: was.Attacks, week: was.Week, lastDropTotal: was.Packets}
+	for i := range o.Channels {
+		w := &o.Channels[i]
+		n.outboxes = append(n.outboxes, &outbox{channel: w, queue: was.Queued[w.Kind+" "+w.To], wakeup: make(chan struct{}, 1)})
 	}
 	return n
 }
 
-// Speaks says whether there is anybody to tell.
-func (n *Notifier) Speaks() bool {
-	for _, b := range n.boxes {
-		if !b.way.hook {
+// HasRecipients reports whether any channel other than a hook is configured.
+func (n *Notifier) HasRecipients() bool {
+	for _, b := range n.outboxes {
+		if !b.channel.isHook {
 			return true
 		}
 	}
 	return false
 }
 
-// Blocked counts a source that this host has blocked. fresh says that it has just offended.
-func (n *Notifier) Blocked(p netip.Prefix, now time.Time, fresh bool) {
+// RecordBlock counts a source that this host has blocked. Only a fresh block, whose cause is recent, counts toward
+// attack detection.
+func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if fresh {
-		n.attacks.block(p, now)
+		n.attacks.recordBlock(p, now)
 	}
 	n.week.Blocked++
 }
 
-// Count adds to the weekly page.
-func (n *Notifier) Count(c Count) {
+// AddCounts adds the unblocks, exemptions and delistings in c to the weekly summary.
+func (n *Notifier) AddCounts(c WeeklyCounts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.week.LetIn += c.LetIn
-	n.week.Spared += c.Spared
-	n.week.OwnWish = append(n.week.OwnWish, c.OwnWish...)
+	n.week.Unblocked += c.Unblocked
+	n.week.Exempted += c.Exempted
+	n.week.SelfDelisted = append(n.week.SelfDelisted, c.SelfDelisted...)
 }
 
-// View is what Look looks at.
-type View struct {
-	Troubles []Trouble // all that hold now
-	Packets  uint64    // that the kernel has dropped since its tables were made
-	Attack   *Topic    // of an attack, which Look notices itself
-	Open     string    // why packets of blocked sources pass now; empty if they are dropped
-	Next     string    // what people should do next
-	Others   Others
+// Snapshot is the state of the agent that Update evaluates.
+type Snapshot struct {
+	Alerts         []Alert // all currently active alerts
+	DroppedPackets uint64  // packets dropped since the BPF maps were created
+	AttackTopic    *Topic  // topic for the attacks that Update detects
+	PassReason     string  // why packets of blocked sources pass; empty if they are dropped
+	NextStep       string  // recommended action for the weekly summary
+	Peers          PeerState
 }
 
-// Look sends messages about what began and what is over since the last call.
-func (n *Notifier) Look(now time.Time, v View) {
+// Update queues messages for the alerts that have fired or resolved since the last call.
+func (n *Notifier) Update(now time.Time, v Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.countLocked(v.Packets)
-	if text, subject, since := n.attacks.look(now); text != "" {
-		if v.Open == "" {
+	n.countDropsLocked(v.DroppedPackets)
+	if text, subject, since := n.attacks.evaluate(now); text != "" {
+		if v.PassReason == "" {
 			subject, text = subject+"; held, nothing to do", text+" Mail of others is not blocked."
 		} else {
-			text += " But " + v.Open + "."
+			text += " But " + v.PassReason + "."
 		}
-		v.Troubles = append(v.Troubles, Trouble{Topic: v.Attack, Text: text, Subject: subject, Since: since})
+		v.Alerts = append(v.Alerts, Alert{Topic: v.AttackTopic, Text: text, Subject: subject, Since: since})
 	}
-	known := len(n.diary.Records)
-	list := n.diary.look(now, n.o.Topics, v.Troubles, v.Others)
-	if m, due := n.week.look(now, v.Next); due {
+	known := len(n.alertLog.Records)
+	list := n.alertLog.update(now, n.o.Topics, v.Alerts, v.Peers)
+	if m, due := n.week.summaryIfDue(now, v.NextStep); due {
 		list = append(list, m)
 	}
-	if len(list) > 0 || len(n.diary.Records) != known || now.Sub(n.stored).Abs() >= storeEvery {
-		n.dirty, n.stored = true, now
+	if len(list) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
+		n.dirty, n.lastSaveRequest = true, now
 	}
 	for i := range list {
 		n.o.Log.Info("message", "event", list[i].Event, "state", list[i].State, "subject", list[i].Subject)
-		for _, b := range n.boxes {
-			if !b.way.hook {
-				if list[i].State == Ends {
-					b.forgetLocked(list[i].Event, &n.diary)
+		for _, b := range n.outboxes {
+			if !b.channel.isHook {
+				if list[i].State == StateEnds {
+					b.dropResolvedLocked(list[i].Event, &n.alertLog)
 				}
 				b.addLocked(&list[i])
 			}
 		}
 	}
 	if len(list) > 0 {
-		n.o.Stored()
+		n.o.ScheduleSave()
 	}
 }
 
-// Told returns the marks of the shared troubles that this host has told people of, and that are not over. A message that did not arrive
-// has told nobody.
-func (n *Notifier) Told() (marks []uint32) {
+// NotifiedHashes returns the hashes of the active cluster-wide alerts that this node has reported. Undelivered messages
+// do not count.
+func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, r := range n.diary.Records {
-		if r.Mark != 0 && r.Message != "" && r.Message != byOther && r.Ended.IsZero() && n.arrivedLocked(r.Message) {
-			marks = append(marks, r.Mark)
+	for _, r := range n.alertLog.Records {
+		if r.Hash != 0 && r.MessageID != "" && r.MessageID != sentByPeer && r.Ended.IsZero() && n.wasDeliveredLocked(r.MessageID) {
+			hashes = append(hashes, r.Hash)
 		}
 	}
-	slices.Sort(marks)
-	return marks
+	slices.Sort(hashes)
+	return hashes
 }
 
-// arrivedLocked says whether a message got to anybody.
-func (n *Notifier) arrivedLocked(id string) bool {
-	return slices.ContainsFunc(n.boxes, func(b *outbox) bool {
-		return !b.way.hook && b.problem == "" && !slices.ContainsFunc(b.waiting, func(m *Message) bool { return m.ID == id })
+// wasDeliveredLocked reports whether the message with the given ID was delivered on at least one channel.
+func (n *Notifier) wasDeliveredLocked(id string) bool {
+	return slices.ContainsFunc(n.outboxes, func(b *outbox) bool {
+		return !b.channel.isHook && b.lastError == "" && !slices.ContainsFunc(b.queue, func(m *Message) bool { return m.ID == id })
 	})
 }
 
-// countLocked adds the packets that were dropped since the last call. The kernel begins to count anew with new tables.
-func (n *Notifier) countLocked(total uint64) {
-	if n.packets != nil {
+// countDropsLocked adds the packets dropped since the last call. The kernel counter resets when the BPF maps are
+// recreated.
+func (n *Notifier) countDropsLocked(total uint64) {
+	if n.lastDropTotal != nil {
 		more := total
-		if total >= *n.packets {
-			more -= *n.packets
+		if total >= *n.lastDropTotal {
+			more -= *n.lastDropTotal
 		}
 		n.week.Dropped += more
-		if n.looked { // else they were dropped while no agent ran, and nobody knows how fast
-			n.attacks.drop(more)
+		if n.hasUpdated { // the rate of drops while the agent was stopped is unknown
+			n.attacks.recordDrops(more)
 		}
 	}
-	n.packets, n.looked = &total, true
+	n.lastDropTotal, n.hasUpdated = &total, true
 }
 
-// Happened notes a trouble that has no end. Its Topic must be a Once.
-func (n *Notifier) Happened(now time.Time, t Trouble) {
+// AddOneShot records an alert for a single event. Its topic must have OneShot set.
+func (n *Notifier) AddOneShot(now time.Time, t Alert) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.diary.add(now, &t)
+	n.alertLog.add(now, &t)
 	n.dirty = true
 }
 
-// Edit changes all texts that are kept or still wait.
-func (n *Notifier) Edit(edit func(string) string) {
+// Redact applies edit to the texts of all alert records and queued messages.
+func (n *Notifier) Redact(edit func(string) string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	records := make(map[string]*record, len(n.diary.Records))
-	for key, r := range n.diary.Records {
-		r.Text, r.Cure, r.Subject = edit(r.Text), edit(r.Cure), edit(r.Subject)
+	records := make(map[string]*alertRecord, len(n.alertLog.Records))
+	for key, r := range n.alertLog.Records {
+		r.Text, r.Hint, r.Subject = edit(r.Text), edit(r.Hint), edit(r.Subject)
 		records[edit(key)] = r
 	}
-	n.diary.Records = records
-	for _, b := range n.boxes {
-		b.edit(edit)
+	n.alertLog.Records = records
+	for _, b := range n.outboxes {
+		b.redact(edit)
 	}
 	n.dirty = true
 }
 
-// Call runs the hook of a kind, if there is one.
-func (n *Notifier) Call(kind string, now time.Time, args ...string) {
+// CallHook queues a call of the named hook, if that hook is configured.
+func (n *Notifier) CallHook(kind string, now time.Time, args ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, b := range n.boxes {
-		if b.way.hook && b.way.Kind == kind {
+	for _, b := range n.outboxes {
+		if b.channel.isHook && b.channel.Kind == kind {
 			b.addLocked(&Message{ID: newID(), Time: now, Args: args})
 			n.dirty = true
-			n.o.Stored()
+			n.o.ScheduleSave()
 		}
 	}
 }
 
-// Save returns what is to be kept over a restart, if it has changed since the last call.
+// Save returns the state to persist. It returns false if nothing has changed since the last call.
 func (n *Notifier) Save() ([]byte, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.dirty {
 		return nil, false
 	}
-	f := file{n.diary, n.attacks, n.week, n.packets, map[string][]*Message{}}
-	for _, b := range n.boxes {
-		if len(b.waiting) > 0 {
-			f.Waiting[b.way.Kind+" "+b.way.To] = b.waiting
+	f := savedState{n.alertLog, n.attacks, n.week, n.lastDropTotal, map[string][]*Message{}}
+	for _, b := range n.outboxes {
+		if len(b.queue) > 0 {
+			f.Queued[b.channel.Kind+" "+b.channel.To] = b.queue
 		}
 	}
 	b, err := json.Marshal(f)
@@ -275,60 +280,61 @@ func (n *Notifier) Save() ([]byte, bool) {
 	return b, true
 }
 
-// Run delivers messages until ctx ends. It may be called again after a panic.
+// Run delivers messages until ctx is canceled. It may be called again after a panic.
 func (n *Notifier) Run(ctx context.Context) {
 	defer func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.dirty = true // so that the last counts are stored
+		n.dirty = true // makes the next Save persist the final counts
 	}()
 	all, ctx := task.WithContext(ctx)
-	for _, b := range n.boxes {
-		all.Go(func() { n.deliver(ctx, b) })
+	for _, b := range n.outboxes {
+		all.Go(func() { n.deliverLoop(ctx, b) })
 	}
 	<-ctx.Done()
 	all.Wait()
 }
 
-// Answer is what came of a test message.
-type Answer struct {
-	Kind, To, Says string
-	Shows          string // what people should see of it; empty if that is certain
-	Err            error
+// TestResult is the outcome of sending a test message on one channel.
+type TestResult struct {
+	Kind, To, Response string
+	DisplayHint        string // what the operator should see; empty if display is certain
+	Err                error
 }
 
-// Test sends a message on every way at once, and returns what each answered. What waits for a way that works is sent, too.
-func (n *Notifier) Test(ctx context.Context, now time.Time) []Answer {
+// SendTest sends a test message on all channels concurrently and returns the results. A channel that succeeds also
+// retries its queued messages immediately.
+func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	m := &Message{
-		ID: newID(), Time: now, Event: "test", State: Report, Subject: "test; nothing to do",
+		ID: newID(), Time: now, Event: "test", State: StateReport, Subject: "test; nothing to do",
 		Lines: []string{"This is a test. Messages of mxshield on " + Clean(n.o.Node, 64) + " arrive here."},
 	}
-	var list []Answer
-	for _, b := range n.boxes {
-		if !b.way.hook {
-			list = append(list, Answer{Kind: b.way.Kind, To: b.way.To})
+	var list []TestResult
+	for _, b := range n.outboxes {
+		if !b.channel.isHook {
+			list = append(list, TestResult{Kind: b.channel.Kind, To: b.channel.To})
 		}
 	}
 	var all task.Group
 	i := 0
-	for _, b := range n.boxes {
-		if b.way.hook {
+	for _, b := range n.outboxes {
+		if b.channel.isHook {
 			continue
 		}
 		a := &list[i]
 		i++
 		all.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, patience)
+			ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 			defer cancel()
-			a.Says, a.Err = b.way.send(ctx, m)
-			a.Says = Clean(a.Says, 200)
+			a.Response, a.Err = b.channel.send(ctx, m)
+			a.Response = Clean(a.Response, 200)
 			if a.Err == nil {
-				if b.way.shows != nil {
-					a.Shows = b.way.shows(m)
+				if b.channel.displayHint != nil {
+					a.DisplayHint = b.channel.displayHint(m)
 				}
 				n.mu.Lock()
 				defer n.mu.Unlock()
-				b.worksLocked()
+				b.resetBackoffLocked()
 			}
 		})
 	}

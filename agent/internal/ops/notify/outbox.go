@@ -9,85 +9,86 @@ import (
 )
 
 const (
-	patience = 20 * time.Second // for one try
-	// mailPatience is longer than go-smtp waits for an answer. A full mail server answers late, and who goes before it has taken the
-	// message sends it twice (RFC 5321, section 4.5.3.2.6).
-	mailPatience = 20 * time.Minute
-	firstRetry   = time.Minute // doubles with each try
-	lastRetry    = time.Hour
-	keepTrying   = 3 * day // a message that is older is given up
-	maxWaiting   = 100     // messages of one way
-	maxCalls     = 10_000  // of a hook: each is about something else, such as an account to lock
-	maxProblems  = 300     // characters of an error
+	sendTimeout = 20 * time.Second // per delivery attempt
+	// mailTimeout exceeds go-smtp's own reply timeout. An overloaded server replies late, and a client that disconnects
+	// before the final reply causes duplicate delivery (RFC 5321, section 4.5.3.2.6).
+	mailTimeout        = 20 * time.Minute
+	minRetryInterval   = time.Minute // doubles after each failed attempt
+	maxRetryInterval   = time.Hour
+	maxMessageAge      = 3 * day // older messages are discarded after a failed attempt
+	maxQueuedMessages  = 100     // per channel
+	maxQueuedHookCalls = 10_000  // larger because each call matters, such as an account to lock
+	maxErrorLength     = 300     // in characters
 )
 
-// final marks an error that the next try would have as well.
-type final struct{ error }
+// permanentError wraps an error that a retry would not fix.
+type permanentError struct{ error }
 
-func (f final) Unwrap() error { return f.error }
+func (e permanentError) Unwrap() error { return e.error }
 
-// outbox has the messages that wait for one way. The lock of the Notifier guards its fields.
+// outbox is the message queue of one channel. Notifier.mu guards its fields.
 type outbox struct {
-	way     *Way
-	waiting []*Message // the oldest first
-	more    chan struct{}
-	tries   int // of the oldest, since the last success
-	next    time.Time
+	channel     *Channel
+	queue       []*Message // undelivered messages, oldest first
+	wakeup      chan struct{}
+	attempts    int // consecutive failed attempts for the oldest message
+	nextAttempt time.Time
 
 	sent, failed uint64
-	problem      string // of the last try; empty if it went well
-	since        time.Time
+	lastError    string // error of the last attempt; empty after a success
+	failingSince time.Time
 }
 
-// State is how a way fares.
-type State struct {
-	Kind, To     string
-	Sent, Failed uint64 // messages since the start; the failed ones were given up
-	Waiting      int
-	Problem      string // why the last try failed; empty if it did not
-	Since, Next  time.Time
+// ChannelState is the delivery status of a channel.
+type ChannelState struct {
+	Kind, To                  string
+	Sent, Failed              uint64 // messages delivered and discarded since the agent started
+	Waiting                   int
+	LastError                 string // error of the last attempt; empty after a success
+	FailingSince, NextAttempt time.Time
 }
 
-// States returns how the ways fare.
-func (n *Notifier) States() (list []State) {
+// States returns the delivery status of each channel.
+func (n *Notifier) States() (list []ChannelState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, b := range n.boxes {
-		list = append(list, State{b.way.Kind, b.way.To, b.sent, b.failed, len(b.waiting), b.problem, b.since, b.next})
+	for _, b := range n.outboxes {
+		list = append(list, ChannelState{b.channel.Kind, b.channel.To, b.sent, b.failed, len(b.queue), b.lastError, b.failingSince, b.nextAttempt})
 	}
 	return list
 }
 
-// addLocked adds a message. If too many wait, the oldest is given up.
+// addLocked queues a message. If the queue is full, the oldest message is discarded.
 func (b *outbox) addLocked(m *Message) {
-	b.waiting = append(b.waiting, m)
-	most := maxWaiting
-	if b.way.hook {
-		most = maxCalls
+	b.queue = append(b.queue, m)
+	limit := maxQueuedMessages
+	if b.channel.isHook {
+		limit = maxQueuedHookCalls
 	}
-	if len(b.waiting) > most {
-		b.waiting = b.waiting[1:]
+	if len(b.queue) > limit {
+		b.queue = b.queue[1:]
 		b.failed++
 	}
 	b.wake()
 }
 
-// forgetLocked takes out what has not been delivered and is over: the message about the end says it all.
-func (b *outbox) forgetLocked(event string, d *diary) {
-	b.waiting = slices.DeleteFunc(b.waiting, func(m *Message) bool { return m.State == Begins && m.Event == event && !d.goesOn(m.ID) })
+// dropResolvedLocked removes undelivered messages whose alerts have all resolved. The resolution message supersedes
+// them.
+func (b *outbox) dropResolvedLocked(event string, d *alertLog) {
+	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return m.State == StateBegins && m.Event == event && !d.hasActiveAlerts(m.ID) })
 }
 
-// deliver sends what waits in a box until ctx ends.
-func (n *Notifier) deliver(ctx context.Context, b *outbox) {
+// deliverLoop sends the messages in b until ctx is canceled.
+func (n *Notifier) deliverLoop(ctx context.Context, b *outbox) {
 	for {
-		m, wait := n.first(b, time.Now())
+		m, wait := n.nextMessage(b, time.Now())
 		if wait > 0 {
 			t := time.NewTimer(wait)
 			select {
 			case <-ctx.Done():
 				t.Stop()
 				return
-			case <-b.more:
+			case <-b.wakeup:
 			case <-t.C:
 			}
 			t.Stop()
@@ -95,10 +96,10 @@ func (n *Notifier) deliver(ctx context.Context, b *outbox) {
 		}
 		err := n.send(ctx, b, m)
 		if ctx.Err() != nil && err != nil {
-			return // it is tried again after the start
+			return // the message stays queued and is retried after the restart
 		}
-		if n.tried(b, m, err, time.Now()); err == nil {
-			n.o.Sent()
+		if n.recordAttempt(b, m, err, time.Now()); err == nil {
+			n.o.OnSent()
 		}
 	}
 }
@@ -106,86 +107,88 @@ func (n *Notifier) deliver(ctx context.Context, b *outbox) {
 // send makes one delivery attempt. A message that causes a panic is discarded, so that it does not block the queue
 // after the restart.
 func (n *Notifier) send(ctx context.Context, b *outbox, m *Message) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.way.patience, patience))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(b.channel.timeout, sendTimeout))
 	defer cancel()
 	returned := false
 	defer func() {
 		if !returned {
-			n.tried(b, m, final{errors.New("internal error")}, time.Now())
+			n.recordAttempt(b, m, permanentError{errors.New("internal error")}, time.Now())
 		}
 	}()
-	_, err := b.way.send(ctx, m)
+	_, err := b.channel.send(ctx, m)
 	returned = true
 	return err
 }
 
-// first returns the message that is next, and how long to wait for its time. Without a message, that is until there may be one.
-func (n *Notifier) first(b *outbox, now time.Time) (*Message, time.Duration) {
+// nextMessage returns the oldest queued message and the time until it is due. If the queue is empty, it returns nil and
+// the time to sleep before checking again.
+func (n *Notifier) nextMessage(b *outbox, now time.Time) (*Message, time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(b.waiting) == 0 {
-		return nil, lastRetry
+	if len(b.queue) == 0 {
+		return nil, maxRetryInterval
 	}
-	if b.next.Sub(now) > lastRetry { // the clock was set back
-		b.next = now.Add(lastRetry)
+	if b.nextAttempt.Sub(now) > maxRetryInterval { // the clock was set back
+		b.nextAttempt = now.Add(maxRetryInterval)
 	}
-	return b.waiting[0], b.next.Sub(now)
+	return b.queue[0], b.nextAttempt.Sub(now)
 }
 
-// edit changes what waits. A hook is not called with something else than was meant: its message goes.
-func (b *outbox) edit(edit func(string) string) {
+// redact applies edit to the queued messages. A hook call whose arguments would change is discarded, so that the hook
+// never runs with altered arguments.
+func (b *outbox) redact(edit func(string) string) {
 	changes := func(arg string) bool { return edit(arg) != arg }
-	b.waiting = slices.DeleteFunc(b.waiting, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
-	for i, m := range b.waiting {
-		changed := *m // it may be on its way now
+	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
+	for i, m := range b.queue {
+		changed := *m // copied because m may be in the middle of being sent
 		changed.Subject, changed.Lines = edit(m.Subject), make([]string, len(m.Lines))
 		for j, line := range m.Lines {
 			changed.Lines[j] = edit(line)
 		}
-		b.waiting[i] = &changed
+		b.queue[i] = &changed
 	}
 }
 
-// worksLocked notes that the way works: what waits is sent at once.
-func (b *outbox) worksLocked() {
-	b.tries, b.next, b.problem, b.since = 0, time.Time{}, "", time.Time{}
+// resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
+func (b *outbox) resetBackoffLocked() {
+	b.attempts, b.nextAttempt, b.lastError, b.failingSince = 0, time.Time{}, "", time.Time{}
 	b.wake()
 }
 
 func (b *outbox) wake() {
 	select {
-	case b.more <- struct{}{}:
+	case b.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// tried notes what came of a try.
-func (n *Notifier) tried(b *outbox, m *Message, err error, now time.Time) {
+// recordAttempt updates the outbox with the result of a delivery attempt.
+func (n *Notifier) recordAttempt(b *outbox, m *Message, err error, now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.dirty = true
-	n.o.Stored()
-	var last final
+	n.o.ScheduleSave()
+	var last permanentError
 	done := true
 	switch {
 	case err == nil:
 		b.sent++
-		b.worksLocked()
+		b.resetBackoffLocked()
 	default:
-		if b.problem == "" {
-			b.since = now
+		if b.lastError == "" {
+			b.failingSince = now
 		}
-		b.problem = Clean(err.Error(), maxProblems)
-		if done = b.way.hook || errors.As(err, &last) || now.Sub(m.Time) >= keepTrying; done {
+		b.lastError = Clean(err.Error(), maxErrorLength)
+		if done = b.channel.isHook || errors.As(err, &last) || now.Sub(m.Time) >= maxMessageAge; done {
 			b.failed++
-			b.tries, b.next = 0, time.Time{}
+			b.attempts, b.nextAttempt = 0, time.Time{}
 		} else {
-			b.next = now.Add(min(firstRetry<<min(b.tries, 10), lastRetry))
-			b.tries++
+			b.nextAttempt = now.Add(min(minRetryInterval<<min(b.attempts, 10), maxRetryInterval))
+			b.attempts++
 		}
-		n.o.Log.Warn("a message was not delivered", "way", b.way.Kind, "to", b.way.To, "given_up", done, "error", b.problem)
+		n.o.Log.Warn("a message was not delivered", "way", b.channel.Kind, "to", b.channel.To, "given_up", done, "error", b.lastError)
 	}
-	if done && len(b.waiting) > 0 && b.waiting[0].ID == m.ID { // it is not there if too many waited
-		b.waiting = b.waiting[1:]
+	if done && len(b.queue) > 0 && b.queue[0].ID == m.ID { // m may have been evicted from a full queue
+		b.queue = b.queue[1:]
 	}
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// recordingWay returns a way that passes each message to a channel.
-func recordingWay(fault *tasktest.Fault) (Way, chan *Message) {
+// recordingChannel returns a Channel that forwards each message to the returned Go channel.
+func recordingChannel(fault *tasktest.Fault) (Channel, chan *Message) {
 	sent := make(chan *Message, 10)
-	return Way{Kind: "test", send: func(_ context.Context, m *Message) (string, error) {
+	return Channel{Kind: "test", send: func(_ context.Context, m *Message) (string, error) {
 		fault.Check()
 		sent <- m
 		return "", nil
@@ -40,14 +40,14 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 				return control.Status{Off: &control.Off{By: "root"}}, nil
 			},
 		})
-		way, sent := recordingWay(new(tasktest.Fault))
-		c.Notifier.boxes[0].way.send = way.send
+		channel, sent := recordingChannel(new(tasktest.Fault))
+		c.Notifier.outboxes[0].channel.send = channel.send
 
 		fault.Arm()
 		tasktest.Start(t, c.Run).WantPanic()
 
 		tasktest.Start(t, c.Run)
-		time.Sleep(offTopic.After + 3*lookEvery)
+		time.Sleep(offTopic.Delay + 3*pollInterval)
 		synctest.Wait()
 		if len(sent) != 1 || (<-sent).Event != offTopic.Name {
 			t.Errorf("no message about the disabled shield after the restart: %+v", c.Notifier.States())
@@ -58,11 +58,11 @@ func TestCollectorRestartsAfterPanic(t *testing.T) {
 func TestMessageThatPanicsDoesNotBlockQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var fault tasktest.Fault
-		way, sent := recordingWay(&fault)
-		idle, _ := recordingWay(new(tasktest.Fault))
-		n := New(Options{Ways: []Way{way, idle}, Log: slog.New(slog.DiscardHandler)})
+		channel, sent := recordingChannel(&fault)
+		idle, _ := recordingChannel(new(tasktest.Fault))
+		n := New(Options{Channels: []Channel{channel, idle}, Log: slog.New(slog.DiscardHandler)})
 		for _, id := range []string{"first", "second"} {
-			n.boxes[0].addLocked(&Message{ID: id, Time: time.Now()})
+			n.outboxes[0].addLocked(&Message{ID: id, Time: time.Now()})
 		}
 
 		fault.Arm()

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestTopicsHaveWarnings: each key in the table of topics begins a warning that some part of the agent gives. After a new name for a warning its
-// message would be missing in silence.
-func TestTopicsHaveWarnings(t *testing.T) {
+// Each key in warningTopics must match a warning that the agent raises. Otherwise, renaming a warning would silently
+// disable its notification.
+func TestTopicKeysMatchExistingWarnings(t *testing.T) {
 	given := map[string]bool{}
 	word := regexp.MustCompile(`(?:Warn|WarnAll|Set)\("(\w+)|[wW]arnings\["(\w+)|Sprintf\("(\w+) %`)
 	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
@@ -27,7 +27,7 @@ func TestTopicsHaveWarnings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, x := range topicOf {
+	for _, x := range warningTopics {
 		if first, _, _ := strings.Cut(x.key, " "); !given[first] {
 			t.Errorf("no warning begins with %q", x.key)
 		}

@@ -13,39 +13,40 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// webhook posts messages to a URL. Whoever knows the URL can write there: so nothing but its host is ever shown.
+// webhook posts messages to a URL. The URL is a credential, so only its host is ever displayed.
 type webhook struct {
 	url    *url.URL
 	node   string
 	client *fetch.Client
-	chat   chat
+	chat   chatService
 }
 
-// Webhook returns the way to a URL.
-func Webhook(to *url.URL, node string) Way {
-	w := &webhook{url: to, node: node, client: fetch.New(fetch.Options{Timeout: patience}), chat: chatAt(to)} // no redirects: a POST would become a GET
-	return Way{Kind: "webhook", To: to.Host, send: w.send, check: w.check, shows: w.shows}
+// WebhookChannel returns a channel that posts messages to a URL.
+func WebhookChannel(to *url.URL, node string) Channel {
+	// Redirects are not followed, because they would turn the POST into a GET.
+	w := &webhook{url: to, node: node, client: fetch.New(fetch.Options{Timeout: sendTimeout}), chat: detectChatService(to)}
+	return Channel{Kind: "webhook", To: to.Host, send: w.send, check: w.check, displayHint: w.displayHint}
 }
 
-// posted is what a webhook gets. Slack, Mattermost and matrix-hookshot show the text. Of the other keys none may have a name that
-// Mattermost reads (IncomingWebhookRequest in its server/public/model).
-type posted struct {
-	Text    string    `json:"text"`
-	Host    string    `json:"host"`
-	Event   string    `json:"event"`
-	State   string    `json:"state"`
-	Act     bool      `json:"act"`
-	Subject string    `json:"subject"`
-	Time    time.Time `json:"time"`
-	ID      string    `json:"id"`
+// webhookPayload is the JSON body of a webhook request. Slack, Mattermost and matrix-hookshot display Text. The other
+// keys must not collide with those that Mattermost interprets (IncomingWebhookRequest in its server/public/model).
+type webhookPayload struct {
+	Text        string    `json:"text"`
+	Host        string    `json:"host"`
+	Event       string    `json:"event"`
+	State       string    `json:"state"`
+	NeedsAction bool      `json:"act"`
+	Subject     string    `json:"subject"`
+	Time        time.Time `json:"time"`
+	ID          string    `json:"id"`
 
-	Type        string `json:"type,omitempty"` // this and Attachments are for Teams only
+	Type        string `json:"type,omitempty"` // Type and Attachments are set only for Teams
 	Attachments []any  `json:"attachments,omitempty"`
 }
 
-// chatLines writes a message for those who read Markdown or Slack's signs: nothing in it calls people or hides a link.
+// chatLines returns the lines of m, escaped so that Markdown or Slack markup cannot mention users or disguise a link.
 func chatLines(node string, m *Message) []string {
-	lines := append([]string{subjectOf(node, m)}, m.Lines...)
+	lines := append([]string{subjectWithNode(node, m)}, m.Lines...)
 	for i, line := range lines {
 		lines[i] = strings.NewReplacer("<", "‹", ">", "›", "](", "] (", " @", " @\u200b").Replace(line)
 	}
@@ -54,12 +55,12 @@ func chatLines(node string, m *Message) []string {
 
 func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	lines := chatLines(w.node, m)
-	p := posted{
-		Text: strings.Join(lines, "  \n"), // two blanks end a line in Markdown
-		Host: w.node, Event: m.Event, State: m.State, Act: m.Act, Subject: m.Subject, Time: m.Time.UTC(), ID: m.ID,
+	p := webhookPayload{
+		Text: strings.Join(lines, "  \n"), // two trailing spaces are a Markdown line break
+		Host: w.node, Event: m.Event, State: m.State, NeedsAction: m.NeedsAction, Subject: m.Subject, Time: m.Time.UTC(), ID: m.ID,
 	}
-	if w.chat == teams {
-		p.Type, p.Attachments = "message", []any{cardOf(lines)}
+	if w.chat == teamsChat {
+		p.Type, p.Attachments = "message", []any{adaptiveCard(lines)}
 	}
 	body, err := json.Marshal(p)
 	if err != nil {
@@ -67,31 +68,31 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url.String(), bytes.NewReader(body))
 	if err != nil {
-		return "", errors.New("the URL cannot be used") // the error has all of it
+		return "", errors.New("the URL cannot be used") // err would reveal the full URL
 	}
-	r.Close = true // the next message may come days later
+	r.Close = true // the next message may not be sent for days
 	r.Header.Set("Content-Type", "application/json")
 	a, err := w.client.Do(ctx, r)
 	if a == nil {
 		return "", err
 	}
-	answer := a.Says() // nobody needs the body, which may repeat the URL
+	reply := a.Says() // the body is ignored, because it may echo the URL
 	switch code := a.Status; {
 	case code < 300:
-		return answer, nil
+		return reply, nil
 	case code < 500 && code != http.StatusTooManyRequests && code != http.StatusRequestTimeout:
-		if w.chat == discordPlain {
-			answer += "; " + errDiscord.Error()
+		if w.chat == discordNative {
+			reply += "; " + errDiscordNeedsSlackSuffix.Error()
 		}
-		return "", final{errors.New("it answers " + answer)}
+		return "", permanentError{errors.New("it answers " + reply)}
 	}
-	return "", errors.New("it answers " + answer)
+	return "", errors.New("it answers " + reply)
 }
 
-// check connects, and posts nothing.
+// check verifies that the server is reachable, without posting a message.
 func (w *webhook) check(ctx context.Context) error {
-	if w.chat == discordPlain {
-		return errDiscord
+	if w.chat == discordNative {
+		return errDiscordNeedsSlackSuffix
 	}
 	return fetch.Reach(ctx, w.url)
 }

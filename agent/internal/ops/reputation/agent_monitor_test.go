@@ -62,7 +62,7 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 		t.Errorf("%+v", rep)
 	}
 	if _, err := own.About(netip.MustParseAddr("192.0.2.1"), 10); err == nil {
-		t.Error("About succeeded for an address that is not ours")
+		t.Error("Report succeeded for an address that is not monitored")
 	}
 	warnings := map[string]string{}
 	var s control.Status
@@ -81,9 +81,9 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	}
 }
 
-// AboutOne reports what other mail servers see of an address that sends our mail, and of one that is assigned to a
-// customer.
-func TestAboutOneChecksRDNSHeloAndSPF(t *testing.T) {
+// InspectAddress reports what other mail servers see for an address that the local MTA sends from, and for one that is
+// assigned to a customer.
+func TestInspectAddressChecksRDNSHeloAndSPF(t *testing.T) {
 	t.Parallel()
 	n, r, _ := resolvetest.Serve(t)
 	n.Set("25.0.18.198.in-addr.arpa.", "PTR", "mail.example.org.")
@@ -101,9 +101,9 @@ func TestAboutOneChecksRDNSHeloAndSPF(t *testing.T) {
 		c.DNS.Own = []netip.Prefix{netip.MustParsePrefix("198.18.0.25/32"), netip.MustParsePrefix("198.18.1.0/24")}
 	}))
 	own := agent.Reputation
-	// The default would ask the mail server of this host for its HELO name.
+	// The default would query the MTA on the test host for its HELO name.
 	own.Host = reputation.MailHost{
-		Resolver: r, Named: agent.Config.DNS.Own, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
+		Resolver: r, OwnPrefixes: agent.Config.DNS.Own, Domains: func() []string { return []string{"example.org", "example.com", "example.net"} },
 		Helo: func(context.Context) (string, error) { return "mail.example.org", nil },
 	}
 	count := own.MailCounter()
@@ -127,6 +127,6 @@ func TestAboutOneChecksRDNSHeloAndSPF(t *testing.T) {
 		t.Errorf("%v %+v", err, about)
 	}
 	if _, err := own.AboutOne(t.Context(), netip.MustParseAddr("198.18.2.1")); err == nil {
-		t.Error("AboutOne succeeded for an address that is not ours")
+		t.Error("InspectAddress succeeded for an address that is not monitored")
 	}
 }

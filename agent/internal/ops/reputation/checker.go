@@ -1,15 +1,16 @@
-// Package reputation watches what DNS lists say of our own addresses. It asks once an hour, or more seldom if there are thousands, and makes an
-// event of each change. Events are kept for a year. The past of each address is kept for many years (past.go), also if it left the config.
-// fit.go sums it up in a sentence, for whoever gives the address to a customer.
+// Package reputation monitors whether the site's own IP addresses are listed on DNSBLs. It queries each address once an
+// hour, or less often if there are thousands, and emits an event for each change. Events are kept for a year. The
+// history of each address is kept for many years (history.go), even after it is removed from the config. suitability.go
+// summarizes that history for an operator who wants to assign the address to a customer.
 //
-// If a list does not answer, nothing changes: an address counts as delisted only when the list says so, or has said nothing for a month. Of an
-// IPv6 network one address of each /64 is watched, because lists have /64s.
+// A failed query changes nothing: an address counts as delisted only when the DNSBL reports that or has not responded
+// for a month. In an IPv6 network, one address per /64 is monitored, because DNSBLs list whole /64s.
 //
-//	w, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, Log: log})
-//	w.Run(ctx)
+//	c, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, Log: log})
+//	c.Run(ctx)
 //
-// A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. about.go checks the
-// reverse DNS, HELO name and SPF records for one address.
+// A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. inspect.go checks
+// the reverse DNS, HELO name and SPF records for one address.
 package reputation
 
 import (
@@ -26,23 +27,23 @@ import (
 )
 
 const (
-	mostOften = time.Hour              // between two questions about an address, give or take a twentieth
-	pace      = 200 * time.Millisecond // between two addresses, at least
-	patience  = 30 * time.Second       // for the answers about one address
-	saveEvery = 5 * time.Minute        // if only the times of the questions have changed
-	pastEvery = 15 * time.Minute       // if lists only said the same again
+	minCheckInterval    = time.Hour              // between checks of one address, with 5% jitter
+	minQueryDelay       = 200 * time.Millisecond // between queries for different addresses
+	queryTimeout        = 30 * time.Second       // covers all DNSBL queries for one address
+	saveInterval        = 5 * time.Minute        // applies if only the query times have changed
+	historySaveInterval = 15 * time.Minute       // applies if no DNSBL result has changed
 )
 
-// Bounds.
+// These limits bound the query volume and the event log.
 const (
-	MaxDaily  = 12_288               // addresses that are asked about in a day, each on all lists
-	keep      = 365 * 24 * time.Hour // events
-	maxEvents = 20_000
-	maxPair   = 100 // events of one address and list
+	MaxDailyChecks   = 12_288               // address checks per day, each against all DNSBLs
+	eventRetention   = 365 * 24 * time.Hour // how long events are kept
+	maxEvents        = 20_000
+	maxEventsPerPair = 100 // per combination of address and DNSBL
 )
 
-// Lists asks DNS lists. *dnslist.Engine is one.
-type Lists interface {
+// ListQuerier looks up an address on all DNSBLs. *dnslist.Engine implements it.
+type ListQuerier interface {
 	Report(ctx context.Context, a netip.Addr) []dnslist.Answer
 }
 
@@ -50,10 +51,10 @@ type Lists interface {
 const (
 	Listed   = "listed"
 	Delisted = "delisted"
-	Changed  = "changed" // listed as before, with other codes
+	Changed  = "changed" // still listed, but with different return codes
 )
 
-// An Event is the beginning, the end or a change of a listing.
+// An Event records that a DNSBL listing started, ended or changed.
 type Event struct {
 	Time    time.Time    `json:"time"`
 	Address netip.Addr   `json:"address"`
@@ -61,103 +62,104 @@ type Event struct {
 	What    string       `json:"what"`
 	Codes   []netip.Addr `json:"codes,omitempty"`
 	Words   string       `json:"words,omitempty"`
-	TXT     string       `json:"txt,omitempty"` // the list's text; quote it, because it is from outside
+	TXT     string       `json:"txt,omitempty"` // the DNSBL's TXT record; untrusted, so quote it for display
 }
 
-// Standing is what one list says of one address.
-type Standing struct {
-	List    string         `json:"list"`
-	Says    dnslist.Says   `json:"says"` // the last known answer; Unknown if there was none yet
-	Since   time.Time      `json:"since,omitzero"`
-	Checked time.Time      `json:"checked,omitzero"` // when the list last said so
-	Why     string         `json:"why,omitempty"`    // why the last question had no answer
-	Answer  dnslist.Answer `json:"answer"`           // the last known one
+// ListStatus is the status of one address on one DNSBL.
+type ListStatus struct {
+	List      string         `json:"list"`
+	Result    dnslist.Says   `json:"says"` // last definite result; Unknown if there has been none
+	Since     time.Time      `json:"since,omitzero"`
+	Checked   time.Time      `json:"checked,omitzero"` // when the DNSBL last returned this result
+	LastError string         `json:"why,omitempty"`    // why the last query failed
+	Answer    dnslist.Answer `json:"answer"`           // last definite response
 }
 
-// Own is an address that is watched.
+// OwnAddress is a monitored address with its status on each DNSBL.
 type Own struct {
-	Address netip.Addr `json:"address"`
-	Asked   time.Time  `json:"asked,omitzero"`
-	Next    time.Time  `json:"next,omitzero"`
-	Lists   []Standing `json:"lists"`
+	Address   netip.Addr   `json:"address"`
+	LastQuery time.Time    `json:"asked,omitzero"`
+	NextQuery time.Time    `json:"next,omitzero"`
+	Lists     []ListStatus `json:"lists"`
 }
 
 // Options configure a Checker. Own and Lists must be set.
 type Options struct {
-	Own   []netip.Prefix
-	Lists Lists
-	Daily int    // how many addresses may be asked about in a day; default and most MaxDaily
-	Saved []byte // what Save returned before the restart
-	Past  []byte // what SavePast returned
-	// Happened is called with each event, one at a time. It must not wait.
-	Happened func(Event)
-	Now      func() time.Time
-	Log      *slog.Logger
+	Own          []netip.Prefix
+	Lists        ListQuerier
+	DailyLimit   int    // address checks per day; MaxDailyChecks is the default and the maximum
+	Saved        []byte // data that Save returned before the restart
+	SavedHistory []byte // data that SaveHistory returned before the restart
+	// OnEvent is called for each event, never concurrently. It must not block.
+	OnEvent func(Event)
+	Now     func() time.Time
+	Log     *slog.Logger
 }
 
-// Checker watches our own addresses. Its methods may be called at the same time.
+// Checker periodically looks up the site's own addresses on DNSBLs. It is safe for concurrent use.
 type Checker struct {
-	o     Options
-	every time.Duration // between two questions about an address
+	o        Options
+	interval time.Duration // time between checks of one address
 
-	mu     sync.Mutex // guards the fields below
-	own    []*Own
-	index  map[netip.Addr]*Own
-	past   *past
-	kept   time.Time // when SavePast returned something
-	events []Event   // the oldest first
-	dirty  bool      // there was an event since the last Save
-	asked  bool      // there was a question since then
-	saved  time.Time
+	mu             sync.Mutex // guards the fields below
+	own            []*Own
+	index          map[netip.Addr]*Own
+	history        *historyStore
+	historySavedAt time.Time // when SaveHistory last returned data
+	events         []Event   // listing events, oldest first
+	dirty          bool      // an event occurred since the last Save
+	queried        bool      // a query was made since the last Save
+	savedAt        time.Time
 }
 
-// NewChecker returns a Checker. Run asks the lists.
+// NewChecker returns a Checker with the saved state restored. Call Run to start the queries.
 func NewChecker(o Options) (*Checker, error) {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Happened == nil {
-		o.Happened = func(Event) {}
+	if o.OnEvent == nil {
+		o.OnEvent = func(Event) {}
 	}
 	list, err := config.OwnAddresses(o.Own)
 	if err != nil {
 		return nil, err
 	}
-	w := &Checker{o: o, every: interval(len(list), o.Daily), index: map[netip.Addr]*Own{}}
+	w := &Checker{o: o, interval: checkInterval(len(list), o.DailyLimit), index: map[netip.Addr]*Own{}}
 	w.load(list, o.Now())
 	return w, nil
 }
 
-// interval is how often an address is asked about, so that lists are not asked more than daily times a day.
-func interval(addresses, daily int) time.Duration {
-	if daily <= 0 || daily > MaxDaily {
-		daily = MaxDaily
+// checkInterval returns the time between checks of one address that keeps the total within daily checks per day.
+func checkInterval(addresses, daily int) time.Duration {
+	if daily <= 0 || daily > MaxDailyChecks {
+		daily = MaxDailyChecks
 	}
-	return max(mostOften, time.Duration(addresses)*24*time.Hour/time.Duration(daily))
+	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(daily))
 }
 
-// forgetLocked drops events that are older than a year, or, because the clock was wrong, a year in the future.
-func (w *Checker) forgetLocked(now time.Time) {
-	w.events = slices.DeleteFunc(w.events, func(e Event) bool { return now.Sub(e.Time) > keep || e.Time.Sub(now) > keep })
-	if n := len(w.events) - maxEvents; n > 0 {
-		w.events = slices.Delete(w.events, 0, n)
+// pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
+// also enforces maxEvents.
+func (c *Checker) pruneEventsLocked(now time.Time) {
+	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time) > eventRetention || e.Time.Sub(now) > eventRetention })
+	if n := len(c.events) - maxEvents; n > 0 {
+		c.events = slices.Delete(c.events, 0, n)
 	}
 }
 
-// Run asks about the addresses until ctx ends.
-func (w *Checker) Run(ctx context.Context) {
+// Run checks the addresses until ctx is canceled.
+func (c *Checker) Run(ctx context.Context) {
 	defer func() {
-		w.mu.Lock()
-		w.saved, w.kept = time.Time{}, time.Time{} // what is new is saved now
-		w.mu.Unlock()
+		c.mu.Lock()
+		c.savedAt, c.historySavedAt = time.Time{}, time.Time{} // lets the final save bypass the throttle
+		c.mu.Unlock()
 	}()
 	for {
-		own, at := w.due()
-		wait := w.pace()
+		own, at := c.nextDue()
+		wait := c.queryDelay()
 		if own == nil {
-			wait = mostOften
+			wait = minCheckInterval
 		} else {
-			wait = max(wait, min(at.Sub(w.o.Now()), time.Minute)) // the clock may be set meanwhile
+			wait = max(wait, min(at.Sub(c.o.Now()), time.Minute)) // wakes each minute to notice clock changes
 		}
 		t := time.NewTimer(wait)
 		select {
@@ -166,72 +168,72 @@ func (w *Checker) Run(ctx context.Context) {
 			return
 		case <-t.C:
 		}
-		if own == nil || w.o.Now().Before(at) && at.Sub(w.o.Now()) <= 2*w.every {
+		if own == nil || c.o.Now().Before(at) && at.Sub(c.o.Now()) <= 2*c.interval {
 			continue
 		}
-		one, cancel := context.WithTimeout(ctx, patience)
-		answers := w.o.Lists.Report(one, own.Address)
+		one, cancel := context.WithTimeout(ctx, queryTimeout)
+		answers := c.o.Lists.Report(one, own.Address)
 		cancel()
 		if ctx.Err() != nil {
 			return
 		}
-		for _, e := range w.take(own, answers) {
-			w.o.Happened(e)
+		for _, e := range c.applyResults(own, answers) {
+			c.o.OnEvent(e)
 		}
 	}
 }
 
-// pace is the time between two addresses, so that thousands are spread over the day.
-func (w *Checker) pace() time.Duration {
-	if w.every == mostOften {
-		return pace
+// queryDelay returns the pause between two addresses, which spreads thousands of checks over the day.
+func (c *Checker) queryDelay() time.Duration {
+	if c.interval == minCheckInterval {
+		return minQueryDelay
 	}
-	return w.every / time.Duration(len(w.own))
+	return c.interval / time.Duration(len(c.own))
 }
 
-// due returns the address to ask about next, and when.
-func (w *Checker) due() (*Own, time.Time) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// nextDue returns the next address to check and the time at which it is due.
+func (c *Checker) nextDue() (*Own, time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	var next *Own
-	for _, o := range w.own {
-		if next == nil || o.Next.Before(next.Next) {
+	for _, o := range c.own {
+		if next == nil || o.NextQuery.Before(next.NextQuery) {
 			next = o
 		}
 	}
 	if next == nil {
 		return nil, time.Time{}
 	}
-	return next, next.Next
+	return next, next.NextQuery
 }
 
-// take compares answers with the last ones, and returns the events.
-func (w *Checker) take(own *Own, answers []dnslist.Answer) (events []Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := w.o.Now()
-	own.Asked, own.Next = now, now.Add(w.every-w.every/20+time.Duration(rand.Int64N(int64(w.every/10))))
-	w.asked = true
-	// This drops lists that left the config.
-	lists := make([]Standing, 0, len(answers))
+// applyResults updates an address with new DNSBL results and returns an event for each change.
+func (c *Checker) applyResults(own *Own, answers []dnslist.Answer) (events []Event) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.o.Now()
+	own.LastQuery, own.NextQuery = now, now.Add(c.interval-c.interval/20+time.Duration(rand.Int64N(int64(c.interval/10))))
+	c.queried = true
+	// Rebuilding the slice drops DNSBLs that were removed from the config.
+	lists := make([]ListStatus, 0, len(answers))
 	for _, a := range answers {
-		s := Standing{List: a.Zone, Says: dnslist.Unknown}
-		if i := slices.IndexFunc(own.Lists, func(s Standing) bool { return s.List == a.Zone }); i >= 0 {
+		s := ListStatus{List: a.Zone, Result: dnslist.Unknown}
+		if i := slices.IndexFunc(own.Lists, func(s ListStatus) bool { return s.List == a.Zone }); i >= 0 {
 			s = own.Lists[i]
 		}
 		if a.Says == dnslist.Unknown {
-			s.Why = a.Why
-			if s.doubtful(now) {
+			s.LastError = a.Why
+			if s.isStaleListing(now) {
 				e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Words}
-				w.addLocked(e)
+				c.addEventLocked(e)
 				events = append(events, e)
-				s = Standing{List: a.Zone, Says: dnslist.Unknown, Checked: s.Checked, Why: a.Why}
+				s = ListStatus{List: a.Zone, Result: dnslist.Unknown, Checked: s.Checked, LastError: a.Why}
 			}
 			lists = append(lists, s)
 			continue
 		}
 		e := Event{Time: now.UTC().Truncate(time.Second), Address: own.Address, List: a.Zone, Codes: a.Codes, Words: a.Words, TXT: a.TXT}
-		switch was, is := s.Says == dnslist.Listed, a.Says == dnslist.Listed; {
+		switch was, is := s.Result == dnslist.Listed, a.Says == dnslist.Listed; {
 		case is && !was:
 			e.What = Listed
 		case was && !is:
@@ -239,17 +241,17 @@ func (w *Checker) take(own *Own, answers []dnslist.Answer) (events []Event) {
 		case is && !slices.Equal(s.Answer.Codes, a.Codes):
 			e.What = Changed
 		}
-		if s.Says != a.Says {
+		if s.Result != a.Says {
 			s.Since = now.UTC().Truncate(time.Second)
 		}
-		s.Says, s.Checked, s.Why, s.Answer = a.Says, now.UTC().Truncate(time.Second), "", a
-		w.past.answered(own.Address, a, s.Since, s.Checked)
-		if again := s.Since.Add(confirmAfter + time.Second); a.Says == dnslist.Listed && now.Before(again) && again.Before(own.Next) {
-			own.Next = again
+		s.Result, s.Checked, s.LastError, s.Answer = a.Says, now.UTC().Truncate(time.Second), "", a
+		c.history.recordResult(own.Address, a, s.Since, s.Checked)
+		if again := s.Since.Add(confirmationDelay + time.Second); a.Says == dnslist.Listed && now.Before(again) && again.Before(own.NextQuery) {
+			own.NextQuery = again
 		}
 		lists = append(lists, s)
 		if e.What != "" {
-			w.addLocked(e)
+			c.addEventLocked(e)
 			events = append(events, e)
 		}
 	}
@@ -257,27 +259,28 @@ func (w *Checker) take(own *Own, answers []dnslist.Answer) (events []Event) {
 	return events
 }
 
-// doubtful says whether a listing ends although the list does not answer: it broke right after it had listed the address, or it is dead.
-func (s *Standing) doubtful(now time.Time) bool {
+// isStaleListing reports whether a listing should end because its DNSBL has stopped responding, either right after it
+// listed the address or for a long time.
+func (s *ListStatus) isStaleListing(now time.Time) bool {
 	silent := now.Sub(s.Checked)
-	return s.Says == dnslist.Listed && (silent > longestDoubt || silent > shortDoubt && s.Checked.Sub(s.Since) < confirmAfter)
+	return s.Result == dnslist.Listed && (silent > confirmedListingTTL || silent > unconfirmedListingTTL && s.Checked.Sub(s.Since) < confirmationDelay)
 }
 
-// addLocked adds an event. Of one address and list it keeps only the last maxPair, so that a list that changes all the time does not
-// push out the events of others.
-func (w *Checker) addLocked(e Event) {
-	w.dirty = true
+// addEventLocked appends an event. It keeps only the last maxEventsPerPair events per address and DNSBL, so that a
+// flapping DNSBL cannot evict other events.
+func (c *Checker) addEventLocked(e Event) {
+	c.dirty = true
 	pair, first := 0, -1
-	for i := range w.events {
-		if x := &w.events[i]; x.Address == e.Address && x.List == e.List {
+	for i := range c.events {
+		if x := &c.events[i]; x.Address == e.Address && x.List == e.List {
 			if pair++; first < 0 {
 				first = i
 			}
 		}
 	}
-	if pair >= maxPair {
-		w.events = slices.Delete(w.events, first, first+1)
+	if pair >= maxEventsPerPair {
+		c.events = slices.Delete(c.events, first, first+1)
 	}
-	w.events = append(w.events, e)
-	w.forgetLocked(w.o.Now())
+	c.events = append(c.events, e)
+	c.pruneEventsLocked(c.o.Now())
 }

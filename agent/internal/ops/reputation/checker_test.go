@@ -15,20 +15,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// fake answers by address, and counts.
-type fake struct {
-	mu    sync.Mutex
-	says  map[string]dnslist.Answer // "ADDRESS LIST"
-	lists []string
-	asked int
+// fakeLists is a ListQuerier that returns preset results and counts the queries.
+type fakeLists struct {
+	mu      sync.Mutex
+	results map[string]dnslist.Answer // keyed by "ADDRESS ZONE"
+	lists   []string
+	queries int
 }
 
-func (f *fake) Report(_ context.Context, a netip.Addr) (list []dnslist.Answer) {
+func (f *fakeLists) Report(_ context.Context, a netip.Addr) (list []dnslist.Answer) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked++
+	f.queries++
 	for _, z := range f.lists {
-		r, ok := f.says[a.String()+" "+z]
+		r, ok := f.results[a.String()+" "+z]
 		if !ok {
 			r.Says = dnslist.Clean
 		}
@@ -38,20 +38,20 @@ func (f *fake) Report(_ context.Context, a netip.Addr) (list []dnslist.Answer) {
 	return list
 }
 
-func (f *fake) count() int {
+func (f *fakeLists) count() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.asked
+	return f.queries
 }
 
-func (f *fake) set(key string, says dnslist.Says, codes ...string) {
+func (f *fakeLists) set(key string, result dnslist.Says, codes ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r := dnslist.Answer{Says: says, Why: "SERVFAIL"}
+	r := dnslist.Answer{Says: result, Why: "SERVFAIL"}
 	for _, c := range codes {
 		r.Codes, r.Why = append(r.Codes, netip.MustParseAddr(c)), ""
 	}
-	f.says[key] = r
+	f.results[key] = r
 }
 
 func prefixes(list ...string) (out []netip.Prefix) {
@@ -61,7 +61,7 @@ func prefixes(list ...string) (out []netip.Prefix) {
 	return out
 }
 
-func TestAddresses(t *testing.T) {
+func TestOwnPrefixesExpandToAddresses(t *testing.T) {
 	for in, want := range map[string]string{
 		"198.51.100.25/32": "198.51.100.25", "198.51.100.254/31": "198.51.100.254 198.51.100.255", "2001:db8::25/128": "2001:db8::25",
 		"2001:db8:25::/64": "2001:db8:25::", "2001:db8:25::/63": "2001:db8:25:: 2001:db8:25:1::", "2001:db8::/126": "2001:db8::",
@@ -77,17 +77,17 @@ func TestAddresses(t *testing.T) {
 		t.Errorf("%d, %v", len(list), err)
 	}
 	if _, err := config.OwnAddresses(prefixes("198.18.0.0/19", "198.51.101.0/32")); err == nil {
-		t.Error("8193 addresses")
+		t.Error("8193 addresses were accepted")
 	}
 }
 
-// TestWatch follows an address through a listing, an outage, another code and the delisting, over a restart.
-func TestWatch(t *testing.T) {
+// The test follows an address through a listing, a DNSBL outage, a restart, a changed return code and the delisting.
+func TestCheckerTracksListingChangesAcrossRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{says: map[string]dnslist.Answer{}, lists: []string{"a.test", "b.test"}}
+		f := &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"a.test", "b.test"}}
 		var mu sync.Mutex
 		var got []string
-		o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Lists: f, Log: slog.New(slog.DiscardHandler), Happened: func(e Event) {
+		o := Options{Own: prefixes("198.51.100.25/32", "2001:db8:25::/64"), Lists: f, Log: slog.New(slog.DiscardHandler), OnEvent: func(e Event) {
 			mu.Lock()
 			got = append(got, fmt.Sprintf("%s %s %s %v", e.What, e.Address, e.List, e.Codes))
 			mu.Unlock()
@@ -123,7 +123,7 @@ func TestWatch(t *testing.T) {
 		hours(3)
 		f.set(own, dnslist.Unknown)
 		hours(3)
-		if o := w.Own()[0]; o.Lists[0].Says != dnslist.Listed || o.Lists[0].Why != "SERVFAIL" || o.Lists[1].Says != dnslist.Clean {
+		if o := w.Addresses()[0]; o.Lists[0].Result != dnslist.Listed || o.Lists[0].LastError != "SERVFAIL" || o.Lists[1].Result != dnslist.Clean {
 			t.Errorf("%+v", o)
 		}
 		kept, ok := w.Save()
@@ -135,8 +135,8 @@ func TestWatch(t *testing.T) {
 		asked := f.count()
 		start()
 		time.Sleep(time.Second)
-		if f.count()-asked >= len(o.Own)*len(f.lists) { // one of them may be due just now
-			t.Error("a restart asks anew")
+		if f.count()-asked >= len(o.Own)*len(f.lists) { // one address may happen to be due
+			t.Error("the restart caused extra queries")
 		}
 		f.set(own, dnslist.Listed, "127.0.0.2", "127.0.0.9")
 		hours(1, "changed 198.51.100.25 a.test [127.0.0.2 127.0.0.9]")
@@ -147,10 +147,10 @@ func TestWatch(t *testing.T) {
 		asked = f.count()
 		time.Sleep(24 * time.Hour)
 		if n := f.count() - asked; n < 40 || n > 56 {
-			t.Errorf("%d questions about two addresses in a day", n)
+			t.Errorf("%d queries for two addresses in a day", n)
 		}
 
-		// The history follows the address, and ends after a year.
+		// Events outlive the removal of their address from the config, and expire after a year.
 		stop()
 		o.Saved, _ = w.Save()
 		o.Own = prefixes("198.51.100.26/32")
@@ -169,12 +169,12 @@ func TestWatch(t *testing.T) {
 			t.Errorf("%+v", e)
 		}
 
-		// A list that goes back and forth has its share of the history and no more.
-		for i := range 3 * maxPair {
+		// A flapping DNSBL cannot take more than its share of the event log.
+		for i := range 3 * maxEventsPerPair {
 			f.set("198.51.100.26 b.test", []dnslist.Says{dnslist.Clean, dnslist.Listed}[i%2], "127.0.0.2")
 			time.Sleep(time.Hour + 5*time.Minute)
 		}
-		if e := w.Events(netip.Addr{}, 10_000); len(e) != maxPair+1 {
+		if e := w.Events(netip.Addr{}, 10_000); len(e) != maxEventsPerPair+1 {
 			t.Errorf("%d events", len(e))
 		}
 		stop()
@@ -187,7 +187,8 @@ func TestWatch(t *testing.T) {
 	})
 }
 
-// FuzzSaved: whatever stands in the state file, a Checker comes of it that asks, within its bounds, and can be saved again.
+// FuzzSaved checks that any saved state yields a Checker that schedules queries, respects its limits and can be saved
+// again.
 func FuzzSaved(f *testing.F) {
 	now := time.Unix(1_700_000_000, 0)
 	own := netip.MustParseAddr("198.51.100.25")
@@ -197,7 +198,7 @@ func FuzzSaved(f *testing.F) {
 		f.Fatal(err)
 	}
 	code := []netip.Addr{netip.MustParseAddr("127.0.0.2")}
-	w.take(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}, {Zone: "b.test", Says: dnslist.Clean}})
+	w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}, {Zone: "b.test", Says: dnslist.Clean}})
 	b, ok := w.Save()
 	if !ok {
 		f.Fatal("nothing to save")
@@ -216,22 +217,22 @@ func FuzzSaved(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if o, at := w.due(); o == nil || at.Sub(now) > 2*w.every {
-			t.Fatalf("asked next at %s", at)
+		if o, at := w.nextDue(); o == nil || at.Sub(now) > 2*w.interval {
+			t.Fatalf("the next query is at %s", at)
 		}
 		for _, e := range w.Events(netip.Addr{}, 1<<30) {
-			if d := now.Sub(e.Time).Abs(); d > keep || !e.Address.IsValid() {
+			if d := now.Sub(e.Time).Abs(); d > eventRetention || !e.Address.IsValid() {
 				t.Fatalf("%+v", e)
 			}
 		}
 		before := len(w.Events(own, 1<<30))
-		w.take(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}})
-		w.take(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Clean}})
+		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Listed, Codes: code}})
+		w.applyResults(w.own[0], []dnslist.Answer{{Zone: "a.test", Says: dnslist.Clean}})
 		if n := len(w.Events(own, 1<<30)) - before; n < 1 || n > 2 || len(w.own[0].Lists) != 1 {
-			t.Fatalf("%d events of a listing and its end: %+v", n, w.own[0])
+			t.Fatalf("%d events for a listing and a delisting: %+v", n, w.own[0])
 		}
 		if _, ok := w.Save(); !ok {
-			t.Fatal("it cannot be saved")
+			t.Fatal("Save returned no state")
 		}
 	})
 }

@@ -17,112 +17,111 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file passes on what the Checker finds out about our own addresses: to the audit trail, the log, the status and
-// the hook.
+// This file forwards the Checker's findings to the audit trail, the log, the status and the hook.
 
 const (
-	ReputationKey = "reputation"
-	ownPastKey    = "own_past" // 0.1.0 does not know it, and leaves it as it is
-	maxOwnWarn    = 5          // how many listings status names
-	ownShare      = 4          // our own addresses use at most this part of a list's daily budget: a quarter
+	ReputationKey      = "reputation"
+	historyKey         = "own_past" // version 0.1.0 ignores and preserves this key
+	maxListingWarnings = 5          // most listings that get their own status warning
+	dailyBudgetDivisor = 4          // monitoring uses at most a quarter of a DNSBL's daily query budget
 )
 
-// Monitor watches what DNS lists say about our own addresses.
+// Monitor connects a Checker to the agent's state file, status and hook.
 type Monitor struct {
-	Watch  *Checker // nil without dns.own
-	Host   MailHost
-	keeper *store.Writer
-	hook   func(now time.Time, args ...string) // calls dns.own_hook
-	log    *slog.Logger
+	Watch *Checker // nil if dns.own is not set
+	Host  MailHost
+	state *store.Writer
+	hook  func(now time.Time, args ...string) // calls dns.own_hook
+	log   *slog.Logger
 }
 
-// NewMonitor begins with what the state file has. It needs mxs to know the domains that we send for.
+// NewMonitor returns a Monitor that is restored from the state file. mxs supplies the local mail domains.
 func NewMonitor(cfg *config.Config, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, k *store.Writer, now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger) (*Monitor, error) {
-	r := &Monitor{keeper: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
-	saved, past := k.Saved(ReputationKey), k.Saved(ownPastKey)
+	r := &Monitor{state: k, hook: hook, log: log, Host: newMailHost(cfg, dns, mxs)}
+	saved, history := k.Saved(ReputationKey), k.Saved(historyKey)
 	if len(cfg.DNS.Own) == 0 || lists == nil {
 		return r, nil
 	}
 	var err error
 	if r.Watch, err = NewChecker(Options{
-		Own: cfg.DNS.Own, Lists: lists, Daily: ownDaily(cfg.DNS.Lists), Saved: saved, Past: past, Happened: r.happened, Log: log,
+		Own: cfg.DNS.Own, Lists: lists, DailyLimit: dailyCheckLimit(cfg.DNS.Lists), Saved: saved, SavedHistory: history, OnEvent: r.handleEvent, Log: log,
 		Now: now,
 	}); err != nil {
 		return nil, err
 	}
 	k.RegisterUnlocked(ReputationKey, r.Watch.Save)
-	k.RegisterUnlocked(ownPastKey, r.Watch.SavePast)
+	k.RegisterUnlocked(historyKey, r.Watch.SaveHistory)
 	return r, nil
 }
 
-// ownDaily is how many own addresses may be looked up in a day, so that all lists have room for the sources that come.
-func ownDaily(lists []dnslist.List) int {
-	n := MaxDaily
+// dailyCheckLimit returns how many address checks per day leave enough of each DNSBL's budget for SMTP clients.
+func dailyCheckLimit(lists []dnslist.List) int {
+	n := MaxDailyChecks
 	for _, l := range lists {
 		if l.Daily > 0 {
-			n = min(n, max(1, l.Daily/ownShare))
+			n = min(n, max(1, l.Daily/dailyBudgetDivisor))
 		}
 	}
 	return n
 }
 
-// happened records an event about an own address, and passes it to the hook.
-func (r *Monitor) happened(e Event) {
-	log := r.log.Warn
+// handleEvent logs and audits a listing event, and passes it to the hook.
+func (m *Monitor) handleEvent(e Event) {
+	log := m.log.Warn
 	if e.What == Delisted {
-		log = r.log.Info
+		log = m.log.Info
 	}
 	log("own address "+e.What, "address", e.Address, "list", e.List, "codes", e.Codes, "words", e.Words, "text", e.TXT)
 	detail := e.List
 	if e.Words != "" {
 		detail += ": " + e.Words
 	}
-	r.keeper.Audit(store.Audit{Time: e.Time, Who: "agent", Action: e.What, Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()), Detail: detail})
-	r.keeper.ScheduleCommit()
+	m.state.Audit(store.Audit{Time: e.Time, Who: "agent", Action: e.What, Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()), Detail: detail})
+	m.state.ScheduleCommit()
 	codes := make([]string, len(e.Codes))
 	for i, a := range e.Codes {
 		codes[i] = a.String()
 	}
-	r.hook(e.Time, e.What, e.Address.String(), e.List, strings.Join(codes, ","), e.Words)
+	m.hook(e.Time, e.What, e.Address.String(), e.List, strings.Join(codes, ","), e.Words)
 }
 
-// Run watches until ctx ends.
-func (r *Monitor) Run(ctx context.Context) {
-	if r.Watch != nil {
-		r.Watch.Run(ctx)
+// Run monitors the addresses until ctx is canceled.
+func (m *Monitor) Run(ctx context.Context) {
+	if m.Watch != nil {
+		m.Watch.Run(ctx)
 	}
 }
 
-var errNoOwn = &control.Error{Status: 404, Text: "no own addresses are watched", Hint: "dns: {lists: [...], own: [192.0.2.25]} in the config names them"}
+var errNoOwnAddresses = &control.Error{Status: 404, Text: "no own addresses are watched", Hint: "dns: {lists: [...], own: [192.0.2.25]} in the config names them"}
 
-func errNeverOwn(a netip.Addr) error {
+func errNeverMonitored(a netip.Addr) error {
 	return &control.Error{
 		Status: 404, Text: a.String() + " is not watched and never was",
 		Hint: "dns.own in the config names your addresses and networks; `mxshieldctl lookup` asks about any address",
 	}
 }
 
-// About answers `reputation`, for one own address or for all.
-func (r *Monitor) About(a netip.Addr, limit int) (control.Reputation, error) {
-	w := r.Watch
+// Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is invalid.
+func (m *Monitor) About(a netip.Addr, limit int) (control.Reputation, error) {
+	w := m.Watch
 	if w == nil {
-		return control.Reputation{}, errNoOwn
+		return control.Reputation{}, errNoOwnAddresses
 	}
 	rep := control.Reputation{Now: time.Now().UTC(), Own: []control.OwnAddress{}, Events: []control.ReputationEvent{}, Listings: []control.OwnListing{}}
 	if a.IsValid() {
-		known, ok := w.Watched(a)
+		known, ok := w.CanonicalAddr(a)
 		if !ok {
-			return rep, errNeverOwn(a)
+			return rep, errNeverMonitored(a)
 		}
 		a = known
 	}
-	own := slices.DeleteFunc(w.Own(), func(o Own) bool { return a.IsValid() && o.Address != a })
-	pasts := w.Past(ownAddressesOf(own)...)
+	own := slices.DeleteFunc(w.Addresses(), func(o Own) bool { return a.IsValid() && o.Address != a })
+	histories := w.History(ownAddressesOf(own)...)
 	for i, o := range own {
-		x := control.OwnAddress{Address: o.Address, Asked: o.Asked.UTC(), Next: o.Next.UTC(), Lists: []control.OwnStanding{}, Fit: string(pasts[i].Fit), Words: pasts[i].Words}
+		x := control.OwnAddress{Address: o.Address, Asked: o.LastQuery.UTC(), Next: o.NextQuery.UTC(), Lists: []control.OwnStanding{}, Fit: string(histories[i].Suitability), Words: histories[i].Summary}
 		for _, s := range o.Lists {
 			l := control.OwnStanding{ListAnswer: policy.ListAnswer(s.Answer), Since: s.Since, Checked: s.Checked}
-			l.Zone, l.Says, l.Why = s.List, string(s.Says), s.Why
+			l.Zone, l.Says, l.Why = s.List, string(s.Result), s.LastError
 			x.Lists = append(x.Lists, l)
 		}
 		rep.Own = append(rep.Own, x)
@@ -145,35 +144,35 @@ func ownAddressesOf(own []Own) []netip.Addr {
 }
 
 // Status adds our own addresses to the status, with a warning for each listing.
-func (r *Monitor) Status(s *control.Status, warnings map[string]string) {
-	w := r.Watch
+func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
+	w := m.Watch
 	if w == nil {
 		return
 	}
 	watched, by, listed := w.Listed()
-	st := &control.OwnCount{Watched: watched, Unknown: w.Unknown(), Listed: len(listed), Lists: by}
+	st := &control.OwnCount{Watched: watched, Unknown: w.CountUnknown(), Listed: len(listed), Lists: by}
 	more := 0
 	for _, o := range listed {
 		for _, l := range o.Lists {
-			if l.Says != dnslist.Listed {
+			if l.Result != dnslist.Listed {
 				continue
 			}
-			if more++; more <= maxOwnWarn {
+			if more++; more <= maxListingWarnings {
 				warnings["own "+o.Address.String()+" "+l.List] = fmt.Sprintf("your address %s is listed by %s%s, since %s or earlier", o.Address, l.List, control.InBrackets(l.Answer.Words), control.LocalTime(l.Since))
 			}
 		}
 	}
-	if more > maxOwnWarn {
+	if more > maxListingWarnings {
 		warnings["own more"] = fmt.Sprintf("your addresses have %d listings in all: mxshieldctl reputation", more)
 	}
 	s.Own = st
 }
 
-// Listed returns our own addresses that lists name.
-func (r *Monitor) Listed() []Own {
-	if r.Watch == nil {
+// Listed returns the monitored addresses that are on at least one DNSBL.
+func (m *Monitor) Listed() []Own {
+	if m.Watch == nil {
 		return nil
 	}
-	_, _, listed := r.Watch.Listed()
+	_, _, listed := m.Watch.Listed()
 	return listed
 }

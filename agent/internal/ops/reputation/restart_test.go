@@ -14,18 +14,18 @@ import (
 )
 
 type faultyLists struct {
-	*fake
+	*fakeLists
 	fault tasktest.Fault
 }
 
 func (l *faultyLists) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 	l.fault.Check()
-	return l.fake.Report(ctx, a)
+	return l.fakeLists.Report(ctx, a)
 }
 
 func TestRunRestartsAfterPanic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		lists := &faultyLists{fake: &fake{says: map[string]dnslist.Answer{}, lists: []string{"bl.example"}}}
+		lists := &faultyLists{fakeLists: &fakeLists{results: map[string]dnslist.Answer{}, lists: []string{"bl.example"}}}
 		lists.set("198.51.100.25 bl.example", dnslist.Listed, "127.0.0.2")
 		c, err := NewChecker(Options{Own: prefixes("198.51.100.25/32"), Lists: lists, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
@@ -57,5 +57,5 @@ func TestPanicInSPFCheckReachesCaller(t *testing.T) {
 	r := new(faultyResolver)
 	h := MailHost{Resolver: r, Domains: func() []string { return []string{"example.org", "example.net"} }}
 	r.fault.Arm()
-	tasktest.Start(t, func(ctx context.Context) { h.spfOf(ctx, netip.MustParseAddr("198.51.100.25")) }).WantPanic()
+	tasktest.Start(t, func(ctx context.Context) { h.checkSPF(ctx, netip.MustParseAddr("198.51.100.25")) }).WantPanic()
 }

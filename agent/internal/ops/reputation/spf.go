@@ -12,27 +12,28 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// Resolver asks the DNS. *resolve.Resolver is one.
+// Resolver performs DNS lookups. *resolve.Resolver implements it.
 type Resolver interface {
 	Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error)
 	FCrDNS(ctx context.Context, a netip.Addr) resolve.Names
 }
 
-// SPF says whether an address may send for a domain, as another mail host finds it out (RFC 7208), with the same limits of ten questions and two
-// names that do not exist. result is a word of section 2.6, such as pass or permerror. why explains an error.
+// CheckSPF evaluates the SPF record of domain for a as a receiving server would (RFC 7208), including the limits of ten
+// lookups and two void lookups. result is a value from section 2.6, such as pass or permerror. why explains an error
+// result.
 func SPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
-	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain, spf.WithContext(ctx), spf.WithResolver(asker{r}))
+	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain, spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
 	if err != nil && (res == spf.PermError || res == spf.TempError) {
 		why = err.Error()
 	}
 	return string(res), why
 }
 
-// asker is a resolver as package spf wants it. Its errors must be of *net.DNSError, without wrapping.
-type asker struct{ r Resolver }
+// spfResolver adapts a Resolver to package spf, which requires errors to be unwrapped *net.DNSError values.
+type spfResolver struct{ r Resolver }
 
-func (a asker) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
-	ans, err := a.r.Lookup(ctx, dns.Fqdn(name), qtype)
+func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
+	ans, err := s.r.Lookup(ctx, dns.Fqdn(name), qtype)
 	switch {
 	case resolve.Temporary(err):
 		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: name, IsTemporary: true}
@@ -42,8 +43,8 @@ func (a asker) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR,
 	return ans.Records, nil
 }
 
-func (a asker) LookupTXT(ctx context.Context, name string) (list []string, err error) {
-	records, err := a.lookup(ctx, name, dns.TypeTXT)
+func (s spfResolver) LookupTXT(ctx context.Context, name string) (list []string, err error) {
+	records, err := s.lookup(ctx, name, dns.TypeTXT)
 	for _, rr := range records {
 		if t, ok := rr.(*dns.TXT); ok {
 			list = append(list, strings.Join(t.Txt, ""))
@@ -52,8 +53,8 @@ func (a asker) LookupTXT(ctx context.Context, name string) (list []string, err e
 	return list, err
 }
 
-func (a asker) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
-	records, err := a.lookup(ctx, name, dns.TypeMX)
+func (s spfResolver) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
+	records, err := s.lookup(ctx, name, dns.TypeMX)
 	for _, rr := range records {
 		if m, ok := rr.(*dns.MX); ok {
 			list = append(list, &net.MX{Host: m.Mx, Pref: m.Preference})
@@ -62,9 +63,9 @@ func (a asker) LookupMX(ctx context.Context, name string) (list []*net.MX, err e
 	return list, err
 }
 
-func (a asker) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
+func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		records, lookupErr := a.lookup(ctx, name, qtype)
+		records, lookupErr := s.lookup(ctx, name, qtype)
 		if e, ok := lookupErr.(*net.DNSError); ok && e.IsTemporary {
 			return nil, e
 		}
@@ -81,12 +82,12 @@ func (a asker) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr
 	return list, err
 }
 
-func (a asker) LookupAddr(ctx context.Context, addr string) ([]string, error) {
+func (s spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
 	ip, err := netip.ParseAddr(addr)
 	if err != nil {
 		return nil, &net.DNSError{Err: "no address", Name: addr, IsNotFound: true}
 	}
-	names := a.r.FCrDNS(ctx, ip)
+	names := s.r.FCrDNS(ctx, ip)
 	if names.State == resolve.StateTemporary {
 		return nil, &net.DNSError{Err: "the DNS does not tell now", Name: addr, IsTemporary: true}
 	}

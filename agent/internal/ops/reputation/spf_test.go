@@ -11,10 +11,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// records are DNS records by "NAME TYPE".
-type records map[string][]string
+// fakeRecords is a resolver whose records are keyed by "NAME TYPE".
+type fakeRecords map[string][]string
 
-func (r records) Lookup(_ context.Context, name string, qtype uint16) (a resolve.Answer, err error) {
+func (r fakeRecords) Lookup(_ context.Context, name string, qtype uint16) (a resolve.Answer, err error) {
 	if strings.HasPrefix(name, "silent.") {
 		return a, &resolve.Error{Kind: resolve.Timeout}
 	}
@@ -29,11 +29,11 @@ func (r records) Lookup(_ context.Context, name string, qtype uint16) (a resolve
 	return a, nil
 }
 
-func (r records) FCrDNS(context.Context, netip.Addr) resolve.Names { return resolve.Names{} }
+func (r fakeRecords) FCrDNS(context.Context, netip.Addr) resolve.Names { return resolve.Names{} }
 
-// TestSPF: each term, and the limits of RFC 7208 section 4.6.4.
-func TestSPF(t *testing.T) {
-	r := records{
+// The cases cover the SPF mechanisms and the lookup limits of RFC 7208, section 4.6.4.
+func TestCheckSPFEvaluatesMechanismsAndLimits(t *testing.T) {
+	r := fakeRecords{
 		"ip.test. TXT": {`"v=spf1 ip4:198.51.100.0/27 ip6:2001:db8:25::/48 -all"`},
 		"a.test. TXT":  {`"v=spf1 a -all"`}, "a.test. A": {"198.51.100.25"}, "a.test. AAAA": {"2001:db8:25::1"},
 		"mx.test. TXT": {`"v=spf1 mx/24 ~all"`}, "mx.test. MX": {"10 a.test."},

@@ -62,7 +62,7 @@ func TestSenderChecksAreRateLimited(t *testing.T) {
 		}
 	}
 	if err := check(1, now.Add(9*time.Minute)); err != nil || checks != 10 {
-		t.Errorf("the last result is not used: %v, %d checks", err, checks)
+		t.Errorf("the cached result is not used: %v, %d checks", err, checks)
 	}
 	for i := range 2000 {
 		_ = check(i, now.Add(time.Duration(i)*30*time.Second))

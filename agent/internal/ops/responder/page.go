@@ -15,29 +15,29 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Page is the agent's part of the page on which blocked senders read why they are blocked. The page itself is served by mxshieldctl.
-// It is nil without blocked_page.
+// Page is the backend of the web page that explains a block to the sender. mxshieldctl serves the page itself. A Page
+// is nil if blocked_page is not set.
 type Page struct {
 	o PageOptions
 
 	mu    sync.Mutex // guards the fields below
-	kept  pageRecord
+	saved pageState
 	dirty bool
 
-	checks checks
+	checks checkLimiter
 }
 
-const PageKey = "blocked page" // in the state file
+const PageKey = "blocked page" // key in the state file
 
-// pageRecord is what is stored.
-type pageRecord struct {
-	Key   []byte  `json:"key"`              // signs the links on a host without a cluster
-	LetIn []letIn `json:"let_in,omitempty"` // in the last month, on all members
+// pageState is the part of a Page that is persisted.
+type pageState struct {
+	Key        []byte      `json:"key"`              // signs links on a host that is not in a cluster
+	Delistings []delisting `json:"let_in,omitempty"` // delistings on all nodes in the last month
 }
 
-// letIn is a blocked sender who let himself in.
-type letIn struct {
-	Network netip.Prefix `json:"network"` // a /24 or /48
+// delisting records one self-service delisting.
+type delisting struct {
+	Network netip.Prefix `json:"network"` // the sender's /24 or /48
 	Time    time.Time    `json:"time"`
 }
 
@@ -51,15 +51,15 @@ type PageOptions struct {
 	Off      func() bool // reports whether filtering is switched off
 }
 
-// NewPage returns nil if the config has no blocked_page.
+// NewPage returns a Page that is restored from the state file, or nil if blocked_page is not set.
 func NewPage(o PageOptions) *Page {
 	if o.Config.BlockedPage == "" {
 		return nil
 	}
 	p := &Page{o: o}
-	if err := json.Unmarshal(o.State.Saved(PageKey), &p.kept); err != nil || len(p.kept.Key) == 0 {
-		p.kept, p.dirty = pageRecord{Key: make([]byte, 32)}, true
-		_, _ = rand.Read(p.kept.Key) // never fails
+	if err := json.Unmarshal(o.State.Saved(PageKey), &p.saved); err != nil || len(p.saved.Key) == 0 {
+		p.saved, p.dirty = pageState{Key: make([]byte, 32)}, true
+		_, _ = rand.Read(p.saved.Key) // crypto/rand.Read never fails
 	}
 	o.State.Register(PageKey, p.Save)
 	return p
@@ -71,16 +71,16 @@ func (p *Page) Save() ([]byte, bool) {
 	if !p.dirty {
 		return nil, false
 	}
-	b, err := json.Marshal(p.kept)
+	b, err := json.Marshal(p.saved)
 	p.dirty = err != nil
 	return b, err == nil
 }
 
-// keys returns the keys that sign links. The first one signs new ones. All members of a cluster have the same.
+// keys returns the keys that verify links. The first also signs new links. All nodes of a cluster share them.
 func (p *Page) keys() [][]byte {
 	c := p.o.Config.Cluster
 	if c == nil || c.KeyFile == "" {
-		return [][]byte{p.kept.Key} // it never changes
+		return [][]byte{p.saved.Key} // the key is immutable, so no lock is needed
 	}
 	keys, err := gossip.DeriveKeys(c.KeyFile, "links for blocked senders")
 	if err != nil {
@@ -91,7 +91,7 @@ func (p *Page) keys() [][]byte {
 	return keys
 }
 
-// Link returns the URL at which a source reads why it is blocked until the given time. It is empty if there is no page.
+// Link returns the URL of the page for a source that is blocked until the given time, or "" if the page is disabled.
 func (p *Page) Link(source netip.Addr, until time.Time) string {
 	if p == nil {
 		return ""
@@ -103,7 +103,8 @@ func (p *Page) Link(source netip.Addr, until time.Time) string {
 	return p.o.Config.BlockedPage + MakeToken(keys[0], p.SourceOf(source), until)
 }
 
-// SourceOf returns the source as a link has it. An IPv6 address has one of its own only if it is blocked and its network is not.
+// SourceOf returns the prefix that identifies a in a link. For IPv6 this is the /64, unless only the single address is
+// blocked.
 func (p *Page) SourceOf(a netip.Addr) netip.Prefix {
 	source := block.SourceOf(a, block.SourceBits6)
 	if one := block.SourceOf(a, 128); one != source && !p.o.Table.Decide(source, time.Now()).Drop && p.o.Table.Decide(one, time.Now()).Drop {

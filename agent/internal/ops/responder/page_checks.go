@@ -9,69 +9,70 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// checks bounds how often blocked senders may have the DNS asked about themselves.
-type checks struct {
-	mu     sync.Mutex
-	last   map[netip.Prefix]lastCheck
-	begun  []time.Time // of the last day
-	active int
+// checkLimiter caches and rate-limits the DNS checks that blocked senders request for themselves.
+type checkLimiter struct {
+	mu         sync.Mutex
+	last       map[netip.Prefix]cachedCheck
+	startTimes []time.Time // start times of the checks in the last 24 hours
+	active     int
 }
 
-type lastCheck struct {
+type cachedCheck struct {
 	at     time.Time
 	domain string
-	says   control.SenderCheck
+	result control.SenderCheck
 }
 
 const (
-	checkAgain      = 10 * time.Minute // until then a source reads the last result
-	checksAtOnce    = 2
-	checksPerMinute = 10
-	checksPerDay    = 300
+	checkCacheTTL       = 10 * time.Minute // how long a source is served its cached result
+	maxConcurrentChecks = 2
+	maxChecksPerMinute  = 10
+	maxChecksPerDay     = 300
 )
 
-// Check calls check, unless the last result is still good or too many have been made.
+// CheckSender returns the cached result for source, or else calls check. It fails if a rate limit is reached.
 func (p *Page) Check(source netip.Prefix, domain string, now time.Time, check func() control.SenderCheck) (control.SenderCheck, error) {
 	c := &p.checks
-	if l, ok := c.begin(source, domain, now); ok {
-		return l.says, nil
+	if l, ok := c.tryStart(source, domain, now); ok {
+		return l.result, nil
 	} else if l.at.IsZero() {
-		return l.says, &control.Error{Status: http.StatusTooManyRequests, Text: "too many senders are checked at the moment", Hint: "try again later"}
+		return l.result, &control.Error{Status: http.StatusTooManyRequests, Text: "too many senders are checked at the moment", Hint: "try again later"}
 	}
-	var says control.SenderCheck
+	var result control.SenderCheck
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.active--
-		c.last[source] = lastCheck{now, domain, says}
+		c.last[source] = cachedCheck{now, domain, result}
 	}()
-	says = check()
-	return says, nil
+	result = check()
+	return result, nil
 }
 
-// begin returns the last result if it is good. Else it notes that a check begins, or returns a zero time if none may.
-func (c *checks) begin(source netip.Prefix, domain string, now time.Time) (l lastCheck, good bool) {
+// tryStart returns the cached result and true if there is one. Otherwise it registers a new check, or returns a result
+// with a zero time if a rate limit is reached.
+func (c *checkLimiter) tryStart(source netip.Prefix, domain string, now time.Time) (l cachedCheck, good bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for s, l := range c.last {
-		if now.Sub(l.at) >= checkAgain {
+		if now.Sub(l.at) >= checkCacheTTL {
 			delete(c.last, s)
 		}
 	}
 	if l, ok := c.last[source]; ok && (l.domain == domain || domain == "") {
 		return l, true
 	}
-	for len(c.begun) > 0 && now.Sub(c.begun[0]) >= Day {
-		c.begun = c.begun[1:]
+	for len(c.startTimes) > 0 && now.Sub(c.startTimes[0]) >= Day {
+		c.startTimes = c.startTimes[1:]
 	}
-	n := len(c.begun)
-	if c.active >= checksAtOnce || n >= checksPerDay || n >= checksPerMinute && now.Sub(c.begun[n-checksPerMinute]) < time.Minute {
+	n := len(c.startTimes)
+	if c.active >= maxConcurrentChecks || n >= maxChecksPerDay || n >= maxChecksPerMinute && now.Sub(c.startTimes[n-maxChecksPerMinute]) < time.Minute {
 		return l, false
 	}
 	if c.last == nil {
-		c.last = map[netip.Prefix]lastCheck{}
+		c.last = map[netip.Prefix]cachedCheck{}
 	}
 	c.active++
-	c.begun = append(c.begun, now)
-	return lastCheck{at: now}, false
+	c.startTimes = append(c.startTimes, now)
+	return cachedCheck{at: now}, false
 }

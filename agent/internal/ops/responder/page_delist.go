@@ -11,17 +11,18 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file tells a blocked sender about his block, and lets him in if he wishes it and mail of him was accepted lately.
+// This file describes a block to the affected sender, and implements self-service delisting for senders whose mail was
+// accepted recently.
 
 const (
-	Day          = 24 * time.Hour
-	PageAfter    = 7 * Day  // how long after its end a link still says how things are
-	LetInOnce    = 30 * Day // a network
-	LetInPerDay  = 10       // of all networks
-	maxHeardWish = 1000     // other members could send more
+	Day              = 24 * time.Hour
+	PageAfter        = 7 * Day  // how long a link stays valid after its block expires
+	LetInOnce        = 30 * Day // between delistings from one network
+	LetInPerDay      = 10       // across all networks
+	maxDelistRecords = 1000     // bounds the records that peers can add
 )
 
-// There returns an error if the config has no page.
+// CheckEnabled returns an error if blocked_page is not configured.
 func (p *Page) There() error {
 	if p == nil {
 		return &control.Error{Status: http.StatusNotImplemented, Text: "there is no page for blocked senders", Hint: "blocked_page in the config has its URL"}
@@ -29,10 +30,10 @@ func (p *Page) There() error {
 	return nil
 }
 
-// LinkIn returns the last part of the first link of ours in a text, or "". Mail programs break long lines, quote them, and write = as =3D
-// (RFC 2045, section 6.7).
+// FindToken returns the token of the first valid link in text, or "". It allows for mail clients that wrap long lines,
+// quote them and encode = as =3D (RFC 2045, section 6.7).
 func (p *Page) LinkIn(text string) string {
-	plain := unfold.Replace(text)
+	plain := quotedPrintableUnfolder.Replace(text)
 	plain = strings.Map(func(r rune) rune {
 		if r <= ' ' || r == '>' {
 			return -1
@@ -45,7 +46,7 @@ func (p *Page) LinkIn(text string) string {
 		if !ok {
 			return ""
 		}
-		for _, n := range TokenLengths { // the next word may stand directly behind it now
+		for _, n := range TokenLengths { // with whitespace removed, other text may directly follow the token
 			if len(rest) < n {
 				continue
 			}
@@ -58,23 +59,23 @@ func (p *Page) LinkIn(text string) string {
 	return ""
 }
 
-var unfold = strings.NewReplacer("=\r\n", "", "=\n", "", "=3D", "=", "=3d", "=")
+var quotedPrintableUnfolder = strings.NewReplacer("=\r\n", "", "=\n", "", "=3D", "=", "=3d", "=")
 
-const maxLinks = 5 // of a text
+const maxLinks = 5 // most links that FindToken examines
 
-// TokenOf reads the last part of a link.
-func (p *Page) TokenOf(word string, now time.Time) (t Token, err error) {
+// VerifyToken parses the token of a link, and checks its signature and age.
+func (p *Page) TokenOf(token string, now time.Time) (t Token, err error) {
 	if err := p.There(); err != nil {
 		return t, err
 	}
-	t, ok := ParseToken(p.keys(), word)
+	t, ok := ParseToken(p.keys(), token)
 	if !ok || !t.Until.IsZero() && now.Sub(t.Until) > PageAfter {
 		return t, &control.Error{Status: http.StatusNotFound, Text: "this link was not made here, or is too old", Hint: "the newest answer to the sender has a new one"}
 	}
 	return t, nil
 }
 
-// About says what a blocked sender may know about his block.
+// BlockInfo returns the details of a block that may be disclosed to the blocked sender.
 func (p *Page) About(source netip.Prefix, now time.Time) control.OwnBlock {
 	o := control.OwnBlock{Source: source, Now: now.UTC()}
 	d := p.o.Table.Decide(source, now)
@@ -91,32 +92,32 @@ func (p *Page) About(source netip.Prefix, now time.Time) control.OwnBlock {
 	switch {
 	case p.o.Table.OverlapsManual(source, now):
 		o.Stays = control.StaysByHand
-	case d.By.Scope != block.ScopeMX: // d.Scope lacks the ports that an allow by name keeps open
+	case d.By.Scope != block.ScopeMX: // d.Scope omits the ports that a DNS-based allowlist entry keeps open
 		o.Stays = control.StaysLogins
 	case known.Days == 0 && !known.Members:
 		o.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		o.Stays = p.tooOftenLocked(letInNetwork(source), now)
+		o.Stays = p.delistLimitLocked(delistNetwork(source), now)
 	}
 	return o
 }
 
-// letInNetwork returns the network that may let itself in once a month.
-func letInNetwork(source netip.Prefix) netip.Prefix {
+// delistNetwork returns the /24 or /48 of source, to which the limit of one delisting per month applies.
+func delistNetwork(source netip.Prefix) netip.Prefix {
 	bits := 48
 	if source.Addr().Is4() {
 		bits = 24
 	}
-	n, _ := source.Addr().Prefix(bits) // these are never too many bits
+	n, _ := source.Addr().Prefix(bits) // cannot fail: bits is valid for the address family
 	return n
 }
 
-// tooOftenLocked says why nobody of a network may let himself in now, or "".
-func (p *Page) tooOftenLocked(network netip.Prefix, now time.Time) control.Stays {
+// delistLimitLocked returns the rate limit that prevents a delisting from network, or "" if none does.
+func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.Stays {
 	today := 0
-	for _, l := range p.kept.LetIn {
+	for _, l := range p.saved.Delistings {
 		switch ago := now.Sub(l.Time); {
 		case l.Network == network && ago < LetInOnce:
 			return control.StaysMonth
@@ -130,34 +131,35 @@ func (p *Page) tooOftenLocked(network netip.Prefix, now time.Time) control.Stays
 	return ""
 }
 
-// noteLocked notes that somebody of a network has let himself in. Other members may say it again.
-func (p *Page) noteLocked(network netip.Prefix, at time.Time) {
-	if slices.ContainsFunc(p.kept.LetIn, func(l letIn) bool { return l.Network == network && !l.Time.Before(at) }) {
+// recordDelistLocked records a delisting from network. It ignores duplicates, which peers may send.
+func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
+	if slices.ContainsFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network && !l.Time.Before(at) }) {
 		return
 	}
-	p.kept.LetIn = slices.DeleteFunc(p.kept.LetIn, func(l letIn) bool { return l.Network == network || at.Sub(l.Time) >= LetInOnce })
-	if len(p.kept.LetIn) < maxHeardWish {
-		p.kept.LetIn, p.dirty = append(p.kept.LetIn, letIn{network, at.UTC()}), true
+	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(l delisting) bool { return l.Network == network || at.Sub(l.Time) >= LetInOnce })
+	if len(p.saved.Delistings) < maxDelistRecords {
+		p.saved.Delistings, p.dirty = append(p.saved.Delistings, delisting{network, at.UTC()}), true
 	}
 }
 
-// RecordRemote notes that somebody has let himself in on another member.
+// RecordRemote records a self-service delisting that took place on another node.
 func (p *Page) RecordRemote(e *block.Entry) {
 	if p == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.noteLocked(letInNetwork(e.Prefix), e.Stamp.Time())
+	p.recordDelistLocked(delistNetwork(e.Prefix), e.Stamp.Time())
 }
 
-// Take notes that a source lets itself in, if it may. Of two requests at one time, one is too many.
+// ReserveDelist atomically checks the rate limits and records a delisting for source. It returns the limit that
+// prevents the delisting, or "" on success.
 func (p *Page) Take(source netip.Prefix, now time.Time) control.Stays {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	stays := p.tooOftenLocked(letInNetwork(source), now)
+	stays := p.delistLimitLocked(delistNetwork(source), now)
 	if stays == "" {
-		p.noteLocked(letInNetwork(source), now)
+		p.recordDelistLocked(delistNetwork(source), now)
 	}
 	return stays
 }

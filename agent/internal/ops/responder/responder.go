@@ -24,33 +24,33 @@ import (
 )
 
 const (
-	answerBeat  = time.Second
-	answerLease = 3 * time.Second // the kernel invites nobody this long after the last beat
-	answerOpen  = 10 * time.Second
-	answerEvery = time.Hour       // how often a source may hear it
-	answerClose = 3 * time.Second // for the last packets of a conversation
+	heartbeatInterval = time.Second
+	leaseDuration     = 3 * time.Second // the kernel stops redirecting this long after the last heartbeat
+	inviteTTL         = 10 * time.Second
+	minReplyInterval  = time.Hour       // between explanations to the same source
+	closeGracePeriod  = 3 * time.Second // lets the final packets of a session through
 
-	tellsNobodyDry = "nobody is blocked in a dry run"
+	dryRunReason = "nobody is blocked in a dry run"
 
-	answersAtOnce = 200
-	answersLost   = 20 // so many invited packets, and no connection: somebody else gets them
+	maxSessions    = 200
+	maxLostPackets = 20 // this many invited packets without a connection indicate misrouting
 )
 
-// A sender with a distant DNS server may think for some seconds before it goes on.
-var answerPatience = Patience{Step: 15 * time.Second, Total: time.Minute}
+// sessionTimeouts allow for senders with a slow DNS resolver, which may pause for several seconds.
+var sessionTimeouts = Timeouts{Command: 15 * time.Second, Session: time.Minute}
 
-// Responder tells blocked senders why they are blocked. It is nil without tell_blocked.
+// Responder explains blocks to senders in an SMTP reply. It is nil if tell_blocked is off.
 type Responder struct {
 	o      Options
 	shield kernel // nil in a dry run
 
-	mu     sync.Mutex // guards what follows
-	name   string     // of this host, as MX
-	harm   string     // why answers would do harm; "": they would not
-	broken string     // why there can be none
-	server *Server
-	passed uint64 // packets of invited connections that the kernel had let pass before
-	stats  control.Told
+	mu             sync.Mutex // guards the fields below
+	name           string     // MX name of this host
+	unsafeReason   string     // why replies are unsafe; empty if they are safe
+	failure        string     // why the server failed; empty if it works
+	server         *Server
+	passedBaseline uint64 // value of the PassAnswered counter from which lost packets are counted
+	stats          control.Told
 }
 
 // kernel is the part of [bpf.Shield] that a Responder uses.
@@ -65,7 +65,7 @@ type kernel interface {
 	Counters() (bpf.Counters, error)
 }
 
-// Options of New.
+// Options holds the dependencies of a Responder.
 type Options struct {
 	Config   *config.Config
 	Node     string
@@ -76,162 +76,165 @@ type Options struct {
 	Warnings *health.Warnings
 	Panics   *health.Panics
 	Log      *slog.Logger
-	Off      func() bool                                     // reports whether the shield is switched off
-	Flooded  func() bool                                     // reports whether strangers wait
-	Own      func() []netip.Addr                             // addresses of this host
-	Peers    func() []block.Never                            // the other hosts of the cluster
-	Known    func(netip.Addr) bool                           // reports whether mail of a source may have been accepted, here or by another host
-	Rules    func(e *block.Entry, a netip.Addr) string       // the rules that led to a block; "" if they are not known
-	Link     func(source netip.Addr, until time.Time) string // to the page for blocked senders; "" if there is none
+	Off      func() bool          // reports whether the shield is switched off
+	Flooded  func() bool          // reports whether admission control is delaying unknown clients
+	Own      func() []netip.Addr  // returns the addresses of this host
+	Peers    func() []block.Never // returns the other nodes of the cluster
+	// Known reports whether this host or a peer may have accepted mail from a source.
+	Known func(netip.Addr) bool
+	// Rules returns the rules that caused a block, or "" if they are unknown.
+	Rules func(e *block.Entry, a netip.Addr) string
+	// Link returns the URL of the page for blocked senders, or "" if there is none.
+	Link func(source netip.Addr, until time.Time) string
 }
 
 func New(o Options) *Responder {
 	if !o.Config.TellBlocked.On {
 		return nil
 	}
-	begin := "not yet known whether answers would do harm"
+	initialReason := "not yet known whether answers would do harm"
 	if o.Config.DryRun {
-		begin = tellsNobodyDry
+		initialReason = dryRunReason
 	}
-	t := &Responder{o: o, name: o.Node, harm: begin, stats: control.Told{Why: begin}}
+	r := &Responder{o: o, name: o.Node, unsafeReason: initialReason, stats: control.Told{Why: initialReason}}
 	if o.Shield != nil {
-		t.shield = o.Shield
+		r.shield = o.Shield
 	}
-	return t
+	return r
 }
 
-// Run answers until ctx ends. If it cannot, blocked sources hear nothing, and the rest of the agent continues.
-// It may be called again after a panic.
-func (t *Responder) Run(ctx context.Context) {
-	if t == nil || t.shield == nil { // a dry run has no shield
+// Run replies to blocked senders until ctx is canceled. If that fails, their packets are dropped as usual and the rest
+// of the agent continues. Run may be called again after a panic.
+func (r *Responder) Run(ctx context.Context) {
+	if r == nil || r.shield == nil { // a dry run has no shield
 		return
 	}
-	defer t.reset()
+	defer r.reset()
 	all, ctx := task.WithContext(ctx)
-	all.Go(func() { t.watchHarm(ctx) })
+	all.Go(func() { r.monitorSafety(ctx) })
 	all.Go(func() {
-		defer func() { _ = t.shield.Answering(time.Time{}) }() // without this call it would end after answerLease
-		t.beat(ctx, all)
-		task.Every(ctx, answerBeat, func(time.Time) { t.beat(ctx, all) })
+		defer func() { _ = r.shield.Answering(time.Time{}) }() // ends the lease early
+		r.heartbeat(ctx, all)
+		task.Every(ctx, heartbeatInterval, func(time.Time) { r.heartbeat(ctx, all) })
 	})
 	all.Wait()
 }
 
 // reset discards the server, whose listeners are closed, so that the next Run opens new ones.
-func (t *Responder) reset() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.server, t.broken = nil, ""
+func (r *Responder) reset() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.server, r.failure = nil, ""
 }
 
-// beat renews the time for which the kernel reports blocked sources and lets the invited ones pass.
-func (t *Responder) beat(ctx context.Context, all *task.Group) {
-	why := t.whyNot()
+// heartbeat renews the lease under which the kernel reports blocked SYNs and passes invited connections.
+func (r *Responder) heartbeat(ctx context.Context, all *task.Group) {
+	why := r.disabledReason()
 	if why == "" {
-		why = t.open(ctx, all)
+		why = r.ensureListening(ctx, all)
 	}
 	until := time.Time{}
 	if why == "" {
-		until = time.Now().Add(answerLease)
+		until = time.Now().Add(leaseDuration)
 	}
-	if err := t.shield.Answering(until); err != nil {
+	if err := r.shield.Answering(until); err != nil {
 		why = cmp.Or(why, err.Error())
 	}
-	t.mu.Lock()
-	was := t.stats.Why
-	t.stats.Why = why
-	t.mu.Unlock()
-	if was != why && t.o.Warnings.Due("answers", time.Minute, time.Now()) {
+	r.mu.Lock()
+	was := r.stats.Why
+	r.stats.Why = why
+	r.mu.Unlock()
+	if was != why && r.o.Warnings.Due("answers", time.Minute, time.Now()) {
 		if why == "" {
-			t.o.Log.Info("blocked senders hear why they are blocked")
+			r.o.Log.Info("blocked senders hear why they are blocked")
 		} else {
-			t.o.Log.Info("blocked senders hear nothing", "why", why)
+			r.o.Log.Info("blocked senders hear nothing", "why", why)
 		}
 	}
 }
 
-// whyNot returns why nobody is answered now, or "".
-func (t *Responder) whyNot() string {
-	if t.o.Off() {
+// disabledReason returns why the responder is currently inactive, or "" if it is active.
+func (r *Responder) disabledReason() string {
+	if r.o.Off() {
 		return "the shield is off"
 	}
-	if t.o.Flooded() { // the first door is that of the MX ports
+	if r.o.Flooded() { // only a flood on the MX ports counts
 		return "the mail server is full of strangers"
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.stats.Begun == 0 && t.lostLocked() {
-		t.passed += answersLost // look again when the harm was looked for again
-		t.harm = "connections that the agent invites do not reach it: they are passed on, as to a container"
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.stats.Begun == 0 && r.invitesLostLocked() {
+		r.passedBaseline += maxLostPackets // detection restarts after the next safety check
+		r.unsafeReason = "connections that the agent invites do not reach it: they are passed on, as to a container"
 	}
-	return cmp.Or(t.broken, t.harm)
+	return cmp.Or(r.failure, r.unsafeReason)
 }
 
-// lostLocked reports whether invited connections reach somebody else.
-func (t *Responder) lostLocked() bool {
-	if t.stats.Invited == 0 {
+// invitesLostLocked reports whether invited connections are being routed somewhere other than the responder.
+func (r *Responder) invitesLostLocked() bool {
+	if r.stats.Invited == 0 {
 		return false
 	}
-	c, err := t.shield.Counters()
-	if err != nil || c[bpf.PassAnswered]-t.passed < answersLost {
+	c, err := r.shield.Counters()
+	if err != nil || c[bpf.PassAnswered]-r.passedBaseline < maxLostPackets {
 		return false
 	}
-	// A port scanner begins connections and does not want them.
-	steered, err := t.shield.Steered()
+	// Packets without a connection may also come from a port scanner, so check whether the kernel redirected any.
+	steered, err := r.shield.Steered()
 	if steered {
-		t.passed = c[bpf.PassAnswered]
+		r.passedBaseline = c[bpf.PassAnswered]
 	}
 	return err == nil && !steered
 }
 
-// open starts to listen, when it is first called. It returns why that is impossible, or "".
-func (t *Responder) open(ctx context.Context, all *task.Group) (why string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.server != nil {
+// ensureListening starts the server unless it is running. It returns the reason for a failure, or "".
+func (r *Responder) ensureListening(ctx context.Context, all *task.Group) (why string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.server != nil {
 		return ""
 	}
-	v4, v6, err := t.listen(ctx)
+	v4, v6, err := r.listen(ctx)
 	if err != nil {
-		t.broken = hint.Text(err)
-		t.o.Warnings.Warn("answers", "tell_blocked does not work here", err)
-		return t.broken
+		r.failure = hint.Text(err)
+		r.o.Warnings.Warn("answers", "tell_blocked does not work here", err)
+		return r.failure
 	}
-	if c, err := t.shield.Counters(); err == nil {
-		t.passed = c[bpf.PassAnswered]
+	if c, err := r.shield.Counters(); err == nil {
+		r.passedBaseline = c[bpf.PassAnswered]
 	}
 	for _, l := range []*net.TCPListener{v4, v6} {
 		if l != nil {
-			all.Go(func() { t.end(t.server.Serve(ctx, l)) })
+			all.Go(func() { r.recordFailure(r.server.Serve(ctx, l)) })
 		}
 	}
-	all.Go(func() { t.end(t.shield.Knocks(ctx, t.knock)) })
+	all.Go(func() { r.recordFailure(r.shield.Knocks(ctx, r.handleBlockedSYN)) })
 	return ""
 }
 
-// end notes that a part has ended too early.
-func (t *Responder) end(err error) {
+// recordFailure disables the responder and raises a warning if one of its goroutines ended with an error.
+func (r *Responder) recordFailure(err error) {
 	if err == nil {
 		return
 	}
-	t.mu.Lock()
-	t.broken = err.Error()
-	t.mu.Unlock()
-	t.o.Warnings.Warn("answers", "tell_blocked has stopped", err)
+	r.mu.Lock()
+	r.failure = err.Error()
+	r.mu.Unlock()
+	r.o.Warnings.Warn("answers", "tell_blocked has stopped", err)
 }
 
-// listen makes the server and its sockets, and has the kernel hand connections to them.
-func (t *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
+// listen creates the server and its listeners, and makes the kernel redirect invited connections to them.
+func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
-		Name: t.name, Most: answersAtOnce, Patience: answerPatience,
-		Greet: t.greet, Refuse: t.refuse, Over: t.over,
-		Mishap: func(v any, stack []byte) { t.o.Panics.Record("answer to a blocked sender", v, stack) },
+		Name: r.name, MaxSessions: maxSessions, Timeouts: sessionTimeouts,
+		Accept: r.acceptSession, Reject: r.rejectionFor, OnClose: r.endSession,
+		OnPanic: func(v any, stack []byte) { r.o.Panics.Record("answer to a blocked sender", v, stack) },
 	})
 	if err != nil {
 		return nil, nil, err
 	}
 	var lc net.ListenConfig
-	lc.SetMultipathTCP(false) // the kernel hands over plain TCP only
+	lc.SetMultipathTCP(false) // the kernel can redirect only to plain TCP sockets
 	open := func(network, addr string) (*net.TCPListener, error) {
 		l, err := lc.Listen(ctx, network, addr)
 		if err != nil {
@@ -243,119 +246,120 @@ func (t *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 		return nil, nil, fmt.Errorf("listen for blocked senders: %w", err)
 	}
 	if v6, err = open("tcp6", "[::1]:0"); err != nil {
-		t.o.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
+		r.o.Log.Debug("no IPv6 here: blocked senders hear why by IPv4 only", "error", err)
 	}
-	if err := t.shield.AnswerAt(v4, v6); err != nil {
+	if err := r.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
 		if v6 != nil {
 			v6.Close()
 		}
 		return nil, nil, err
 	}
-	t.server = server
+	r.server = server
 	return v4, v6, nil
 }
 
-// verdictOn returns the decision about a blocked source, and whether it may hear why.
-func (t *Responder) verdictOn(source netip.Addr) (d block.Decision, may bool) {
-	if t.o.Off() { // a conversation may go on after that
+// decide returns the block decision for source, and whether the source is eligible for an explanation.
+func (r *Responder) decide(source netip.Addr) (d block.Decision, mayReply bool) {
+	if r.o.Off() { // a session can still be open after filtering is switched off
 		return d, false
 	}
 	p, now := netip.PrefixFrom(source, source.BitLen()), time.Now()
-	d = t.o.Table.Decide(p, now)
+	d = r.o.Table.Decide(p, now)
 	if !d.Drop || d.By == nil {
 		return d, false
 	}
-	// Whoever guesses passwords hears nothing, even if he is also blocked for something else.
-	guesses := func(e block.Entry) bool {
+	// A source that is blocked for brute force gets no reply, even if it is also blocked for another cause.
+	isBruteForce := func(e block.Entry) bool {
 		return e.Kind == block.Block && e.Cause == block.AuthBrute && (e.Until.IsZero() || e.Until.After(now))
 	}
-	return d, !guesses(*d.By) && !slices.ContainsFunc(t.o.Table.About(p), guesses)
+	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.o.Table.About(p), isBruteForce)
 }
 
-// knock decides whether a blocked source that wants to connect is invited.
-func (t *Responder) knock(peer netip.AddrPort) {
-	d, may := t.verdictOn(peer.Addr())
+// handleBlockedSYN decides whether to invite a blocked source, which redirects its retransmitted SYN to the responder.
+func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
+	d, mayReply := r.decide(peer.Addr())
 	var err error
 	invited := false
 	switch {
-	case may:
+	case mayReply:
 		invited = true
-		err = t.shield.Invite(peer, answerOpen)
+		err = r.shield.Invite(peer, inviteTTL)
 	case d.Drop:
-		err = t.shield.Ignore(peer.Addr(), answerEvery)
+		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
 	}
-	if err != nil && t.o.Warnings.Due("invite", time.Minute, time.Now()) {
-		t.o.Log.Warn("a blocked sender cannot be told why", "error", err)
+	if err != nil && r.o.Warnings.Due("invite", time.Minute, time.Now()) {
+		r.o.Log.Warn("a blocked sender cannot be told why", "error", err)
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.stats.Knocks++
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.stats.Knocks++
 	if invited {
-		t.stats.Invited++
+		r.stats.Invited++
 	}
 }
 
-// greet is called when an invited source has connected. Others who found the port, as processes of this host can, hear nothing.
-func (t *Responder) greet(peer netip.AddrPort) bool {
+// acceptSession reports whether a new connection gets a session. It declines local processes that connect to the port
+// directly.
+func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 	if peer.Addr().IsLoopback() {
 		return false
 	}
-	t.mu.Lock()
-	t.stats.Begun++
-	t.mu.Unlock()
-	if d, may := t.verdictOn(peer.Addr()); d.Drop && !may { // he has begun to guess passwords since he was invited
-		_ = t.shield.Ignore(peer.Addr(), answerEvery) // else it ends some seconds later
+	r.mu.Lock()
+	r.stats.Begun++
+	r.mu.Unlock()
+	if d, mayReply := r.decide(peer.Addr()); d.Drop && !mayReply { // blocked for brute force since the invitation
+		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the invitation expires in a few seconds
 		return false
 	}
-	return t.shield.Prolong(peer, answerPatience.Total+answerClose, answerEvery) == nil
+	return r.shield.Prolong(peer, sessionTimeouts.Session+closeGracePeriod, minReplyInterval) == nil
 }
 
-func (t *Responder) refuse(peer netip.AddrPort) Refusal {
-	d, _ := t.verdictOn(peer.Addr())
-	t.mu.Lock()
-	name := t.name
-	t.mu.Unlock()
-	contact := t.o.Config.TellBlocked.Contact
-	if link := t.o.Link(peer.Addr(), d.Until); link != "" {
+func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
+	d, _ := r.decide(peer.Addr())
+	r.mu.Lock()
+	name := r.name
+	r.mu.Unlock()
+	contact := r.o.Config.TellBlocked.Contact
+	if link := r.o.Link(peer.Addr(), d.Until); link != "" {
 		contact = strings.TrimSuffix(link+" or "+contact, " or ")
 	}
 	rules := ""
 	if d.Drop && d.By != nil {
-		rules = t.o.Rules(d.By, peer.Addr())
+		rules = r.o.Rules(d.By, peer.Addr())
 	}
-	return refusalOf(&d, rules, peer.Addr(), name, contact, !t.o.Known(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), name, contact, !r.o.Known(peer.Addr()))
 }
 
-// over closes the way of a conversation that has ended.
-func (t *Responder) over(peer netip.AddrPort, told bool) {
-	_ = t.shield.Prolong(peer, answerClose, answerEvery) // else it ends a minute later
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if told {
-		t.stats.Heard++
+// endSession stops passing the packets of a finished session after a short grace period.
+func (r *Responder) endSession(peer netip.AddrPort, rejected bool) {
+	_ = r.shield.Prolong(peer, closeGracePeriod, minReplyInterval) // on error, the invitation expires in a minute
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if rejected {
+		r.stats.Heard++
 	}
 }
 
-// TalksTo reports whether a source is in a conversation here. Its connection looks like one to the mail server.
-func (t *Responder) TalksTo(source netip.Addr) bool {
-	if t == nil {
+// HasSession reports whether source is connected to the responder. Such a connection looks like one to the MTA.
+func (r *Responder) TalksTo(source netip.Addr) bool {
+	if r == nil {
 		return false
 	}
-	t.mu.Lock()
-	server := t.server
-	t.mu.Unlock()
-	return server != nil && server.Talks(source)
+	r.mu.Lock()
+	server := r.server
+	r.mu.Unlock()
+	return server != nil && server.HasSession(source)
 }
 
-// Status adds the part about answers to the status.
-func (t *Responder) Status(to *control.Status, _ map[string]string) {
-	if t == nil {
+// Status adds the responder's state and counters to the status.
+func (r *Responder) Status(to *control.Status, _ map[string]string) {
+	if r == nil {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	s := t.stats
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.stats
 	to.Told = &s
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// fakeDNS has records by name and type. Of a name without any it knows that it does not answer.
+// fakeDNS is a resolver whose records are keyed by name and type. A key with an empty value simulates a failed lookup.
 type fakeDNS map[string][]string
 
 func (f fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (ans resolve.Answer, err error) {
@@ -37,9 +37,8 @@ func (f fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (ans resol
 	return ans, nil
 }
 
-// TestHarmOfAnswers: blocked senders hear something only if every sender that comes here can believe it, and no other server would have
-// taken the mail.
-func TestHarmOfAnswers(t *testing.T) {
+// Replies are safe only if no sender verifies the certificate and no other MX would have accepted the mail.
+func TestSafetyCheckDetectsForeignMXAndCertVerification(t *testing.T) {
 	r := fakeDNS{
 		"mx.example.org. A":               {"198.18.0.1"},
 		"mx2.example.org. A":              {"198.18.0.2"},
@@ -58,12 +57,12 @@ func TestHarmOfAnswers(t *testing.T) {
 		"nomail.example. MX":              {"0 ."},
 		"silent.example. MX":              nil,
 	}
-	p := &mxPlaces{host: "nat.example.org", here: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, members: []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")}}
-	for _, c := range []struct{ domains, name, harm string }{
+	p := &mxClassifier{host: "nat.example.org", localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")}, peers: []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")}}
+	for _, c := range []struct{ domains, name, risk string }{
 		{"good.example", "mx.example.org", ""},
 		{"members.example good.example", "mx.example.org", ""},
 		{"outside.example", "nat.example.org", ""},
-		{"mx.example.org", "mx.example.org", ""}, // no MX record
+		{"mx.example.org", "mx.example.org", ""}, // a domain without MX records is its own MX
 		{"elsewhere.example nomail.example gone.example good.example", "mx.example.org", ""},
 		{"elsewhere.example", "", "own_domains"},
 		{"", "", "own_domains"},
@@ -72,25 +71,25 @@ func TestHarmOfAnswers(t *testing.T) {
 		{"good.example tlsa.example", "", "dane.example.org has TLSA records"},
 		{"silent.example", "", "cannot be looked up"},
 	} {
-		name, harm := p.check(t.Context(), r, strings.Fields(c.domains))
-		if name != c.name || !strings.Contains(harm, c.harm) || (harm == "") != (c.harm == "") {
-			t.Errorf("%s: %q, %q; want %q, %q", c.domains, name, harm, c.name, c.harm)
+		name, risk := p.checkDomains(t.Context(), r, strings.Fields(c.domains))
+		if name != c.name || !strings.Contains(risk, c.risk) || (risk == "") != (c.risk == "") {
+			t.Errorf("%s: %q, %q; want %q, %q", c.domains, name, risk, c.name, c.risk)
 		}
 	}
 }
 
-func TestRefusalText(t *testing.T) {
+func TestRejectionTextExplainsBlock(t *testing.T) {
 	since := time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
 	source := netip.MustParseAddr("198.18.0.7")
 	by := func(prefix string, c block.Cause, until time.Time) *block.Decision {
 		return &block.Decision{Drop: true, Until: until, By: &block.Entry{Kind: block.Block, Prefix: netip.MustParsePrefix(prefix), Cause: c, Since: since, Until: until}}
 	}
 	for _, c := range []struct {
-		d        *block.Decision
-		contact  string
-		stranger bool
-		forGood  bool
-		want     string
+		d             *block.Decision
+		contact       string
+		unknownClient bool
+		permanent     bool
+		want          string
 	}{
 		{by("198.18.0.7/32", block.Dictionary, since.AddDate(0, 0, 3)), "", true, false,
 			"mx.example.org refuses mail from 198.18.0.7 since 2026-12-23 12:00 UTC because it wrote to addresses that do not exist, until 2026-12-26 12:00 UTC; questions: the postmaster, from another mail server"},
@@ -102,39 +101,38 @@ func TestRefusalText(t *testing.T) {
 		{by("198.18.0.7/32", block.DNSBL, time.Time{}), "x", true, false, "public lists name it"},
 		{&block.Decision{}, "x", true, false, "mx.example.org does not refuse mail from 198.18.0.7 any more; try again in a few minutes"},
 	} {
-		got := refusalOf(c.d, "", source, "mx.example.org", c.contact, c.stranger)
-		if got.ForGood != c.forGood || !strings.Contains(got.Text, c.want) {
-			t.Errorf("%+v, want %v %s", got, c.forGood, c.want)
+		got := buildRejection(c.d, "", source, "mx.example.org", c.contact, c.unknownClient)
+		if got.Permanent != c.permanent || !strings.Contains(got.Text, c.want) {
+			t.Errorf("%+v, want %v %s", got, c.permanent, c.want)
 		}
 	}
-	trap, complaint := refusalOf(by("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true), refusalOf(by("198.18.0.7/32", block.Complaint, since), "complaint 20x", source, "mx", "x", true)
+	trap, complaint := buildRejection(by("198.18.0.7/32", block.Trap, since), "trap 1x", source, "mx", "x", true), buildRejection(by("198.18.0.7/32", block.Complaint, since), "complaint 20x", source, "mx", "x", true)
 	if trap != complaint {
-		t.Errorf("a trap shows by the answer: %+v, %+v", trap, complaint)
+		t.Errorf("the reply reveals a spamtrap: %+v, %+v", trap, complaint)
 	}
 }
 
-// TestHarmWhenHostsJoin: the other MX of a domain is a host of the cluster as soon as it has joined, and not five minutes later.
-func TestHarmWhenHostsJoin(t *testing.T) {
+// A change in the set of peers triggers a safety check within seconds instead of five minutes.
+func TestPeerChangeTriggersEarlySafetyCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
+		start := time.Now()
 		one, two := allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2"), allowlist.PeerRule(netip.MustParseAddr("10.0.0.3"), "mx3")
-		others := func() []block.Never {
-			if time.Since(began) < 12*time.Second {
+		peers := func() []block.Never {
+			if time.Since(start) < 12*time.Second {
 				return []block.Never{two, one}
 			}
 			return []block.Never{two}
 		}
-		if !awaitOthers(t.Context(), harmAgain, []block.Never{one, two}, others) || time.Since(began) != 15*time.Second {
-			t.Errorf("after %s", time.Since(began))
+		if !waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{one, two}, peers) || time.Since(start) != 15*time.Second {
+			t.Errorf("returned after %s", time.Since(start))
 		}
-		if awaitOthers(t.Context(), harmAgain, []block.Never{two}, others); time.Since(began) != 15*time.Second+harmAgain {
-			t.Errorf("after %s", time.Since(began))
+		if waitForPeerChange(t.Context(), unsafeRecheckInterval, []block.Never{two}, peers); time.Since(start) != 15*time.Second+unsafeRecheckInterval {
+			t.Errorf("returned after %s", time.Since(start))
 		}
 	})
 }
 
-// TestTellerInDryRun: status says why nobody hears anything.
-func TestTellerInDryRun(t *testing.T) {
+func TestStatusExplainsDryRun(t *testing.T) {
 	cfg := config.Default()
 	cfg.DryRun, cfg.TellBlocked.On = true, true
 	var s control.Status
@@ -144,20 +142,20 @@ func TestTellerInDryRun(t *testing.T) {
 	}
 }
 
-// TestVerdictWhileOff: a conversation that goes on after `mxshieldctl off` does not say that mail is refused.
-func TestVerdictWhileOff(t *testing.T) {
+// A session that continues after `mxshieldctl off` must not claim that mail is rejected.
+func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	cfg, table, off := config.Default(), block.New(block.Options{Origin: "test"}), false
 	cfg.TellBlocked.On = true
 	source, until := netip.MustParseAddr("198.18.0.1"), time.Now().Add(time.Hour)
 	if _, err := table.Apply(block.Entry{Prefix: netip.PrefixFrom(source, 32), Kind: block.Block, Cause: block.Dictionary, Scope: block.ScopeMX, Until: until}, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	teller := New(Options{Config: cfg, Table: table, Off: func() bool { return off }})
-	if v, may := teller.verdictOn(source); !v.Drop || !may {
+	r := New(Options{Config: cfg, Table: table, Off: func() bool { return off }})
+	if v, may := r.decide(source); !v.Drop || !may {
 		t.Errorf("%+v, %v", v, may)
 	}
 	off = true
-	if v, may := teller.verdictOn(source); v.Drop || may {
+	if v, may := r.decide(source); v.Drop || may {
 		t.Errorf("while the shield is off: %+v, %v", v, may)
 	}
 }

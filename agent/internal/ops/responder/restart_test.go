@@ -20,7 +20,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// fakeKernel records the listener and the lease, and reports one SYN in each call of Knocks.
+// fakeKernel records the listener and the lease, and reports one SYN in each call of BlockedSYNs.
 type fakeKernel struct {
 	kernel
 	listener  atomic.Pointer[net.TCPListener]
@@ -59,8 +59,8 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 	})
 	k := new(fakeKernel)
 	r.shield = k
-	if _, harm := r.findHarm(t.Context()); harm != "" {
-		t.Skip("the responder cannot be enabled on this host:", harm)
+	if _, risk := r.checkSafety(t.Context()); risk != "" {
+		t.Skip("the responder cannot be enabled on this host:", risk)
 	}
 
 	k.fault.Arm()

@@ -23,49 +23,49 @@ import (
 
 // ServerOptions are the options of NewServer.
 type ServerOptions struct {
-	Name     string // of this host, as MX
-	Most     int    // conversations at once; a further client takes the place of an old one, see package door
-	Patience Patience
-	// Greet is called when a client has connected. If it returns false, the connection is closed without a word.
-	Greet func(peer netip.AddrPort) bool
-	// Refuse returns what a client hears. It is called for each recipient.
-	Refuse func(peer netip.AddrPort) Refusal
-	// Over is called after each conversation. told says whether the client has heard a refusal.
-	Over func(peer netip.AddrPort, told bool)
-	// Mishap is told of a panic in a conversation. The others go on.
-	Mishap func(v any, stack []byte)
+	Name        string // MX name of this host
+	MaxSessions int    // at the limit, a new client evicts an old one; see package door
+	Timeouts    Timeouts
+	// Accept is called for each new connection. If it returns false, the connection is closed without a greeting.
+	Accept func(peer netip.AddrPort) bool
+	// Reject is called for each recipient and returns the reply to send.
+	Reject func(peer netip.AddrPort) Rejection
+	// OnClose is called after each session. rejected reports whether a rejection was sent to the client.
+	OnClose func(peer netip.AddrPort, rejected bool)
+	// OnPanic is called if a session panics. Other sessions continue.
+	OnPanic func(v any, stack []byte)
 }
 
-// Server speaks with all who connect. Its methods may be called from any goroutine.
+// Server is an SMTP server that rejects all mail. It is safe for concurrent use.
 type Server struct {
 	options ServerOptions
-	host    host
-	places  *door.Places
+	config  sessionConfig
+	slots   *door.Places
 
-	mu      sync.Mutex // guards what follows
-	talking map[netip.Addr]int
+	mu       sync.Mutex // guards sessions
+	sessions map[netip.Addr]int
 }
 
-// NewServer makes a server with a certificate that it signs itself. It starts nothing.
+// NewServer returns a Server with a self-signed certificate. Call Serve to accept connections.
 func NewServer(o ServerOptions) (*Server, error) {
-	cert, err := selfSigned(o.Name)
+	cert, err := selfSignedCert(o.Name)
 	if err != nil {
 		return nil, fmt.Errorf("make a certificate: %w", err)
 	}
 	return &Server{
-		options: o, places: door.New(o.Most), talking: map[netip.Addr]int{},
-		host: host{name: o.Name, patience: o.Patience, tls: &tls.Config{
+		options: o, slots: door.New(o.MaxSessions), sessions: map[netip.Addr]int{},
+		config: sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: &tls.Config{
 			Certificates: []tls.Certificate{cert},
-			// Old servers encrypt where they can. After a failed handshake they would come again, and not be let in for an
-			// hour. Nothing secret is said here.
+			// TLS 1.0 is allowed for old MTAs with opportunistic TLS. After a failed handshake they would reconnect,
+			// and be dropped for an hour. The session carries no secrets.
 			MinVersion:             tls.VersionTLS10,
 			SessionTicketsDisabled: true,
 		}},
 	}, nil
 }
 
-// selfSigned returns a certificate for name. SMTP clients that encrypt only if they can do not verify it (RFC 7435).
-func selfSigned(name string) (tls.Certificate, error) {
+// selfSignedCert returns a certificate for name. Clients that use opportunistic TLS do not verify it (RFC 7435).
+func selfSignedCert(name string) (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -75,15 +75,15 @@ func selfSigned(name string) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	now := time.Now()
-	of := x509.Certificate{
+	template := x509.Certificate{
 		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
 		NotBefore: now.AddDate(0, 0, -1), NotAfter: now.AddDate(10, 0, 0), KeyUsage: x509.KeyUsageDigitalSignature,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, &of, &of, &key.PublicKey, key)
+	der, err := x509.CreateCertificate(rand.Reader, &template, &template, &key.PublicKey, key)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// Serve speaks with the clients of l until ctx ends, and then closes l and all conversations.
+// Serve accepts connections on l until ctx is canceled, and then closes l and all sessions.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
@@ -95,23 +95,23 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			return nil
 		}
 		var temporary net.Error
-		if errors.As(err, &temporary) && !errors.Is(err, net.ErrClosed) { // too many open files, or the client has gone
+		if errors.As(err, &temporary) && !errors.Is(err, net.ErrClosed) { // out of file descriptors, or the client aborted
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
 		if err != nil {
 			return fmt.Errorf("wait for blocked senders: %w", err)
 		}
-		all.Go(func() { s.talk(ctx, conn) })
+		all.Go(func() { s.serveConn(ctx, conn) })
 	}
 }
 
-func (s *Server) talk(ctx context.Context, conn net.Conn) {
+func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	defer func() {
 		if v := recover(); v != nil {
-			s.options.Mishap(v, debug.Stack())
+			s.options.OnPanic(v, debug.Stack())
 		}
 	}()
 	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
@@ -119,35 +119,35 @@ func (s *Server) talk(ctx context.Context, conn net.Conn) {
 		return
 	}
 	peer := netip.AddrPortFrom(addr.AddrPort().Addr().Unmap(), addr.AddrPort().Port())
-	place := s.places.Enter(door.At(peer.Addr()), func() { conn.Close() })
-	if place == nil {
+	slot := s.slots.Enter(door.At(peer.Addr()), func() { conn.Close() })
+	if slot == nil {
 		return
 	}
-	defer place.Leave()
-	if !s.options.Greet(peer) {
+	defer slot.Leave()
+	if !s.options.Accept(peer) {
 		return
 	}
-	s.count(peer.Addr(), 1)
-	defer s.count(peer.Addr(), -1)
-	told := false
-	defer func() { s.options.Over(peer, told) }() // also after a panic
-	told, _ = s.host.converse(conn, func() Refusal { return s.options.Refuse(peer) })
+	s.adjustSessionCount(peer.Addr(), 1)
+	defer s.adjustSessionCount(peer.Addr(), -1)
+	rejected := false
+	defer func() { s.options.OnClose(peer, rejected) }() // deferred so that it also runs after a panic
+	rejected, _ = s.config.runSession(conn, func() Rejection { return s.options.Reject(peer) })
 }
 
-func (s *Server) count(a netip.Addr, n int) {
+func (s *Server) adjustSessionCount(a netip.Addr, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.talking[a] += n; s.talking[a] <= 0 {
-		delete(s.talking, a)
+	if s.sessions[a] += n; s.sessions[a] <= 0 {
+		delete(s.sessions, a)
 	}
 }
 
-// Talks reports whether the server speaks with an address now.
-func (s *Server) Talks(a netip.Addr) bool {
+// HasSession reports whether a client with address a has an open session.
+func (s *Server) HasSession(a netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.talking[a.Unmap()] > 0
+	return s.sessions[a.Unmap()] > 0
 }
 
-// Talking returns how many conversations there are now.
-func (s *Server) Talking() int { return s.places.Taken() }
+// SessionCount returns the number of open sessions.
+func (s *Server) SessionCount() int { return s.slots.Taken() }

@@ -23,27 +23,27 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// serve starts a server on loopback and returns where.
-func serve(t *testing.T, o ServerOptions) (*Server, string) {
+// startServer starts a Server on loopback and returns it with its address.
+func startServer(t *testing.T, o ServerOptions) (*Server, string) {
 	t.Helper()
 	o.Name = "mx.example.org"
-	if o.Most == 0 {
-		o.Most = 10
+	if o.MaxSessions == 0 {
+		o.MaxSessions = 10
 	}
-	if o.Patience.Total == 0 {
-		o.Patience = Patience{time.Minute, time.Minute}
+	if o.Timeouts.Session == 0 {
+		o.Timeouts = Timeouts{time.Minute, time.Minute}
 	}
-	if o.Greet == nil {
-		o.Greet = func(netip.AddrPort) bool { return true }
+	if o.Accept == nil {
+		o.Accept = func(netip.AddrPort) bool { return true }
 	}
-	if o.Refuse == nil {
-		o.Refuse = func(netip.AddrPort) Refusal { return blocked() }
+	if o.Reject == nil {
+		o.Reject = func(netip.AddrPort) Rejection { return blockedRejection() }
 	}
-	if o.Mishap == nil {
-		o.Mishap = func(any, []byte) {}
+	if o.OnPanic == nil {
+		o.OnPanic = func(any, []byte) {}
 	}
-	if o.Over == nil {
-		o.Over = func(netip.AddrPort, bool) {}
+	if o.OnClose == nil {
+		o.OnClose = func(netip.AddrPort, bool) {}
 	}
 	s, err := NewServer(o)
 	must(t, err)
@@ -56,10 +56,9 @@ func serve(t *testing.T, o ServerOptions) (*Server, string) {
 	return s, l.Addr().String()
 }
 
-// A sender that encrypts hears the same.
-func TestSTARTTLS(t *testing.T) {
+func TestRejectionIsSentAfterSTARTTLS(t *testing.T) {
 	over := make(chan bool, 2)
-	_, at := serve(t, ServerOptions{Over: func(_ netip.AddrPort, told bool) { over <- told }})
+	_, at := startServer(t, ServerOptions{OnClose: func(_ netip.AddrPort, rejected bool) { over <- rejected }})
 	c, err := smtp.Dial(at)
 	must(t, err)
 	must(t, c.StartTLS(&tls.Config{InsecureSkipVerify: true}))
@@ -72,35 +71,33 @@ func TestSTARTTLS(t *testing.T) {
 	}
 	must(t, c.Quit())
 	if !<-over {
-		t.Error("the server does not know that it was heard")
+		t.Error("OnClose reports that no rejection was sent")
 	}
 }
 
-// Whoever is silent, or reads nothing, is cut off.
-func TestSlow(t *testing.T) {
-	for _, says := range []string{"", "EHLO a\r\nMA"} {
-		_, at := serve(t, ServerOptions{Patience: Patience{50 * time.Millisecond, time.Minute}})
+func TestIdleClientIsDisconnected(t *testing.T) {
+	for _, result := range []string{"", "EHLO a\r\nMA"} {
+		_, at := startServer(t, ServerOptions{Timeouts: Timeouts{50 * time.Millisecond, time.Minute}})
 		c, err := net.Dial("tcp", at)
 		must(t, err)
 		defer c.Close()
-		_, err = c.Write([]byte(says))
+		_, err = c.Write([]byte(result))
 		must(t, err)
 		must(t, c.SetReadDeadline(time.Now().Add(30*time.Second)))
 		for b := make([]byte, 512); err == nil; {
 			_, err = c.Read(b)
 		}
 		if os.IsTimeout(err) {
-			t.Errorf("after %q it goes on", says)
+			t.Errorf("the connection stays open after %q", result)
 		}
 	}
 }
 
-// However many come, the places are bounded, and all others are closed.
-func TestCrowd(t *testing.T) {
-	const most, come = 5, 50
-	s, at := serve(t, ServerOptions{Most: most})
-	closed := make(chan bool, come)
-	for range come {
+func TestConcurrentSessionsAreLimited(t *testing.T) {
+	const limit, clients = 5, 50
+	s, at := startServer(t, ServerOptions{MaxSessions: limit})
+	closed := make(chan bool, clients)
+	for range clients {
 		c, err := net.Dial("tcp", at)
 		must(t, err)
 		defer c.Close()
@@ -108,30 +105,30 @@ func TestCrowd(t *testing.T) {
 			_, _ = io.Copy(io.Discard, c)
 			closed <- true
 		}()
-		if n := s.Talking(); n > most {
-			t.Errorf("%d talk at once", n)
+		if n := s.SessionCount(); n > limit {
+			t.Errorf("%d concurrent sessions", n)
 		}
 	}
-	for range come - most {
+	for range clients - limit {
 		<-closed
 	}
-	if n := s.Talking(); n != most {
-		t.Errorf("%d of %d are left", n, most)
+	if n := s.SessionCount(); n != limit {
+		t.Errorf("%d sessions remain, want %d", n, limit)
 	}
 }
 
-// A panic ends one conversation. Who is not to be answered hears nothing.
-func TestGreet(t *testing.T) {
-	var mishaps, asked atomic.Int32
-	_, at := serve(t, ServerOptions{
-		Greet: func(netip.AddrPort) bool {
-			n := asked.Add(1)
+// A panic ends only its own session. A client that Accept declines gets no greeting.
+func TestServerSurvivesPanicAndClosesUnacceptedClient(t *testing.T) {
+	var panics, calls atomic.Int32
+	_, at := startServer(t, ServerOptions{
+		Accept: func(netip.AddrPort) bool {
+			n := calls.Add(1)
 			if n == 1 {
 				panic("for the test")
 			}
 			return n > 2
 		},
-		Mishap: func(any, []byte) { mishaps.Add(1) },
+		OnPanic: func(any, []byte) { panics.Add(1) },
 	})
 	for i, want := range []string{"", "", "220 mx.example.org ESMTP"} {
 		c, err := net.Dial("tcp", at)
@@ -142,35 +139,35 @@ func TestGreet(t *testing.T) {
 			t.Errorf("%s: %q, want %q", fmt.Sprint("client ", i+1), got, want)
 		}
 	}
-	if mishaps.Load() != 1 {
-		t.Errorf("%d mishaps", mishaps.Load())
+	if panics.Load() != 1 {
+		t.Errorf("got %d panics, want 1", panics.Load())
 	}
 }
 
-// However a conversation ends, the server says that it is over: until then the packets of its client pass.
-func TestOver(t *testing.T) {
+// OnClose must run however a session ends, because the client's packets pass the filter until then.
+func TestOnCloseRunsAfterDisconnectAndPanic(t *testing.T) {
 	over := make(chan bool, 1)
-	_, at := serve(t, ServerOptions{
-		Refuse: func(netip.AddrPort) Refusal { panic("for the test") },
-		Over:   func(_ netip.AddrPort, told bool) { over <- told },
+	_, at := startServer(t, ServerOptions{
+		Reject:  func(netip.AddrPort) Rejection { panic("for the test") },
+		OnClose: func(_ netip.AddrPort, rejected bool) { over <- rejected },
 	})
-	for _, says := range []string{"", "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n"} {
+	for _, result := range []string{"", "EHLO a\r\nMAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\n"} {
 		c, err := net.Dial("tcp", at)
 		must(t, err)
-		_, err = c.Write([]byte(says))
+		_, err = c.Write([]byte(result))
 		must(t, err)
-		if says == "" {
+		if result == "" {
 			must(t, c.Close())
 		} else {
 			defer c.Close()
 		}
 		select {
-		case told := <-over:
-			if told {
-				t.Errorf("after %q the server believes that it was heard", says)
+		case rejected := <-over:
+			if rejected {
+				t.Errorf("after %q, OnClose reports a rejection", result)
 			}
 		case <-time.After(30 * time.Second):
-			t.Fatalf("after %q it does not end", says)
+			t.Fatalf("after %q, OnClose was not called", result)
 		}
 	}
 }

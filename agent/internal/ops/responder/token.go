@@ -10,35 +10,35 @@ import (
 	"time"
 )
 
-// This file creates the token at the end of the URL that a blocked sender finds in its queue or bounce. The token is
-// signed and says which source is blocked until when, so it opens only the page about this block.
+// This file creates the token at the end of the URL that a blocked sender finds in its queue or bounce. The signed
+// token encodes the source and the expiry of its block, so it grants access only to the page about that block.
 //
 //	https://mx.example.org/blocked/xjMAB2lL6QDqM8aTTcYS7Nvx
 //
-// It has 24 letters for IPv4, 30 for an IPv6 /64 and 40 for an IPv6 address, in the alphabet of base64url:
+// A token has 24 base64url characters for IPv4, 30 for an IPv6 /64 and 40 for an IPv6 address. It encodes:
 //
-//	address 4, 8 or 16 | end in seconds since 1970 4 | signature 10
+//	address (4, 8 or 16 bytes) | expiry in Unix seconds (4 bytes) | signature (10 bytes)
 //
-// A signature of 80 bits is short for one that can be tested offline. This one can only be tested by asking the agent.
+// An 80-bit signature would be short if it could be attacked offline, but each guess requires a request to the agent.
 
-// Token is what the word says.
+// Token is the decoded content of a link token.
 type Token struct {
 	Source netip.Prefix // an IPv4 address, or an IPv6 /64 or address
-	Until  time.Time    // whole seconds; zero: the block has no end
+	Until  time.Time    // expiry in whole seconds; zero for a permanent block
 }
 
 const (
-	signature = 10
-	maxWord   = 64
+	signatureSize  = 10
+	maxTokenLength = 64
 )
 
-// TokenLengths are those that a word can have.
+// TokenLengths lists the possible lengths of an encoded token.
 var TokenLengths = []int{40, 30, 24}
 
-// alphabet is strict: two words that differ are two tokens.
-var alphabet = base64.RawURLEncoding.Strict()
+// tokenEncoding is strict, so that each token has exactly one encoding.
+var tokenEncoding = base64.RawURLEncoding.Strict()
 
-// MakeToken returns the word about a block of a source, which must be one that a Token can have.
+// MakeToken returns the signed token for a block. source must be a valid value for Token.Source.
 func MakeToken(key []byte, source netip.Prefix, until time.Time) string {
 	b := source.Addr().AsSlice()[:source.Bits()/8]
 	end := uint32(0)
@@ -46,19 +46,19 @@ func MakeToken(key []byte, source netip.Prefix, until time.Time) string {
 		end = uint32(min(max(until.Unix(), 1), math.MaxUint32))
 	}
 	b = binary.BigEndian.AppendUint32(b, end)
-	return alphabet.EncodeToString(append(b, sign(key, b)...))
+	return tokenEncoding.EncodeToString(append(b, sign(key, b)...))
 }
 
-// ParseToken returns what a word says. ok is false if none of the keys has signed it.
-func ParseToken(keys [][]byte, word string) (t Token, ok bool) {
-	if len(word) > maxWord {
+// ParseToken decodes a token. ok is false if it is malformed or not signed by any of the keys.
+func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
+	if len(token) > maxTokenLength {
 		return t, false
 	}
-	b, err := alphabet.DecodeString(word)
+	b, err := tokenEncoding.DecodeString(token)
 	if err != nil {
 		return t, false
 	}
-	n := len(b) - signature
+	n := len(b) - signatureSize
 	switch n {
 	case 4 + 4:
 		t.Source = netip.PrefixFrom(netip.AddrFrom4([4]byte(b)), 32)
@@ -83,5 +83,5 @@ func ParseToken(keys [][]byte, word string) (t Token, ok bool) {
 func sign(key, b []byte) []byte {
 	h := hmac.New(sha256.New, key)
 	h.Write(b)
-	return h.Sum(nil)[:signature]
+	return h.Sum(nil)[:signatureSize]
 }

@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// TestToken: a word says what was put into it, and nobody can make or change one without the key.
-func TestToken(t *testing.T) {
+func TestTokenRoundTripsAndRejectsForgery(t *testing.T) {
 	ours, next, other := []byte("our key"), []byte("our next key"), []byte("the key of another site")
 	until := time.Date(2026, 12, 26, 9, 0, 0, 0, time.UTC)
 	for _, x := range []struct {
@@ -21,27 +20,27 @@ func TestToken(t *testing.T) {
 		{"2001:db8:1:2::25/128", until, 40},
 		{"198.51.100.7/32", time.Time{}, 24},
 	} {
-		word := MakeToken(ours, netip.MustParsePrefix(x.source), x.until)
-		got, ok := ParseToken([][]byte{next, ours}, word)
-		if !ok || got != (Token{netip.MustParsePrefix(x.source), x.until}) || len(word) != x.length {
-			t.Errorf("%s: %q says %+v, %v", x.source, word, got, ok)
+		token := MakeToken(ours, netip.MustParsePrefix(x.source), x.until)
+		got, ok := ParseToken([][]byte{next, ours}, token)
+		if !ok || got != (Token{netip.MustParsePrefix(x.source), x.until}) || len(token) != x.length {
+			t.Errorf("%s: %q decodes to %+v, %v", x.source, token, got, ok)
 		}
-		if got, ok := ParseToken([][]byte{other}, word); ok {
-			t.Errorf("another site takes it: %+v", got)
+		if got, ok := ParseToken([][]byte{other}, token); ok {
+			t.Errorf("the token is valid under another key: %+v", got)
 		}
-		for i := range word {
-			forged := word[:i] + string(word[i]^1) + word[i+1:]
+		for i := range token {
+			forged := token[:i] + string(token[i]^1) + token[i+1:]
 			if got, ok := ParseToken([][]byte{ours}, forged); ok {
-				t.Errorf("%q is no word of ours, and says %+v", forged, got)
+				t.Errorf("forged token %q decodes to %+v", forged, got)
 			}
-			if _, ok := ParseToken([][]byte{ours}, word[:i]); ok {
-				t.Errorf("%q is cut off, and counts", word[:i])
+			if _, ok := ParseToken([][]byte{ours}, token[:i]); ok {
+				t.Errorf("truncated token %q is accepted", token[:i])
 			}
 		}
 	}
-	for _, word := range []string{"", "index.html", strings.Repeat("A", 24), strings.Repeat("A", 1e6), "\x00"} {
-		if _, ok := ParseToken([][]byte{ours}, word); ok {
-			t.Errorf("%.30q counts", word)
+	for _, token := range []string{"", "index.html", strings.Repeat("A", 24), strings.Repeat("A", 1e6), "\x00"} {
+		if _, ok := ParseToken([][]byte{ours}, token); ok {
+			t.Errorf("invalid token %.30q is accepted", token)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Copy this file to the Prometheus server, and name it under rule_files in prometheus.yml.
+# Prometheus alert rules. Copy this file to the Prometheus server and add it to rule_files in prometheus.yml.
 groups:
   - name: mxshield
     rules:

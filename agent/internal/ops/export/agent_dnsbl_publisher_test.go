@@ -30,7 +30,7 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	}
 	p := agent.Publisher
 	agenttest.Go(t, p.Run)
-	agenttest.Eventually(t, "it is served", func() bool { return p.Server.Load() != nil })
+	agenttest.Eventually(t, "the zone is served", func() bool { return p.Server.Load() != nil })
 
 	var ahead atomic.Int64
 	r, err := resolve.New(resolve.Options{Servers: []netip.AddrPort{p.Server.Load().Addr()}, Now: func() time.Time { return now.Add(time.Duration(ahead.Load())) }})
@@ -44,11 +44,11 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	}
 	e := dnslist.NewEngine(dnslist.Options{Lists: []dnslist.List{l}, Resolver: r})
 	agenttest.Go(t, func(ctx context.Context) { _ = e.Run(ctx) })
-	agenttest.Eventually(t, "it has passed its tests", func() bool {
+	agenttest.Eventually(t, "the zone passes the health checks", func() bool {
 		z := e.Status().Zones[0]
 		return z.IPv4.State == dnslist.OK && z.IPv6.State == dnslist.OK
 	})
-	says := func(a string) dnslist.Says {
+	lookup := func(a string) dnslist.Says {
 		t.Helper()
 		list := e.Report(t.Context(), netip.MustParseAddr(a))
 		if len(list) != 1 {
@@ -59,12 +59,12 @@ func TestPublishedZoneWorksAsDNSBL(t *testing.T) {
 	check := func(what string, want dnslist.Says) {
 		t.Helper()
 		for _, a := range []string{"198.18.0.1", "2001:db8:66::25"} {
-			if got := says(a); got != want {
+			if got := lookup(a); got != want {
 				t.Errorf("%s: %s is %s", what, a, got)
 			}
 		}
 		for _, a := range []string{"198.18.0.2", "2001:db8:67::25"} {
-			if got := says(a); got != dnslist.Clean {
+			if got := lookup(a); got != dnslist.Clean {
 				t.Errorf("%s: %s is %s", what, a, got)
 			}
 		}

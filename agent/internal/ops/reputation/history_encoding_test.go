@@ -15,8 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// TestRelease: what 0.1.0 has stored is taken over whole.
-func TestRelease(t *testing.T) {
+func TestStateOfVersion010IsMigrated(t *testing.T) {
 	saved, err := os.ReadFile("testdata/release-0.1.0.json")
 	if err != nil {
 		t.Fatal(err)
@@ -29,27 +28,27 @@ func TestRelease(t *testing.T) {
 	}
 	check := func() {
 		t.Helper()
-		for i, p := range w.Past(netip.MustParseAddr("198.51.100.25"), netip.MustParseAddr("198.51.100.26"), netip.MustParseAddr("2001:db8:25::")) {
+		for i, p := range w.History(netip.MustParseAddr("198.51.100.25"), netip.MustParseAddr("198.51.100.26"), netip.MustParseAddr("2001:db8:25::")) {
 			want := []string{
 				"198.51.100.25 can be given out: clean since 2000-01-16; listed by a.test for 5 days in 2000",
-				"198.51.100.26 should rest until 2000-05-09: clean only since 2000-04-09; listed by b.test for 5 days in 2000", // it left the config
+				"198.51.100.26 should rest until 2000-05-09: clean only since 2000-04-09; listed by b.test for 5 days in 2000", // this address was removed from the config
 				"2001:db8:25::/64 can be given out: clean since 2000-01-01",
 			}[i]
-			if p.Words != want {
-				t.Errorf("%s: %s", p.Address, p.Words)
+			if p.Summary != want {
+				t.Errorf("%s: %s", p.Address, p.Summary)
 			}
 		}
 		if e := w.Events(netip.Addr{}, 10); len(e) != 3 {
 			t.Errorf("%+v", e)
 		}
-		if o := w.Own()[0]; len(o.Lists) != 2 || o.Lists[0].Says != dnslist.Clean || o.Lists[0].Since.IsZero() {
+		if o := w.Addresses()[0]; len(o.Lists) != 2 || o.Lists[0].Result != dnslist.Clean || o.Lists[0].Since.IsZero() {
 			t.Errorf("%+v", o)
 		}
 	}
 	check()
 	var ok bool
-	if o.Past, ok = w.SavePast(); !ok {
-		t.Error("what was taken over is not saved")
+	if o.SavedHistory, ok = w.SaveHistory(); !ok {
+		t.Error("the migrated history is not saved")
 	}
 	if w, err = NewChecker(o); err != nil {
 		t.Fatal(err)
@@ -57,8 +56,8 @@ func TestRelease(t *testing.T) {
 	check()
 }
 
-// TestBackToRelease: somebody went back to 0.1.0 for weeks, which writes events and no past. Nothing that it saw is lost.
-func TestBackToRelease(t *testing.T) {
+// Version 0.1.0 writes events but no history. After a downgrade for some weeks, none of its listings are lost.
+func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	now := start
 	own := netip.MustParseAddr("198.51.100.25")
@@ -68,16 +67,16 @@ func TestBackToRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	clean := []dnslist.Answer{{Zone: "a.test", Says: dnslist.Clean}}
-	w.take(w.own[0], clean)
-	o.Past, _ = w.SavePast()
-	f, _ := w.present()
+	w.applyResults(w.own[0], clean)
+	o.SavedHistory, _ = w.SaveHistory()
+	f, _ := w.stateToSave()
 	event := func(day int, after time.Duration, what string) {
 		f.Events = append(f.Events, Event{Time: start.AddDate(0, 0, day).Add(after), Address: own, List: "a.test", What: what, Words: "XBL"})
 	}
 	event(5, 0, Listed)
 	event(15, 0, Delisted)
 	event(16, 0, Listed)
-	event(16, time.Minute, Delisted) // the list was broken
+	event(16, time.Minute, Delisted) // a brief listing by a broken DNSBL
 	if o.Saved, err = json.Marshal(f); err != nil {
 		t.Fatal(err)
 	}
@@ -85,30 +84,31 @@ func TestBackToRelease(t *testing.T) {
 	if w, err = NewChecker(o); err != nil {
 		t.Fatal(err)
 	}
-	w.take(w.own[0], clean)
-	if p := w.Past(own)[0]; p.Fit != FitWait || len(p.Listings) != 1 || w.past.listings != 1 {
+	w.applyResults(w.own[0], clean)
+	if p := w.History(own)[0]; p.Suitability != RecentlyListed || len(p.Listings) != 1 || w.history.listingCount != 1 {
 		t.Errorf("%+v", p)
 	}
 }
 
-// fiveYears is the past of 4,096 addresses on five lists. Every tenth was listed for some days in each year.
-func fiveYears() (*past, time.Time) {
-	p := newPast(8 * time.Hour)
+// fiveYearHistory returns the history of 4,096 addresses on five DNSBLs. Every tenth address is listed for a few days
+// each year.
+func fiveYearHistory() (*historyStore, time.Time) {
+	p := newHistoryStore(8 * time.Hour)
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := netip.MustParseAddr("198.18.0.0")
 	for i := range 4096 {
-		r := p.of(a, now.AddDate(-5, 0, 0))
+		r := p.monitoredRecord(a, now.AddDate(-5, 0, 0))
 		for year := range 5 {
-			r.count(2021+year, 1000*i)
+			r.countMail(2021+year, 1000*i)
 			if i%10 == 0 {
 				from := now.AddDate(-5+year, 3, i%28)
-				p.add(r, Listing{List: fmt.Sprintf("list%d.example.net", i%5), From: from, Until: from.AddDate(0, 0, 5), Codes: []netip.Addr{netip.MustParseAddr("127.0.0.4")}, Words: "XBL"})
+				p.addListing(r, Listing{List: fmt.Sprintf("list%d.example.net", i%5), From: from, Until: from.AddDate(0, 0, 5), Codes: []netip.Addr{netip.MustParseAddr("127.0.0.4")}, Words: "XBL"})
 			}
 		}
 		a = a.Next()
 	}
 	for i := range 5 {
-		for month := range 60 { // the agent was off once a month
+		for month := range 60 { // the agent was stopped once a month
 			from := now.AddDate(-5, month, 0)
 			p.lists[fmt.Sprintf("list%d.example.net", i)] = append(p.lists[fmt.Sprintf("list%d.example.net", i)], Period{from, from.AddDate(0, 0, 25)})
 		}
@@ -116,51 +116,49 @@ func fiveYears() (*past, time.Time) {
 	return p, now
 }
 
-// TestSize: the past of thousands of addresses is small, comes back whole, and loses of a damaged part only that part.
-func TestSize(t *testing.T) {
-	p, now := fiveYears()
-	b, err := encode(p.content())
+func TestLargeHistoryIsCompactAndToleratesDamage(t *testing.T) {
+	p, now := fiveYearHistory()
+	b, err := encodeHistory(p.toLines())
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%d bytes for %d addresses, %d listings", len(b), len(p.addresses), p.listings)
+	t.Logf("%d bytes for %d addresses, %d listings", len(b), len(p.addresses), p.listingCount)
 	if len(b) > 1<<20 {
 		t.Errorf("%d bytes", len(b))
 	}
-	again := newPast(8 * time.Hour)
-	if n := again.load(b, now); n != 0 || !reflect.DeepEqual(again.addresses, p.addresses) || !reflect.DeepEqual(again.lists, p.lists) || again.listings != p.listings {
-		t.Errorf("%d damaged lines, and something is not what it was", n)
+	again := newHistoryStore(8 * time.Hour)
+	if n := again.load(b, now); n != 0 || !reflect.DeepEqual(again.addresses, p.addresses) || !reflect.DeepEqual(again.lists, p.lists) || again.listingCount != p.listingCount {
+		t.Errorf("%d corrupt lines, or the restored history differs", n)
 	}
 	broken := bytes.Clone(b)
 	for i := range 300 {
 		broken[len(b)/2+i] = 0
 	}
-	hurt := newPast(8 * time.Hour)
+	hurt := newHistoryStore(8 * time.Hour)
 	if n := hurt.load(broken[:len(b)-10], now); n == 0 || len(hurt.addresses) < 4085 {
 		t.Errorf("%d damaged lines, %d addresses", n, len(hurt.addresses))
 	}
 	later := bytes.ReplaceAll(b, []byte(`{"address"`), []byte(`{"new":{"x":[1]},"address"`))
-	next := newPast(8 * time.Hour)
+	next := newHistoryStore(8 * time.Hour)
 	if n := next.load(append(later, "{\"other\":1}\n"...), now); n != 0 || len(next.addresses) != 4096 {
-		t.Errorf("what a later release adds costs %d lines", n)
+		t.Errorf("unknown fields made %d lines unreadable", n)
 	}
 }
 
-// TestFlapping: a list that changes its mind each day pushes out neither other lists nor the first years.
-func TestFlapping(t *testing.T) {
-	p := newPast(time.Hour)
+func TestFlappingDNSBLDoesNotEvictOtherHistory(t *testing.T) {
+	p := newHistoryStore(time.Hour)
 	now := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := netip.MustParseAddr("198.51.100.25")
 	first := now
-	p.add(p.of(a, now), Listing{List: "other.test", From: now, Until: now.Add(time.Hour)})
+	p.addListing(p.monitoredRecord(a, now), Listing{List: "other.test", From: now, Until: now.Add(time.Hour)})
 	for range 2000 {
-		p.answered(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now, now.Add(time.Hour))
-		p.answered(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Clean}, now, now.Add(2*time.Hour))
+		p.recordResult(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now, now.Add(time.Hour))
+		p.recordResult(a, dnslist.Answer{Zone: "a.test", Says: dnslist.Clean}, now, now.Add(2*time.Hour))
 		now = now.Add(24 * time.Hour)
 	}
 	r := p.addresses[a]
-	if len(r.Listings) != maxListings+1 || p.listings != len(r.Listings) || r.Listings[1].From != first {
-		t.Errorf("%d listings, the first of %s", len(r.Listings), r.Listings[1].From)
+	if len(r.Listings) != maxListingsPerPair+1 || p.listingCount != len(r.Listings) || r.Listings[1].From != first {
+		t.Errorf("%d listings, the first starts at %s", len(r.Listings), r.Listings[1].From)
 	}
 	for i, l := range r.Listings[1:] {
 		if l.Until.Before(l.From) || l.Open || i > 0 && l.From.Before(r.Listings[i].Until) {
@@ -169,7 +167,7 @@ func TestFlapping(t *testing.T) {
 	}
 }
 
-// FuzzPast: whatever stands in the state file, a past comes of it that can go on and be saved.
+// FuzzPast checks that any saved data yields a history that can be updated and saved again.
 func FuzzPast(f *testing.F) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	f.Add([]byte(`{"format":1}
@@ -178,13 +176,13 @@ func FuzzPast(f *testing.F) {
 `))
 	f.Add([]byte(`{"answers":"a.test","times":[[5,0],[9e18,-1]]}` + "\n" + `{"address":"::1","watched":[[0,0],[1,0]],"listed":[{"list":"a.test","from":-1,"until":9}]}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		p := newPast(time.Hour)
+		p := newHistoryStore(time.Hour)
 		p.load(b, now)
 		own := netip.MustParseAddr("198.51.100.25")
-		p.watch(map[netip.Addr]*Own{own: {}}, now)
-		p.answered(own, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now.Add(-time.Hour), now)
-		x := p.about(own, []Standing{{List: "a.test", Says: dnslist.Listed, Since: now.Add(-time.Hour), Checked: now}}, p.answers(), now)
-		if len(x.Watched) == 0 || x.Words == "" {
+		p.updateMonitored(map[netip.Addr]*Own{own: {}}, now)
+		p.recordResult(own, dnslist.Answer{Zone: "a.test", Says: dnslist.Listed}, now.Add(-time.Hour), now)
+		x := p.summarize(own, []ListStatus{{List: "a.test", Result: dnslist.Listed, Since: now.Add(-time.Hour), Checked: now}}, p.responsePeriods(), now)
+		if len(x.Watched) == 0 || x.Summary == "" {
 			t.Fatalf("%+v", x)
 		}
 		for _, l := range x.Listings {
@@ -192,19 +190,19 @@ func FuzzPast(f *testing.F) {
 				t.Fatalf("%+v", l)
 			}
 		}
-		out, err := encode(p.content())
+		out, err := encodeHistory(p.toLines())
 		if err != nil {
 			t.Fatal(err)
 		}
-		again := newPast(time.Hour)
+		again := newHistoryStore(time.Hour)
 		if n := again.load(out, now); n != 0 || strings.Count(string(out), "\n") != 1+len(p.lists)+len(p.addresses) {
 			t.Fatalf("%d lines cannot be read again:\n%s", n, out)
 		}
 	})
 }
 
-// TestDamagedOnce: the next Save replaces what is damaged, so that only one start tells of it.
-func TestDamagedOnce(t *testing.T) {
+// Save overwrites corrupt state, so that only one startup logs a warning about it.
+func TestSaveReplacesCorruptState(t *testing.T) {
 	w, err := NewChecker(Options{Own: prefixes("198.51.100.25/32"), Saved: []byte("{"), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

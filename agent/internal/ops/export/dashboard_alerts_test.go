@@ -24,8 +24,8 @@ import (
 
 const alertsFile = "share/alerts.yaml"
 
-// promtool returns the path of Prometheus' checker, or skips the test.
-func promtool(t *testing.T) string {
+// findPromtool returns the path of promtool, or skips the test if it is unavailable.
+func findPromtool(t *testing.T) string {
 	t.Helper()
 	path, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
 	if err != nil {
@@ -34,8 +34,8 @@ func promtool(t *testing.T) string {
 	return path
 }
 
-// page is what Prometheus would read of a host with this status.
-func page(t *testing.T, s control.Status) []byte {
+// renderMetrics returns the text that Prometheus would scrape from a host with status s.
+func renderMetrics(t *testing.T, s control.Status) []byte {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	if err := reg.Register(newCollector(func() control.Status { return s })); err != nil {
@@ -54,17 +54,17 @@ func page(t *testing.T, s control.Status) []byte {
 	return b.Bytes()
 }
 
-func scraped(t *testing.T, minutes int, host string, s control.Status) []lab.PromSeries {
+func scrapeSeries(t *testing.T, minutes int, host string, s control.Status) []lab.PromSeries {
 	t.Helper()
-	list, err := lab.ScrapedFor(minutes, host, page(t, s))
+	list, err := lab.ScrapedFor(minutes, host, renderMetrics(t, s))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return list
 }
 
-// alerts returns the names and expressions of the rules that ship.
-func alerts(t *testing.T) map[string]string {
+// loadAlertRules returns the expressions of the shipped alert rules, keyed by alert name.
+func loadAlertRules(t *testing.T) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile(alertsFile)
 	if err != nil {
@@ -85,39 +85,38 @@ func alerts(t *testing.T) map[string]string {
 	return all
 }
 
-// queries returns the queries of the board, by the titles of their panels.
-func queries(t *testing.T) map[string]string {
+// loadDashboardQueries returns the queries of the Grafana dashboard, keyed by panel title.
+func loadDashboardQueries(t *testing.T) map[string]string {
 	t.Helper()
 	text, err := os.ReadFile("share/grafana.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var board struct {
+	var dashboard struct {
 		Panels []struct {
 			Title   string
 			Targets []struct{ Expr string }
 		}
 	}
-	if err := json.Unmarshal(text, &board); err != nil {
+	if err := json.Unmarshal(text, &dashboard); err != nil {
 		t.Fatal(err)
 	}
 	all := map[string]string{}
-	for _, p := range board.Panels {
+	for _, p := range dashboard.Panels {
 		for i, q := range p.Targets {
-			// Grafana fills in its variables.
+			// Substitute the variables as Grafana would.
 			all[fmt.Sprintf("%s %d", p.Title, i)] = strings.NewReplacer("$__rate_interval", "5m", "$instance", ".*").Replace(q.Expr)
 		}
 	}
 	return all
 }
 
-// TestNamesInUse: the board and the alerts ask only for metrics that the agent serves.
-func TestNamesInUse(t *testing.T) {
-	served := string(page(t, full()))
+func TestDashboardAndAlertsUseExportedMetrics(t *testing.T) {
+	served := string(renderMetrics(t, fullStatus()))
 	name := regexp.MustCompile(`\bmxshield_\w+`)
-	for _, list := range []map[string]string{alerts(t), queries(t)} {
+	for _, list := range []map[string]string{loadAlertRules(t), loadDashboardQueries(t)} {
 		if len(list) == 0 {
-			t.Error("nothing is asked for")
+			t.Error("no queries found")
 		}
 		for what, expr := range list {
 			names := name.FindAllString(expr, -1)
@@ -126,19 +125,18 @@ func TestNamesInUse(t *testing.T) {
 			}
 			for _, n := range names {
 				if !strings.Contains(served, "\n# TYPE "+n+" ") {
-					t.Errorf("%s asks for %s, which no agent serves", what, n)
+					t.Errorf("%s uses %s, which the agent does not export", what, n)
 				}
 			}
 		}
 	}
 }
 
-// TestBoard: Prometheus can parse each query of the board, and finds something for it.
-func TestBoard(t *testing.T) {
+func TestDashboardQueriesReturnData(t *testing.T) {
 	t.Parallel()
-	tool := promtool(t)
-	test := lab.PromTest{Interval: "1m", Series: scraped(t, 60, "mx1", full())}
-	for _, expr := range queries(t) {
+	tool := findPromtool(t)
+	test := lab.PromTest{Interval: "1m", Series: scrapeSeries(t, 60, "mx1", fullStatus())}
+	for _, expr := range loadDashboardQueries(t) {
 		test.Queries = append(test.Queries, lab.PromQuery{Expr: "count(" + expr + ") > bool 0", At: "1h", Samples: []lab.PromSample{{Labels: "{}", Value: 1}}})
 	}
 	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test}); err != nil {
@@ -146,20 +144,19 @@ func TestBoard(t *testing.T) {
 	}
 }
 
-// TestAlerts: each alert fires for the host that needs it, and none for the quiet one.
-func TestAlerts(t *testing.T) {
+func TestAlertRulesFireOnlyForAffectedHost(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: long")
 	}
 	t.Parallel()
-	tool := promtool(t)
+	tool := findPromtool(t)
 	if out, err := exec.Command(tool, "check", "rules", alertsFile).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	quiet := full()
+	quiet := fullStatus()
 	quiet.Warnings, quiet.Off, quiet.Notify, quiet.Own.Listed, quiet.Flood.Since = nil, nil, nil, 0, time.Time{}
 	const minutes = 100
-	test := lab.PromTest{Interval: "1m", Series: append(scraped(t, minutes, "quiet", quiet), scraped(t, 60, "MxshieldGone", quiet)...)}
+	test := lab.PromTest{Interval: "1m", Series: append(scrapeSeries(t, minutes, "quiet", quiet), scrapeSeries(t, 60, "MxshieldGone", quiet)...)}
 	fires := []string{"MxshieldGone"}
 	for name, spoil := range map[string]func(s *control.Status){
 		"MxshieldOff":              func(s *control.Status) { s.Off = &control.Off{} },
@@ -171,7 +168,7 @@ func TestAlerts(t *testing.T) {
 	} {
 		s := quiet
 		spoil(&s)
-		test.Series = append(test.Series, scraped(t, minutes, name, s)...)
+		test.Series = append(test.Series, scrapeSeries(t, minutes, name, s)...)
 		fires = append(fires, name)
 	}
 	query := lab.PromQuery{Expr: `count by (alertname, instance) (ALERTS{alertstate="firing"})`, At: fmt.Sprintf("%dm", minutes)}
@@ -188,9 +185,9 @@ func TestAlerts(t *testing.T) {
 	if err := lab.TestRules(t.Context(), tool, alertsFile, []lab.PromTest{test, outage}); err != nil {
 		t.Error(err)
 	}
-	for name := range alerts(t) {
+	for name := range loadAlertRules(t) {
 		if !slices.Contains(fires, name) {
-			t.Errorf("nothing shows that %s fires", name)
+			t.Errorf("no test case covers alert %s", name)
 		}
 	}
 }

@@ -1,0 +1,95 @@
+package export
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/known"
+	"github.com/mxshield/mxshield/agent/internal/enforce/dnszone"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+)
+
+// loopbackPrefixes are always allowed to query the published zone.
+var loopbackPrefixes = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
+
+// Publisher serves the block table as a DNSBL.
+type Publisher struct {
+	node     string
+	table    *block.Table
+	known    *known.Sources
+	isOff    func() bool     // reports whether filtering is disabled
+	cfg      *config.Publish // nil if publishing is disabled
+	log      *slog.Logger
+	warnings *health.Warnings
+	sockets  *fdstore.Sockets
+	Server   atomic.Pointer[dnszone.Server] // nil until the DNS server is listening
+}
+
+// NewPublisher returns a Publisher for the zone and address in cfg. off reports whether filtering is disabled.
+func NewPublisher(cfg *config.Publish, node string, t *block.Table, known *known.Sources, off func() bool, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Publisher {
+	return &Publisher{cfg: cfg, node: node, table: t, known: known, isOff: off, sockets: sockets, log: log, warnings: warnings}
+}
+
+// Run serves the zone until ctx is canceled. A failure to serve does not affect packet filtering.
+func (p *Publisher) Run(ctx context.Context) {
+	if p.cfg == nil {
+		return
+	}
+	Retry(ctx, p.warnings, "publish", "the block table is not served as a DNS list; it is tried again", func() error {
+		s, err := dnszone.Listen(dnszone.Options{Zone: p.cfg.Zone, Known: p.cfg.Known, Listen: p.cfg.Listen, Clients: slices.Concat(loopbackPrefixes, p.cfg.Clients), Node: p.node, Lookup: p.Lookup, KnownAs: p.KnownAs, Log: p.log,
+			ListenUDP: p.sockets.ListenUDP, ListenTCP: p.sockets.ListenTCP})
+		if err != nil {
+			return err
+		}
+		p.warnings.Clear("publish")
+		p.log.Info("serving the block table as a DNS list", "zone", p.cfg.Zone, "listen", s.Addr())
+		p.Server.Store(s)
+		return s.Run(ctx)
+	})
+}
+
+// Lookup returns the DNSBL listing for a. An address is listed if this host drops its packets. Nothing is listed in a
+// dry run or while filtering is off, because other servers would then reject mail that this host accepts.
+func (p *Publisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
+	if p.isOff() {
+		return dnszone.Listing{}, false
+	}
+	by := p.table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now())
+	if !by.Drop || by.By == nil {
+		return dnszone.Listing{}, false
+	}
+	return dnszone.Listing{Prefix: by.By.Prefix, Cause: by.By.Cause, Until: by.Until}, true
+}
+
+// KnownSenderReason describes why a is a known sender, or returns "" if it is not one. An address qualifies if its mail
+// was accepted on two days or if local users send mail to it. A login is no evidence of legitimate mail, and a blocked
+// source never qualifies.
+func (p *Publisher) KnownAs(a netip.Addr) string {
+	now := time.Now()
+	why := p.known.Of(a, p.table.Steady(now))
+	if why = (known.Why{Days: why.Days, Wrote: why.Wrote}); why.Days < 2 && !why.Wrote || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {
+		return ""
+	}
+	return why.String()
+}
+
+// Status adds the served zone to the status.
+func (p *Publisher) Status(to *control.Status, _ map[string]string) {
+	if p.cfg == nil {
+		return
+	}
+	st := &control.Publish{Zone: p.cfg.Zone, Known: p.cfg.Known, Listen: p.cfg.Listen.String()}
+	if s := p.Server.Load(); s != nil {
+		n := s.Stats()
+		st.Listen, st.Queries, st.Listed, st.Refused = s.Addr().String(), n.Queries, n.Listed, n.Refused
+	}
+	to.Publish = st
+}

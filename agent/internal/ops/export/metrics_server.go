@@ -1,0 +1,108 @@
+package export
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+// MetricsServer serves the metrics to Prometheus.
+type Scrapes struct {
+	addr      netip.AddrPort // invalid if metrics are disabled
+	log       *slog.Logger
+	warnings  *health.Warnings
+	sockets   *fdstore.Sockets
+	status    func() control.Status
+	boundAddr atomic.Pointer[string] // the listener's address, or nil while not serving
+}
+
+func NewScrapes(addr netip.AddrPort, sockets *fdstore.Sockets, status func() control.Status, log *slog.Logger, warnings *health.Warnings) *Scrapes {
+	return &Scrapes{addr: addr, log: log, warnings: warnings, sockets: sockets, status: status}
+}
+
+// newRegistry returns a registry with the metrics of the agent, the Go runtime and the process.
+func (s *Scrapes) newRegistry(g *task.Group) (*prometheus.Registry, error) {
+	reg := prometheus.NewRegistry()
+	return reg, errors.Join(
+		reg.Register(guardedCollector{newCollector(s.status), g}),
+		reg.Register(collectors.NewGoCollector()),
+		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
+	)
+}
+
+// guardedCollector forwards a panic in Collect to a task group, because the registry calls Collect in its own
+// goroutines.
+type guardedCollector struct {
+	prometheus.Collector
+	group *task.Group
+}
+
+func (c guardedCollector) Collect(to chan<- prometheus.Metric) {
+	defer c.group.Recover()
+	c.Collector.Collect(to)
+}
+
+// Run serves metrics until ctx is canceled. If a scrape panics, Run closes the listener and re-panics. It may then be
+// called again.
+func (s *Scrapes) Run(ctx context.Context) error {
+	if !s.addr.IsValid() {
+		return nil
+	}
+	g, ctx := task.WithContext(ctx)
+	defer g.Wait()
+	reg, err := s.newRegistry(g)
+	if err != nil {
+		return err
+	}
+	Retry(ctx, s.warnings, "metrics", "there are no metrics; it is tried again", func() error {
+		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
+		if err != nil {
+			return err
+		}
+		s.warnings.Clear("metrics")
+		s.log.Info("serving metrics", "listen", l.Addr())
+		bound := l.Addr().String()
+		s.boundAddr.Store(&bound)
+		defer s.boundAddr.Store(nil)
+		return Serve(ctx, l, reg, s.status, s.log)
+	})
+	return nil
+}
+
+// Status adds the address of the metrics endpoint to the status.
+func (s *Scrapes) Status(to *control.Status, _ map[string]string) {
+	if addr := s.boundAddr.Load(); addr != nil {
+		to.Metrics = *addr
+	}
+}
+
+// CheckMetrics prints the URL of the metrics endpoint and verifies that its address can be bound.
+func CheckMetrics(addr netip.AddrPort, running bool, p func(name, format string, a ...any)) error {
+	p("metrics", "http://%s/metrics", addr)
+	l, err := net.Listen("tcp", addr.String())
+	switch {
+	case err == nil:
+		defer l.Close()
+		if !addr.Addr().IsLoopback() {
+			p("", "note: the metrics need no authentication, so restrict access to this port with a firewall")
+		}
+	case running && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
+	default:
+		return fmt.Errorf("metrics: %w", hint.Add(err, listenHint(err)))
+	}
+	return nil
+}

@@ -1,0 +1,190 @@
+package feeds
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"strings"
+	"time"
+	"unique"
+
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// lapiClient is a client for the bouncer endpoints of CrowdSec's local API. See decisions.go and usagemetrics.go in
+// pkg/apiserver/controllers/v1 of CrowdSec 1.7.8.
+type lapiClient struct {
+	url    string
+	key    string
+	client *fetch.Client
+}
+
+const (
+	maxStreamBytes = 512 << 20 // enough for about two million decisions
+	streamTimeout  = 2 * time.Minute
+	newKeyHint     = "`cscli bouncers add mxshield` prints a new key"
+)
+
+func newLAPI(url, key, agent string) *lapiClient {
+	// The LAPI derives the bouncer's type and version from a User-Agent of the form name/version.
+	client := fetch.New(fetch.Options{Agent: agent, MaxBytes: maxStreamBytes, Timeout: streamTimeout, Secrets: append(urlSecrets(url), key)})
+	return &lapiClient{strings.TrimSuffix(url, "/"), key, client}
+}
+
+// decisionStream holds the relevant decisions from one LAPI response.
+type decisionStream struct {
+	bans    []banDecision
+	deleted []netip.Prefix
+}
+
+// banDecision is a new ban from a LAPI response.
+type banDecision struct {
+	prefix   netip.Prefix
+	origin   string // origin label for the usage metrics
+	duration time.Duration
+}
+
+// decode parses a LAPI response incrementally. It may hold a million decisions, so the raw ones are not retained.
+func (s *decisionStream) decode(from io.Reader) error {
+	d := json.NewDecoder(from)
+	if first, err := d.Token(); err != nil || first != json.Delim('{') {
+		return cmp.Or(err, errNoDecisionList)
+	}
+	for d.More() {
+		key, err := d.Token()
+		if err != nil {
+			return err
+		}
+		switch key {
+		case "new":
+			err = decodeDecisions(d, s.addBan)
+		case "deleted":
+			err = decodeDecisions(d, s.addDeleted)
+		default:
+			err = d.Decode(new(json.RawMessage))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	_, err := d.Token()
+	return err
+}
+
+func (s *decisionStream) addBan(t *lapiDecision) {
+	p, ok := t.prefix()
+	duration, err := time.ParseDuration(t.Duration)
+	if ok && !t.Simulated && err == nil && duration > 0 {
+		s.bans = append(s.bans, banDecision{p, unique.Make(t.originLabel()).Value(), duration})
+	}
+}
+
+func (s *decisionStream) addDeleted(t *lapiDecision) {
+	if p, ok := t.prefix(); ok {
+		s.deleted = append(s.deleted, p)
+	}
+}
+
+var errNoDecisionList = errors.New("there is no list of decisions in it")
+
+// decodeDecisions calls visit for each decision in a JSON array. The array may be null.
+func decodeDecisions(d *json.Decoder, visit func(*lapiDecision)) error {
+	if first, err := d.Token(); err != nil || first == nil {
+		return err
+	} else if first != json.Delim('[') {
+		return errNoDecisionList
+	}
+	for d.More() {
+		var t lapiDecision
+		if err := d.Decode(&t); err != nil {
+			return err
+		}
+		visit(&t)
+	}
+	_, err := d.Token()
+	return err
+}
+
+// lapiDecision is the JSON form of a decision in a LAPI response.
+type lapiDecision struct {
+	Duration  string `json:"duration"` // time remaining until expiry
+	Origin    string `json:"origin"`
+	Scenario  string `json:"scenario"`
+	Scope     string `json:"scope"`
+	Type      string `json:"type"`
+	Value     string `json:"value"`
+	Simulated bool   `json:"simulated"`
+}
+
+// fetchStream requests all decisions if full is true, and otherwise the changes since the last request. The LAPI
+// returns only the longest decision for each address, and reports a deletion only when no other decision remains.
+func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStream, error) {
+	s := new(decisionStream)
+	_, err := l.do(ctx, http.MethodGet, fmt.Sprintf("/v1/decisions/stream?startup=%t&scopes=ip,range", full), nil, func(from io.Reader) error {
+		err := s.decode(from)
+		if err == io.EOF {
+			err = io.ErrUnexpectedEOF
+		}
+		if err != nil {
+			return fmt.Errorf("its answer is not that of a LAPI: %w", err)
+		}
+		return nil
+	})
+	return s, err
+}
+
+// checkKey verifies that the LAPI accepts the API key. It does not make a running agent miss updates: since version
+// 1.4, this request, unlike any request to the stream endpoint, leaves the key's last-used time unchanged.
+func (l *lapiClient) checkKey(ctx context.Context) error {
+	_, err := l.do(ctx, http.MethodHead, "/v1/decisions?ip=127.0.0.1", nil, nil)
+	return err
+}
+
+// do sends a request and treats any status from 300 up as an error. read is as in [fetch.Client.Stream].
+func (l *lapiClient) do(ctx context.Context, method, path string, body any, read func(io.Reader) error) (*fetch.Answer, error) {
+	var text []byte
+	if body != nil {
+		var err error
+		if text, err = json.Marshal(body); err != nil {
+			return nil, err
+		}
+	}
+	r, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
+	if err != nil {
+		return nil, errors.New("its URL cannot be used") // err would reveal the full URL
+	}
+	r.Header.Set("X-Api-Key", l.key)
+	r.Header.Set("Content-Type", "application/json")
+	a, err := l.client.Stream(ctx, r, read)
+	switch {
+	case err != nil:
+		return a, err
+	case a.Status == http.StatusForbidden || a.Status == http.StatusUnauthorized:
+		// The LAPI returns the same status for an invalid key and for a busy database.
+		return a, hint.New("if it stays so, "+newKeyHint, "it does not take the key, or its database is busy (%s)", a.Says())
+	case a.Status >= 300:
+		return a, errors.New("it answers " + a.Says())
+	}
+	return a, nil
+}
+
+// readAPIKey reads the LAPI key from the environment or from a file. Errors never contain the key.
+func readAPIKey(f Feed) (string, error) {
+	if f.KeyEnv != "" {
+		if key := strings.TrimSpace(os.Getenv(f.KeyEnv)); key != "" {
+			return key, nil
+		}
+		return "", hint.New("set it for the service: `systemctl edit mxshield-agent`", "the variable %s is not set", f.KeyEnv)
+	}
+	key, err := privsep.ReadKeyFile(f.KeyFile)
+	return key, hint.Add(err, newKeyHint)
+}

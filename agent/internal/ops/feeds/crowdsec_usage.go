@@ -1,0 +1,107 @@
+package feeds
+
+import (
+	"context"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// usageReportInterval is how often usage metrics are sent to CrowdSec, as specified under "Remediation Component
+// Metrics" in its documentation.
+const usageReportInterval = 30 * time.Minute
+
+// usageReporter reports to CrowdSec how many packets its decisions have dropped.
+type usageReporter struct {
+	startedAt, lastSent time.Time
+	lastPacketTotal     uint64 // total packet count at the last report
+	unsupported         bool   // the LAPI is too old to accept usage metrics
+}
+
+// usagePayload is the request body for usage metrics. It mirrors AllMetrics in CrowdSec's pkg/models.
+type usagePayload struct {
+	Processors []string               `json:"log_processors"`
+	Components []remediationComponent `json:"remediation_components"`
+}
+
+type remediationComponent struct {
+	Type      string          `json:"type"`
+	Version   string          `json:"version"`
+	StartedAt int64           `json:"utc_startup_timestamp"`
+	Flags     []string        `json:"feature_flags"`
+	OS        osInfo          `json:"os"`
+	Metrics   []metricsWindow `json:"metrics"`
+}
+
+type osInfo struct {
+	Name    string `json:"name"`
+	Version string `json:"version"`
+}
+
+type metricsWindow struct {
+	Items []metricItem `json:"items"`
+	Meta  struct {
+		Window int64 `json:"window_size_seconds"`
+		Now    int64 `json:"utc_now_timestamp"`
+	} `json:"meta"`
+}
+
+type metricItem struct {
+	Name   string            `json:"name"`
+	Unit   string            `json:"unit"`
+	Value  float64           `json:"value"`
+	Labels map[string]string `json:"labels,omitempty"`
+}
+
+// send posts the usage metrics to the LAPI if a report is due.
+func (u *usageReporter) send(ctx context.Context, l *lapiClient, f *Feeds, c *decisionSet, now time.Time) {
+	if u.unsupported || now.Sub(u.lastSent) < usageReportInterval || f.o.DroppedPackets == nil {
+		return
+	}
+	m := metricsWindow{Items: c.usageItems(f)}
+	m.Meta.Window, m.Meta.Now = int64(now.Sub(u.lastSent).Seconds()), now.Unix()
+	packets := f.o.TotalPackets()
+	if packets >= u.lastPacketTotal { // a lower value means that the kernel counters were reset
+		m.Items = append(m.Items, metricItem{Name: "processed", Unit: "packet", Value: float64(packets - u.lastPacketTotal)})
+	}
+	u.lastPacketTotal, u.lastSent = packets, now
+	name, version, _ := strings.Cut(f.o.UserAgent, "/")
+	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	a, err := l.do(ctx, "POST", "/v1/usage-metrics", usagePayload{Processors: []string{}, Components: []remediationComponent{{
+		Type: name, Version: version, StartedAt: u.startedAt.Unix(), Flags: []string{}, OS: osInfo{"linux", strings.TrimSpace(string(kernel))}, Metrics: []metricsWindow{m},
+	}}}, nil)
+	if u.unsupported = a != nil && a.Status == 404; u.unsupported {
+		f.o.Log.Info("this CrowdSec takes no usage metrics: they came with 1.6.3")
+	} else if err != nil {
+		f.o.Log.Warn("CrowdSec was not told what its decisions did", "error", err)
+	}
+}
+
+// usageItems returns the number of active decisions and of the packets that they dropped since the last call, by origin
+// and address family.
+func (ds *decisionSet) usageItems(f *Feeds) (items []metricItem) {
+	type kind struct{ origin, family string }
+	active, dropped := map[kind]int{}, map[kind]uint64{}
+	for p, d := range ds.decisions {
+		k := kind{d.origin, "ipv6"}
+		if p.Addr().Is4() {
+			k.family = "ipv4"
+		}
+		drops := f.o.DroppedPackets(p)
+		more := drops
+		if drops >= d.reportedDrops { // a lower value means that the prefix was blocked again
+			more -= d.reportedDrops
+		}
+		active[k]++
+		dropped[k] += more
+		d.reportedDrops = drops
+		ds.decisions[p] = d
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(active), func(a, b kind) int { return strings.Compare(a.origin+a.family, b.origin+b.family) }) {
+		labels := map[string]string{"origin": k.origin, "ip_type": k.family}
+		items = append(items, metricItem{"active_decisions", "ip", float64(active[k]), labels}, metricItem{"dropped", "packet", float64(dropped[k]), labels})
+	}
+	return items
+}

@@ -1,0 +1,233 @@
+package feeds
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/listfile"
+)
+
+const (
+	maxListBytes             = 16 << 20 // a million addresses; parsed JSON needs ten times this much memory
+	downloadTimeout          = 2 * time.Minute
+	filePollInterval         = time.Minute     // how often a file feed is checked for changes
+	fileSettleTime           = 5 * time.Second // how long a file must be unchanged before it is read
+	unreachableRetryInterval = 5 * time.Minute // retry delay; doubles up to config.MinEvery
+	maxErrorLength           = 200             // in characters
+)
+
+// nextFetch returns the time at which the list should be fetched next.
+func (w *feedWorker) nextFetch(now time.Time) time.Time {
+	w.feeds.applyMu.Lock()
+	defer w.feeds.applyMu.Unlock()
+	r := w.loadRecord()
+	return w.nextFetchLocked(&r, now)
+}
+
+func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
+	if w.File != "" {
+		return r.LastRequest.Add(filePollInterval)
+	}
+	if latest := now.Add(2 * config.MaxEvery); r.NextRequest.After(latest) { // the time was saved while the clock was wrong
+		return now
+	}
+	if earliest := r.LastRequest.Add(config.MinEvery); earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasCopy(r) {
+		return earliest // no local copy: the feed was re-added, or a restart lost the pending list
+	}
+	return r.NextRequest
+}
+
+// refresh fetches the list and activates it if it has changed.
+func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
+	if w.File != "" {
+		w.pollFile(now)
+		return
+	}
+	known := false
+	var before sourceRecord
+	// Persist the request time before sending the request, so that a crash loop cannot exceed the publisher's rate
+	// limit.
+	err := w.updateRecord(func(r *sourceRecord) {
+		r.LastRequest, r.NextRequest = now, now.Add(config.MinEvery)
+		before, known = *r, w.hasCopy(r)
+	})
+	if err != nil {
+		_ = w.updateRecord(func(r *sourceRecord) { r.recordFailure(now, "it is not asked: the state file cannot be written") })
+		return
+	}
+	a, err := w.download(ctx, &before, known)
+	if ctx.Err() != nil {
+		return
+	}
+	list, err := w.parseResponse(a, err)
+	_ = w.updateRecord(func(r *sourceRecord) { // the state writer already warns about a full disk
+		if err != nil {
+			w.scheduleRetry(r, err, now)
+			return
+		}
+		r.NextRequest = now.Add(w.Every + rand.N(w.Every/10))
+		if list == nil {
+			w.confirmUnchanged(r, now)
+			return
+		}
+		r.ETag, r.LastModified = a.Header.Get("ETag"), a.Header.Get("Last-Modified")
+		w.submitList(r, list, now)
+	})
+}
+
+// hasCopy reports whether the list that r.ETag and r.LastModified refer to is available locally.
+func (w *feedWorker) hasCopy(r *sourceRecord) bool {
+	if r.Pending != nil {
+		return w.pendingList != nil
+	}
+	_, ok := w.activeList()
+	return ok
+}
+
+// download requests the list. If known is true, the request is conditional (RFC 9110, section 13.1).
+func (w *feedWorker) download(ctx context.Context, r *sourceRecord, known bool) (*fetch.Answer, error) {
+	q, err := http.NewRequest(http.MethodGet, w.URL, nil)
+	if err != nil {
+		return nil, errors.New("its URL cannot be used") // err would reveal the full URL
+	}
+	q.Close = true
+	if known && r.ETag != "" {
+		q.Header.Set("If-None-Match", r.ETag)
+	}
+	if known && r.LastModified != "" {
+		q.Header.Set("If-Modified-Since", r.LastModified)
+	}
+	return w.newClient().Do(ctx, q)
+}
+
+func (w *feedWorker) newClient() *fetch.Client {
+	return fetch.New(fetch.Options{Agent: w.feeds.o.UserAgent, MaxBytes: maxListBytes, Timeout: downloadTimeout, Secrets: urlSecrets(w.URL), Redirects: true})
+}
+
+// parseResponse returns the list in an HTTP response, or nil if the list has not changed.
+func (w *feedWorker) parseResponse(a *fetch.Answer, err error) (list *block.Prefixes, parseErr error) {
+	defer w.feeds.recoverPanic(&parseErr)
+	switch {
+	case err != nil:
+		return nil, err
+	case a.Status == http.StatusNotModified:
+		return nil, nil
+	case a.Status != http.StatusOK:
+		return nil, errors.New("it answers " + a.Says())
+	}
+	if list, err = parseList(a.Body); err != nil {
+		return nil, errors.New(w.newClient().Redact(err.Error()))
+	}
+	return list, nil
+}
+
+// parseList parses a blocklist. It rejects HTML pages and empty lists.
+func parseList(text []byte) (*block.Prefixes, error) {
+	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("<")) {
+		return nil, errors.New("it is a web page and no list")
+	}
+	l, err := listfile.Read(bytes.NewReader(text))
+	if err != nil {
+		return nil, fmt.Errorf("it is no list: %w", err)
+	}
+	list := new(block.Prefixes)
+	for _, p := range l.Prefixes {
+		if err := list.Add(p); err != nil {
+			return nil, err
+		}
+	}
+	if list.Len() == 0 {
+		return nil, errors.New("it is empty")
+	}
+	return list, nil
+}
+
+// scheduleRetry records a failed download and sets the time of the next attempt.
+func (w *feedWorker) scheduleRetry(r *sourceRecord, err error, now time.Time) {
+	wait := min(config.MinEvery<<min(r.Failures, 10), max(w.Every, config.MinEvery))
+	var later *fetch.Later
+	switch {
+	case errors.As(err, &later):
+		wait = max(wait, time.Until(later.Until))
+	case errors.Is(err, fetch.ErrNotReached):
+		wait = min(unreachableRetryInterval<<min(r.Failures, 10), config.MinEvery)
+	}
+	r.recordFailure(now, shortError(err))
+	r.NextRequest = now.Add(wait)
+}
+
+// shortError formats err as a single line that is short enough for the status output.
+func shortError(err error) string {
+	text := strings.Join(strings.Fields(hint.Text(err)), " ")
+	if r := []rune(text); len(r) > maxErrorLength {
+		return string(r[:maxErrorLength-1]) + "…"
+	}
+	return text
+}
+
+// pollFile reads a file feed if the file has changed.
+func (w *feedWorker) pollFile(now time.Time) {
+	version := ""
+	info, err := os.Stat(w.File)
+	if err == nil {
+		if age := now.Sub(info.ModTime()); age >= 0 && age < fileSettleTime {
+			return // the file may still be being written; run retries in a second
+		}
+		version = fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
+	}
+	_ = w.updateRecord(func(r *sourceRecord) {
+		r.LastRequest = now
+		if err == nil && version == r.ETag && w.hasCopy(r) {
+			w.confirmUnchanged(r, now)
+			return
+		}
+		var list *block.Prefixes
+		if err == nil {
+			list, err = w.readFile()
+		}
+		if err != nil {
+			r.recordFailure(now, shortError(err))
+			return
+		}
+		r.ETag = version
+		w.submitList(r, list, now)
+	})
+}
+
+func (w *feedWorker) readFile() (list *block.Prefixes, err error) {
+	defer w.feeds.recoverPanic(&err)
+	return readFile(w.File)
+}
+
+func readFile(path string) (*block.Prefixes, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return nil, cmp.Or(err, errors.New("it is no file"))
+	}
+	text, err := io.ReadAll(io.LimitReader(f, maxListBytes+1))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(text) > maxListBytes:
+		return nil, fmt.Errorf("it is larger than %d MB", maxListBytes>>20)
+	}
+	return parseList(text)
+}

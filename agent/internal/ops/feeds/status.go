@@ -1,0 +1,89 @@
+package feeds
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"time"
+)
+
+// State is the current status of a configured feed.
+type State struct {
+	Feed
+	Active        bool
+	LastConfirmed time.Time // when the list was last confirmed to be current
+	NextRequest   time.Time // zero for files and CrowdSec, which are polled continuously
+	LastError     string    // error of the last attempt
+	FailingSince  time.Time // time of the first consecutive failure
+	Pending       *PendingList
+}
+
+// States returns the status of each configured feed.
+func (f *Feeds) States() (list []State) {
+	for _, w := range f.currentWorkers() {
+		r := w.loadRecord()
+		s := State{Feed: w.Feed, LastConfirmed: r.LastConfirmed, LastError: r.LastError, FailingSince: r.FailingSince, Pending: r.Pending}
+		_, s.Active = w.activeList()
+		if w.URL != "" {
+			s.NextRequest = r.NextRequest
+		}
+		list = append(list, s)
+	}
+	return list
+}
+
+// A file or CrowdSec feed causes a warning after failing for failureWarningDelay. A URL feed with an active list causes
+// one after maxMissedRefreshes refresh intervals.
+const (
+	failureWarningDelay = 10 * time.Minute
+	maxMissedRefreshes  = 3
+)
+
+// Warning returns a warning for the operator, or "" if the feed needs no attention.
+func (s *State) Warning(now time.Time) string {
+	if w := s.Pending; w != nil {
+		rest := "it blocks nobody until then"
+		if s.Active {
+			rest = "the list before stays in force"
+		}
+		return fmt.Sprintf("feed %s: the new list waits until you agree, because %s%s; %s; `mxshieldctl feed accept %s` brings it into force", s.Name, w.Reason, formatKnownSenders(w), rest, s.Name)
+	}
+	if s.LastError == "" {
+		return ""
+	}
+	limit, what := failureWarningDelay, "is not read"
+	if s.URL != "" && s.Active {
+		limit, what = maxMissedRefreshes*s.Every, "is old"
+	}
+	since := s.LastConfirmed
+	if !s.Active {
+		since, what = s.FailingSince, "blocks nobody"
+	}
+	if now.Sub(since) < limit {
+		return ""
+	}
+	return fmt.Sprintf("feed %s %s since %s: %s: %s", s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.From(), s.LastError)
+}
+
+// formatKnownSenders formats the known senders on a pending list for a warning.
+func formatKnownSenders(w *PendingList) string {
+	if len(w.Senders) == 0 {
+		return ""
+	}
+	var list []string
+	for _, p := range w.Senders {
+		list = append(list, formatPrefix(p))
+	}
+	if w.KnownSenders > len(list) {
+		list = append(list, "...")
+	}
+	return " (" + strings.Join(list, " ") + ")"
+}
+
+// formatPrefix formats p, omitting the prefix length for a single address.
+func formatPrefix(p netip.Prefix) string {
+	if p.IsSingleIP() {
+		return p.Addr().String()
+	}
+	return p.String()
+}

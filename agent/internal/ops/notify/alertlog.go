@@ -1,0 +1,297 @@
+package notify
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// Topic is a category of alerts. Each message covers one topic.
+type Topic struct {
+	Name        string // one-word identifier for scripts and webhooks
+	Subject     string // short phrase for the subject line, such as "own address on a DNS list"
+	NeedsAction bool   // an operator has to take action
+	Delay       time.Duration
+	OneShot     bool   // alerts are single events and get no resolution message
+	ClusterWide bool   // all nodes see the same condition, so only one notifies
+	Impact      string // describes the consequences and what mxshield does meanwhile
+	Command     string // command that shows or fixes the problem
+}
+
+// Alert is a problem that currently exists.
+type Alert struct {
+	Topic   *Topic
+	Key     string    // identifies the alert within its topic
+	Text    string    // description of the problem
+	Hint    string    // remedy that is specific to this alert
+	Subject string    // overrides the topic's subject if set
+	Since   time.Time // start of the problem; zero means now
+}
+
+const (
+	resolveTimeout      = 30 * time.Minute // an alert that is absent for this long is resolved
+	minNotifyInterval   = time.Hour        // per topic; doubles with each message, up to a day
+	day                 = 24 * time.Hour
+	maxAlertRecords     = 1000
+	maxAlertsPerMessage = 3 // further alerts are only counted
+)
+
+// alertLog tracks which alerts have been notified. For each topic, it groups the alerts that fire together into one
+// message, and likewise those that resolve together.
+type alertLog struct {
+	Records  map[string]*alertRecord  `json:"records,omitempty"`
+	Backoffs map[string]*topicBackoff `json:"pauses,omitempty"` // keyed by topic name
+}
+
+// alertRecord is the state of an alert that is active or was resolved within the last day.
+type alertRecord struct {
+	Topic       string    `json:"topic"`
+	Text        string    `json:"text"`
+	Hint        string    `json:"cure,omitempty"`
+	Subject     string    `json:"subject,omitempty"`
+	Since       time.Time `json:"since"`
+	MessageID   string    `json:"message,omitempty"` // ID of the message that reported the alert
+	Ended       time.Time `json:"ended,omitzero"`
+	Recurrences int       `json:"again,omitempty"` // times the alert fired again within a day
+	OneShot     bool      `json:"once,omitempty"`
+	Hash        uint32    `json:"mark,omitempty"` // identifies a cluster-wide alert to peers
+
+	peerStoppedAt time.Time // when the peer that reported the alert stopped announcing it
+	// absentSince is when the alert was first found missing. It is not persisted, because an agent that has just
+	// started has not detected all alerts yet.
+	absentSince time.Time
+}
+
+type topicBackoff struct {
+	LastSent time.Time     `json:"told"`
+	Interval time.Duration `json:"for"`
+}
+
+// takeoverDelay is how long this node waits before it reports an alert that a peer reported but no longer announces. It
+// allows for DNSBL listings, which may be checked only once an hour.
+const takeoverDelay = time.Hour
+
+// deferToPeers suppresses the notification for an alert while a peer that has reported it still considers it active.
+func (r *alertRecord) deferToPeers(now time.Time, peers PeerState) {
+	notified := r.Hash != 0 && peers.Notified[r.Hash]
+	switch {
+	case notified && r.MessageID == "":
+		r.MessageID = sentByPeer
+	case notified || r.MessageID != sentByPeer || !r.Ended.IsZero():
+		r.peerStoppedAt = time.Time{}
+	case r.peerStoppedAt.IsZero() || r.peerStoppedAt.After(now):
+		r.peerStoppedAt = now
+	case now.Sub(r.peerStoppedAt) >= takeoverDelay+peers.Delay:
+		r.MessageID = ""
+	}
+}
+
+// sentByPeer is the placeholder message ID for an alert that another node has reported.
+const sentByPeer = "other"
+
+// PeerState describes the notifications that other cluster nodes have sent.
+type PeerState struct {
+	Notified map[uint32]bool // hashes of the alerts that peers have reported
+	Delay    time.Duration   // extra delay for this node, so that nodes do not notify at once
+}
+
+// update compares the current alerts with the recorded ones and returns the messages to send.
+func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers PeerState) (list []Message) {
+	l.observe(now, alerts)
+	for _, r := range l.Records {
+		r.deferToPeers(now, peers)
+	}
+	for _, t := range topics {
+		var firing, ended []*alertRecord
+		after := t.Delay
+		if t.ClusterWide {
+			after += peers.Delay
+		}
+		for _, r := range l.Records {
+			switch {
+			case r.Topic != t.Name:
+			case r.MessageID == "" && (r.absentSince.IsZero() || r.OneShot) && now.Sub(r.Since) >= after:
+				firing = append(firing, r)
+			case r.MessageID != "" && r.Ended.IsZero() && !r.absentSince.IsZero() && now.Sub(r.absentSince) >= r.resolveDelay():
+				r.Ended = r.absentSince
+				if !t.OneShot && r.MessageID != sentByPeer {
+					ended = append(ended, r)
+				}
+			}
+		}
+		inOrder := func(a, b *alertRecord) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text)) }
+		slices.SortFunc(firing, inOrder)
+		slices.SortFunc(ended, inOrder)
+		if len(ended) > 0 {
+			list = append(list, resolvedMessage(now, t, ended))
+		}
+		if len(firing) > 0 && l.allowNotification(now, t.Name) {
+			m := firingMessage(now, t, firing)
+			for _, r := range firing {
+				r.MessageID = m.ID
+			}
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+// observe records which alerts are present and which are absent, and deletes expired records.
+func (l *alertLog) observe(now time.Time, alerts []Alert) {
+	seen := map[string]bool{}
+	for i := range alerts {
+		seen[l.add(now, &alerts[i])] = true
+	}
+	for id, r := range l.Records {
+		if seen[id] {
+			continue
+		}
+		if r.absentSince.IsZero() || r.absentSince.After(now) {
+			r.absentSince = now
+		}
+		if r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout || !r.Ended.IsZero() && now.Sub(r.Ended) >= day {
+			delete(l.Records, id)
+		}
+	}
+}
+
+// add creates or updates the record of an alert and returns its key.
+func (l *alertLog) add(now time.Time, t *Alert) (id string) {
+	if l.Records == nil {
+		l.Records = map[string]*alertRecord{}
+	}
+	id = t.Topic.Name + " " + t.Key
+	since := t.Since
+	if since.IsZero() || since.After(now) {
+		since = now
+	}
+	r := l.Records[id]
+	switch {
+	case r == nil && len(l.Records) >= maxAlertRecords:
+		return id
+	case r == nil:
+		r = &alertRecord{Topic: t.Topic.Name, Since: since, OneShot: t.Topic.OneShot}
+		l.Records[id] = r
+	case !r.Ended.IsZero():
+		*r = alertRecord{Topic: r.Topic, Since: since, OneShot: r.OneShot, Recurrences: r.Recurrences + 1}
+	}
+	if t.Topic.ClusterWide {
+		r.Hash = alertHash(id)
+	}
+	r.absentSince, r.Text, r.Hint, r.Subject = time.Time{}, Clean(t.Text, maxLineLength), Clean(t.Hint, maxLineLength), Clean(t.Subject, maxSubjectLength)
+	return id
+}
+
+// hasActiveAlerts reports whether any alert in the message with the given ID is still unresolved.
+func (l *alertLog) hasActiveAlerts(message string) bool {
+	for _, r := range l.Records {
+		if r.MessageID == message && r.Ended.IsZero() {
+			return true
+		}
+	}
+	return false
+}
+
+// alertHash returns the hash by which nodes identify a cluster-wide alert. It is never 0.
+func alertHash(id string) uint32 { return max(crc32.ChecksumIEEE([]byte(id)), 1) }
+
+// resolveDelay returns how long the alert must be absent to count as resolved. The delay doubles with each recurrence.
+func (r *alertRecord) resolveDelay() time.Duration {
+	return min(resolveTimeout<<min(r.Recurrences, 10), day)
+}
+
+// allowNotification reports whether the topic's backoff allows another message. If so, it records that one is sent.
+func (l *alertLog) allowNotification(now time.Time, topic string) bool {
+	p := l.Backoffs[topic]
+	if p == nil {
+		if l.Backoffs == nil {
+			l.Backoffs = map[string]*topicBackoff{}
+		}
+		p = &topicBackoff{}
+		l.Backoffs[topic] = p
+	}
+	since := now.Sub(p.LastSent)
+	switch {
+	case since >= 0 && since < p.Interval:
+		return false
+	case since < 0 || since >= 2*day:
+		p.Interval = minNotifyInterval
+	default:
+		p.Interval = min(2*p.Interval, day)
+	}
+	p.LastSent = now
+	return true
+}
+
+func firingMessage(now time.Time, t *Topic, list []*alertRecord) Message {
+	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateBegins, NeedsAction: t.NeedsAction, Subject: cmp.Or(list[0].Subject, t.Subject)}
+	if len(list) > 1 && list[0].Subject == "" {
+		m.Subject += fmt.Sprintf(" (%d)", len(list))
+	}
+	if t.NeedsAction {
+		m.Subject = "needs you: " + m.Subject
+	}
+	m.Lines = append(alertLines(list, true), "Since "+formatTime(list[0].Since)+".")
+	if t.Impact != "" {
+		m.Lines = append(m.Lines, t.Impact)
+	}
+	switch {
+	case t.Command == "":
+	case t.NeedsAction:
+		m.Lines = append(m.Lines, "See or mend it: "+t.Command)
+	default:
+		m.Lines = append(m.Lines, "See it: "+t.Command)
+	}
+	return m
+}
+
+func resolvedMessage(now time.Time, t *Topic, list []*alertRecord) Message {
+	first, last := list[0].Since, list[0].Ended
+	for _, r := range list {
+		if r.Ended.After(last) {
+			last = r.Ended
+		}
+	}
+	lasted := FormatDuration(last.Sub(first))
+	m := Message{ID: newID(), Time: now, Event: t.Name, State: StateEnds, InReplyTo: list[0].MessageID, Subject: fmt.Sprintf("over after %s: %s", lasted, t.Subject)}
+	m.Lines = append([]string{fmt.Sprintf("It lasted %s, from %s to %s. There is nothing to do.", lasted, formatTime(first), formatTime(last)), "It was:"}, alertLines(list, false)...)
+	return m
+}
+
+// alertLines formats the first few alerts, optionally with their hints, and adds a count of the rest.
+func alertLines(list []*alertRecord, withHints bool) (lines []string) {
+	for _, r := range list[:min(len(list), maxAlertsPerMessage)] {
+		lines = append(lines, r.Text)
+		if withHints && r.Hint != "" {
+			lines[len(lines)-1] += " " + r.Hint
+		}
+	}
+	if n := len(list) - maxAlertsPerMessage; n > 0 {
+		lines = append(lines, fmt.Sprintf("And %d more.", n))
+	}
+	return lines
+}
+
+// formatTime formats t for display in the local time zone.
+func formatTime(t time.Time) string { return t.Local().Format("Mon 2 Jan 15:04 MST") }
+
+// FormatDuration formats d for display, using its two largest units.
+func FormatDuration(d time.Duration) string {
+	m := int(d.Round(time.Minute) / time.Minute)
+	switch days, hours := m/1440, m/60%24; {
+	case m < 1:
+		return "less than a minute"
+	case m < 60:
+		return fmt.Sprintf("%d min", m)
+	case days == 0 && m%60 == 0:
+		return fmt.Sprintf("%d h", hours)
+	case days == 0:
+		return fmt.Sprintf("%d h %d min", hours, m%60)
+	default:
+		return fmt.Sprintf("%s %d h", hint.Count(days, "day", "days"), hours)
+	}
+}

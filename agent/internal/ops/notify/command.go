@@ -1,0 +1,28 @@
+package notify
+
+import (
+	"context"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+)
+
+// CommandChannel returns a channel that runs a program with the event, state, subject and text as arguments.
+func CommandChannel(path, node string) Channel {
+	return Channel{Kind: "command", To: path, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
+		c := privsep.HookCall{Program: path, Node: node, Args: []string{m.Event, m.State, subjectWithNode(node, m), m.Text()}}
+		return "exit status 0", c.Do(ctx)
+	}}
+}
+
+// HookChannel returns a channel that runs a program with Message.Args as arguments. It receives only messages addressed
+// to it, and does not retry them.
+func HookChannel(kind, path, node string) Channel {
+	return Channel{Kind: kind, To: path, isHook: true, check: checkProgram(path), send: func(ctx context.Context, m *Message) (string, error) {
+		c := privsep.HookCall{Program: path, Node: node, Args: m.Args}
+		return "", c.Do(ctx)
+	}}
+}
+
+func checkProgram(path string) func(context.Context) error {
+	return (&privsep.HookCall{Program: path, Check: true}).Do
+}

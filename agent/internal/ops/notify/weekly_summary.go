@@ -1,0 +1,75 @@
+package notify
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// weeklySummaryHour is the local hour on Monday at which the weekly summary is sent.
+const weeklySummaryHour = 7
+
+// WeeklyCounts holds the totals since the last weekly summary.
+type WeeklyCounts struct {
+	Dropped   uint64 `json:"dropped"` // packets dropped
+	Blocked   uint64 `json:"blocked"` // sources blocked by this host
+	Unblocked uint64 `json:"let_in"`  // sources unblocked by an operator (false positives)
+	Exempted  uint64 `json:"spared"`  // exempt sources that would have been blocked, counted once an hour
+	// SelfDelisted lists the senders that used self-service delisting. Rate limits keep the list short.
+	SelfDelisted []string `json:"own_wish,omitempty"`
+}
+
+type weeklySummary struct {
+	WeeklyCounts
+	Since time.Time `json:"since,omitzero"`
+	Next  time.Time `json:"next,omitzero"`
+}
+
+// summaryIfDue returns the weekly summary and resets the counts if the summary is due. next is the recommended action,
+// or "".
+func (w *weeklySummary) summaryIfDue(now time.Time, next string) (m Message, due bool) {
+	if w.Since.IsZero() || w.Since.After(now) || w.Next.Sub(now) > 8*day {
+		w.Since, w.Next = now, nextMonday(now)
+	}
+	if now.Before(w.Next) {
+		return m, false
+	}
+	if now.Sub(w.Since) < day { // too little data for a summary
+		w.Next = nextMonday(now)
+		return m, false
+	}
+	m = Message{
+		ID: newID(), Time: now, Event: "week", State: StateReport, NeedsAction: next != "",
+		Subject: fmt.Sprintf("weekly: %s blocked, %s let in by hand", FormatCount(w.Blocked), FormatCount(w.Unblocked)),
+		Lines: []string{
+			"Since " + formatTime(w.Since) + ":",
+			fmt.Sprintf("%s packets dropped", FormatCount(w.Dropped)),
+			fmt.Sprintf("%s sources blocked", FormatCount(w.Blocked)),
+			fmt.Sprintf("%s let in by hand (wrongly blocked)", FormatCount(w.Unblocked)),
+			fmt.Sprintf("%s spared (known or allowed senders)", FormatCount(w.Exempted)),
+		},
+	}
+	if len(w.SelfDelisted) > 0 {
+		m.Lines = append(m.Lines, fmt.Sprintf("%s let in by their own wish:", FormatCount(uint64(len(w.SelfDelisted)))))
+		for list := range slices.Chunk(w.SelfDelisted, 5) {
+			m.Lines = append(m.Lines, strings.Join(list, ", "))
+		}
+	}
+	if next != "" {
+		m.Lines = append(m.Lines, "Next step: "+Clean(next, maxLineLength))
+	}
+	*w = weeklySummary{Since: now, Next: nextMonday(now)}
+	return m, true
+}
+
+// nextMonday returns the time at which the next weekly summary is due.
+func nextMonday(now time.Time) time.Time {
+	now = now.Local()
+	y, m, d := now.Date()
+	for ahead := 0; ; ahead++ {
+		if t := time.Date(y, m, d+ahead, weeklySummaryHour, 0, 0, 0, time.Local); t.Weekday() == time.Monday && t.After(now) {
+			return t
+		}
+	}
+}

@@ -1,0 +1,133 @@
+package reputation
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file reports what receiving mail servers check about one of our addresses: its DNSBL history, its PTR record
+// and, if the local MTA sends from it, the HELO name and the SPF records of our domains.
+
+const (
+	maxSPFDomains    = 50 // most domains whose SPF record is evaluated
+	maxConcurrentSPF = 8
+)
+
+// MailHost provides the information about the local MTA that the checks need.
+type MailHost struct {
+	Resolver    Resolver
+	OwnPrefixes []netip.Prefix                        // the prefixes in dns.own
+	Domains     func() []string                       // returns the local mail domains
+	Helo        func(context.Context) (string, error) // returns the MTA's HELO name
+}
+
+func newMailHost(cfg *config.Config, r Resolver, mxs *allowlist.OwnMXs) MailHost {
+	return MailHost{Resolver: r, OwnPrefixes: cfg.DNS.Own, Domains: mxs.Domains, Helo: func(ctx context.Context) (string, error) { return mtaconf.HeloName(ctx, mtaconf.DiscoverOptions{}) }}
+}
+
+// sendsFrom reports whether the local MTA sends from a. That is assumed if a is on a local interface, or if the config
+// lists it as a single address, as for a host behind NAT. Most addresses of a configured network belong to customers.
+func (h *MailHost) sendsFrom(a netip.Addr) bool {
+	if slices.ContainsFunc(h.OwnPrefixes, func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr() == a }) {
+		return true
+	}
+	here, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(here, func(x net.Addr) bool {
+		p, err := netip.ParsePrefix(x.String())
+		return err == nil && p.Addr().Unmap() == a
+	})
+}
+
+// InspectAddress returns the history of a and the results of live DNS checks, for `mxshieldctl reputation ADDR`.
+func (m *Monitor) AboutOne(ctx context.Context, a netip.Addr) (control.AboutOwn, error) {
+	if m.Watch == nil {
+		return control.AboutOwn{}, errNoOwnAddresses
+	}
+	known, ok := m.Watch.CanonicalAddr(a)
+	if !ok {
+		return control.AboutOwn{}, errNeverMonitored(a)
+	}
+	history := m.Watch.History(known)[0]
+	about := control.AboutOwn{Address: known, Fit: string(history.Suitability), Words: history.Summary, Watched: []control.Period{}, Sends: m.Host.sendsFrom(a)}
+	for _, p := range history.Watched {
+		about.Watched = append(about.Watched, control.Period(p))
+	}
+	for year, n := range history.Mail {
+		about.Mail = append(about.Mail, control.YearMail{Year: year, Messages: n})
+	}
+	slices.SortFunc(about.Mail, func(a, b control.YearMail) int { return b.Year - a.Year })
+	var all task.Group
+	all.Go(func() {
+		names := m.Host.Resolver.FCrDNS(ctx, a)
+		about.RDNS = names.State.String()
+		for _, n := range names.Claimed {
+			about.Names = append(about.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
+		}
+	})
+	if about.Sends {
+		all.Go(func() { about.Helo = m.Host.checkHelo(ctx, a) })
+		all.Go(func() { about.SPF = m.Host.checkSPF(ctx, a) })
+	}
+	all.Wait()
+	return about, nil
+}
+
+// checkHelo checks whether the HELO name resolves to a, which many receiving servers require.
+func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo {
+	name, err := h.Helo(ctx)
+	if err != nil || name == "" {
+		return nil // the HELO name is available only for Postfix
+	}
+	failed := false
+	list := dnsallow.Addresses(ctx, h.Resolver, name, func(error) { failed = true })
+	matches := "no"
+	if slices.Contains(list, a) {
+		matches = "yes"
+	} else if failed {
+		matches = "unknown"
+	}
+	return &control.OwnHelo{Name: name, Fits: matches}
+}
+
+// checkSPF evaluates the SPF records of the local domains for a.
+func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF {
+	domains := h.Domains()
+	list := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
+	var all task.Group
+	slots := make(chan struct{}, maxConcurrentSPF)
+	for i := range list {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			list[i].Domain = domains[i]
+			list[i].Result, list[i].Why = SPF(ctx, h.Resolver, a, domains[i])
+		})
+	}
+	all.Wait()
+	return list
+}
+
+// MailCounter returns a callback that counts the messages accepted from our own addresses, or nil if none are
+// monitored.
+func (m *Monitor) MailCounter() func(*maillog.Event) {
+	if m.Watch == nil {
+		return nil
+	}
+	return func(e *maillog.Event) {
+		if e.Kind == maillog.Delivered {
+			m.Watch.CountMail(e.Source, e.Time, e.Count)
+		} else if e.Undone {
+			m.Watch.CountMail(e.Source, e.Time, -1)
+		}
+	}
+}

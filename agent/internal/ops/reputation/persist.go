@@ -1,0 +1,202 @@
+package reputation
+
+import (
+	"encoding/json"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+)
+
+// A Checker has two entries in the state file. One holds the current DNSBL status and a year of events, in the format
+// of version 0.1.0. The other holds the history (history_encoding.go).
+
+const stateVersion = 1
+
+type savedState struct {
+	Version int     `json:"version"`
+	Own     []Own   `json:"own"`
+	Events  []Event `json:"events"`
+}
+
+// load restores the saved status and history of the given addresses.
+func (c *Checker) load(list []netip.Addr, now time.Time) {
+	c.history = newHistoryStore(c.interval)
+	if n := c.history.load(c.o.SavedHistory, now); n > 0 {
+		c.o.Log.Warn("a part of the past of our own addresses cannot be read from the state file; the rest is kept", "lines", n)
+	}
+	var was savedState
+	if err := json.Unmarshal(c.o.Saved, &was); len(c.o.Saved) > 0 && (err != nil || was.Version != stateVersion) {
+		c.o.Log.Warn("the reputation of our own addresses cannot be read from the state file; it is forgotten", "error", err)
+		was, c.dirty = savedState{}, true // the next Save overwrites the corrupt data
+	}
+	if len(c.o.SavedHistory) == 0 {
+		c.history.migrateResponses(&was, now)
+		c.history.migrateListings(&was, time.Time{}, now)
+	} else { // version 0.1.0, which writes no history, may have run in between
+		c.history.migrateListings(&was, c.history.lastResponse(), now)
+	}
+	before := map[netip.Addr]*Own{}
+	for i := range was.Own {
+		before[was.Own[i].Address] = &was.Own[i]
+	}
+	for _, a := range list {
+		x := &Own{Address: a}
+		if b := before[a]; b != nil {
+			x.Lists = b.Lists[:min(len(b.Lists), 64)]
+			if t := b.LastQuery; !t.IsZero() && !t.After(now) {
+				x.LastQuery, x.NextQuery = t, t.Add(c.interval)
+				x.Lists = c.history.restoreCleanStatuses(a, x.Lists, t)
+			}
+		}
+		c.index[a], c.own = x, append(c.own, x)
+	}
+	c.history.updateMonitored(c.index, now)
+	for _, e := range was.Events {
+		if e.Address.IsValid() && len(c.events) < maxEvents {
+			c.events = append(c.events, e)
+		}
+	}
+	c.pruneEventsLocked(now)
+	c.o.Saved, c.o.SavedHistory = nil, nil
+}
+
+// migrateResponses initializes the history from the state of version 0.1.0, which did not record its downtime.
+func (h *historyStore) migrateResponses(f *savedState, now time.Time) {
+	for _, o := range f.Own {
+		for _, s := range o.Lists {
+			if s.Result == dnslist.Unknown || s.Result == dnslist.NoIPv6 || !o.Address.IsValid() || !isPlausiblePeriod(s.Since, s.Checked, now) {
+				continue
+			}
+			r := h.monitoredRecord(o.Address, s.Since)
+			if s.Since.Before(r.Watched[0].From) {
+				r.Watched[0].From = s.Since
+			}
+			if list := h.lists[s.List]; len(list) == 0 {
+				h.lists[s.List] = []Period{{s.Since, s.Checked}}
+			} else if s.Since.Before(list[0].From) {
+				list[0].From = s.Since
+			} else {
+				list[0].Until = maxTime(list[0].Until, s.Checked)
+			}
+		}
+	}
+}
+
+// migrateListings adds the listings from events that are newer than the saved history.
+func (h *historyStore) migrateListings(f *savedState, written, now time.Time) {
+	added := map[*addressRecord]bool{}
+	for _, e := range f.Events { // events are ordered oldest first
+		if !e.Address.IsValid() || !isPlausiblePeriod(e.Time, e.Time, now) || !e.Time.After(written) {
+			continue
+		}
+		r := h.monitoredRecord(e.Address, e.Time)
+		i := slices.IndexFunc(r.Listings, func(l Listing) bool { return l.Open && l.List == e.List })
+		switch {
+		case i >= 0:
+			r.Listings[i].Until, r.Listings[i].Open = maxTime(r.Listings[i].From, e.Time), e.What != Delisted
+		case e.What == Listed:
+			added[r] = true
+			h.addListing(r, Listing{List: e.List, From: e.Time, Until: e.Time, Open: true, Codes: e.Codes, Words: truncateDescription(e.Words)})
+		}
+	}
+	for _, o := range f.Own {
+		for _, s := range o.Lists {
+			if r := h.addresses[o.Address]; r != nil && s.Result == dnslist.Listed && isPlausiblePeriod(s.Since, s.Checked, now) {
+				if i := slices.IndexFunc(r.Listings, func(l Listing) bool { return l.Open && l.List == s.List }); i >= 0 {
+					r.Listings[i].Until = maxTime(r.Listings[i].Until, s.Checked)
+				}
+			}
+		}
+	}
+	for r := range added {
+		n := len(r.Listings)
+		r.Listings = slices.DeleteFunc(r.Listings, func(l Listing) bool { return l.From.After(written) && l.Until.Sub(l.From) < confirmationDelay })
+		h.listingCount -= n - len(r.Listings)
+	}
+}
+
+// restoreCleanStatuses adds the DNSBLs on which a was clean at its last check, which the saved status omits.
+func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, asked time.Time) []ListStatus {
+	r := h.addresses[a]
+	if r == nil || len(r.Watched) == 0 {
+		return lists
+	}
+	for _, name := range slices.Sorted(maps.Keys(h.lists)) {
+		if slices.ContainsFunc(lists, func(s ListStatus) bool { return s.List == name }) || len(lists) >= maxZones {
+			continue
+		}
+		if times := h.lists[name]; len(times) > 0 && asked.Sub(lastPeriodEnd(times)) <= h.maxGap {
+			since := maxTime(times[len(times)-1].From, r.Watched[len(r.Watched)-1].From)
+			for _, l := range r.Listings {
+				if l.List == name {
+					since = maxTime(since, l.Until)
+				}
+			}
+			lists = append(lists, ListStatus{List: name, Result: dnslist.Clean, Since: since, Checked: asked, Answer: dnslist.Answer{Zone: name, Says: dnslist.Clean}})
+		}
+	}
+	return lists
+}
+
+// Save returns the status and events to persist. It returns false if no save is due.
+func (c *Checker) Save() ([]byte, bool) {
+	f, ok := c.stateToSave()
+	if !ok {
+		return nil, false
+	}
+	b, err := json.Marshal(f)
+	return b, err == nil
+}
+
+// stateToSave returns a copy of the state if a save is due. Encoding thousands of addresses is slow, so Save does that
+// without the lock.
+func (c *Checker) stateToSave() (f savedState, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.o.Now()
+	since := now.Sub(c.savedAt)
+	if c.isSaveThrottled(since) || !c.dirty && (!c.queried || since >= 0 && since < max(saveInterval, c.interval/12)) {
+		return f, false
+	}
+	f = savedState{Version: stateVersion, Events: slices.Clone(c.events)}
+	for _, o := range c.own {
+		x := *o // clean results are omitted, because the history implies them
+		x.Lists = slices.DeleteFunc(slices.Clone(o.Lists), func(s ListStatus) bool { return s.Result == dnslist.Clean && s.LastError == "" })
+		f.Own = append(f.Own, x)
+	}
+	c.dirty, c.queried, c.savedAt = false, false, now
+	return f, true
+}
+
+// isSaveThrottled reports whether a save must be delayed even after an event. A DNSBL can list thousands of addresses
+// in sequence, and each save writes all of them.
+func (c *Checker) isSaveThrottled(since time.Duration) bool {
+	return c.interval > minCheckInterval && since >= 0 && since < saveInterval
+}
+
+// SaveHistory returns the history to persist. It returns false if no save is due.
+func (c *Checker) SaveHistory() ([]byte, bool) {
+	lines, changed := c.historyToSave()
+	if !changed {
+		return nil, false
+	}
+	b, err := encodeHistory(lines)
+	return b, err == nil
+}
+
+// historyToSave returns a copy of the history if a save is due.
+func (c *Checker) historyToSave() ([]historyLine, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.o.Now()
+	since := now.Sub(c.historySavedAt)
+	if c.isSaveThrottled(since) || !c.history.changed && since >= 0 && since < historySaveInterval {
+		return nil, false
+	}
+	lines := c.history.toLines()
+	c.history.changed, c.historySavedAt = false, now
+	return lines, true
+}

@@ -1,0 +1,219 @@
+package reputation
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+)
+
+// Suitability indicates whether an address can be assigned to a customer that will send mail.
+type Suitability string
+
+// These are the possible values of Suitability.
+const (
+	Suitable           Suitability = "yes"
+	RecentlyListed     Suitability = "wait" // receivers still remember the listing, and relisting is likely
+	Unsuitable         Suitability = "no"   // currently listed on a DNSBL
+	SuitabilityUnknown Suitability = "unknown"
+)
+
+const (
+	cooldownPeriod     = 30 * 24 * time.Hour // how long an address counts as recently listed
+	maxSummaryListings = 3                   // most past listings that a summary mentions
+)
+
+// AddressHistory is the DNSBL history of one address, with an assessment.
+type AddressHistory struct {
+	Address     netip.Addr
+	Suitability Suitability
+	Summary     string      // one-sentence assessment
+	Watched     []Period    // periods with DNSBL results; the status in between is unknown
+	Listings    []Listing   // past and current listings, newest first
+	Mail        map[int]int // messages accepted from the address, by year
+}
+
+// summarize returns the history and assessment of a. lists is its current status on each DNSBL, and answers holds the
+// periods in which at least one DNSBL responded.
+func (h *historyStore) summarize(a netip.Addr, lists []ListStatus, answers []Period, now time.Time) AddressHistory {
+	x, name := AddressHistory{Address: a, Suitability: SuitabilityUnknown}, a.String()
+	if h, err := a.Prefix(64); err == nil && a.Is6() && h.Addr() == a {
+		name = h.String()
+	}
+	r := h.addresses[a]
+	if r != nil {
+		x.Listings = slices.Clone(r.Listings)
+		slices.SortStableFunc(x.Listings, func(a, b Listing) int { return b.From.Compare(a.From) })
+		x.Watched = intersectPeriods(r.Watched, answers, lastChecked(lists))
+		x.Mail = maps.Clone(r.Mail)
+	}
+	var on, by []string
+	for _, s := range lists {
+		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap { // ignores stale listings, such as from a defunct DNSBL
+			on, by = append(on, s.List), append(by, fmt.Sprintf("%s%s since %s", s.List, inParentheses(s.Answer.Words), formatDate(s.Since)))
+		}
+	}
+	before := describeEndedListings(slices.DeleteFunc(slices.Clone(x.Listings), func(l Listing) bool { return l.Open && slices.Contains(on, l.List) }))
+	switch {
+	case len(on) > 0:
+		x.Suitability, x.Summary = Unsuitable, name+" should not be given out: listed by "+strings.Join(by, ", by ")
+	case len(x.Watched) == 0:
+		x.Summary = "nothing is known of " + name + " yet: no list has answered about it"
+	case now.Sub(lastPeriodEnd(x.Watched)) > h.maxGap:
+		x.Summary = "nothing new is known of " + name + ": no list has answered about it since " + formatDate(lastPeriodEnd(x.Watched))
+	default:
+		clean, left := x.Watched[0].From, time.Time{}
+		for _, l := range x.Listings {
+			clean, left = maxTime(clean, l.Until), maxTime(left, l.Until)
+		}
+		silent := h.unresponsiveLists(lists, now)
+		switch {
+		case !left.IsZero() && now.Sub(left) < cooldownPeriod:
+			x.Suitability, x.Summary = RecentlyListed, fmt.Sprintf("%s should rest until %s: clean only since %s", name, formatDate(left.Add(cooldownPeriod)), formatDate(clean))
+		case silent != "":
+			x.Summary = name + " may be listed: no answer about it from " + silent + "; clean on the other lists since " + formatDate(clean)
+		case left.IsZero() && now.Sub(clean) < cooldownPeriod:
+			x.Suitability, x.Summary = Suitable, name+" can be given out: on no list, but watched only since "+formatDate(clean)
+		default:
+			x.Suitability, x.Summary = Suitable, name+" can be given out: clean since "+formatDate(clean)
+		}
+		if off := unmonitoredDuration(x.Watched, clean); off > 0 {
+			x.Summary += fmt.Sprintf(", but not watched for %s of that", formatDuration(off))
+		}
+	}
+	if before != "" {
+		x.Summary += "; " + before
+	}
+	return x
+}
+
+// unresponsiveLists formats the DNSBLs that have no recent result for an address and so might list it.
+func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) string {
+	var names []string
+	for i := range lists {
+		switch s := &lists[i]; {
+		case !h.isUnresponsive(s, now):
+		case s.Checked.IsZero():
+			names = append(names, s.List+" yet")
+		default:
+			names = append(names, s.List+" since "+formatDate(s.Checked))
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+func (h *historyStore) isUnresponsive(s *ListStatus, now time.Time) bool {
+	return s.Result == dnslist.Unknown || s.Result != dnslist.NoIPv6 && now.Sub(s.Checked).Abs() > h.maxGap
+}
+
+func inParentheses(s string) string {
+	if s == "" {
+		return ""
+	}
+	return " (" + s + ")"
+}
+
+func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+
+// formatDuration formats d, rounded to whole hours or days.
+func formatDuration(d time.Duration) string {
+	n, unit := int((d+12*time.Hour)/(24*time.Hour)), "day"
+	if d < 36*time.Hour {
+		n, unit = max(1, int((d+30*time.Minute)/time.Hour)), "hour"
+	}
+	if n == 1 {
+		return "1 " + unit
+	}
+	return fmt.Sprintf("%d %ss", n, unit)
+}
+
+// describeEndedListings summarizes past listings, with their durations summed by DNSBL and year.
+func describeEndedListings(all []Listing) string {
+	type sum struct {
+		list string
+		year int
+		d    time.Duration
+	}
+	var sums []sum
+	for _, l := range all {
+		year := l.From.UTC().Year()
+		i := slices.IndexFunc(sums, func(s sum) bool { return s.list == l.List && s.year == year })
+		if i < 0 {
+			i, sums = len(sums), append(sums, sum{list: l.List, year: year})
+		}
+		sums[i].d += l.Until.Sub(l.From)
+	}
+	slices.SortStableFunc(sums, func(a, b sum) int { return cmp.Or(b.year-a.year, cmp.Compare(b.d, a.d)) })
+	var words []string
+	for _, s := range sums[:min(len(sums), maxSummaryListings)] {
+		words = append(words, fmt.Sprintf("by %s for %s in %d", s.list, formatDuration(s.d), s.year))
+	}
+	if len(words) == 0 {
+		return ""
+	}
+	if n := len(sums) - len(words); n > 0 {
+		words = append(words, fmt.Sprintf("and %d times more", n))
+	}
+	return "listed " + strings.Join(words, ", ")
+}
+
+// responsePeriods returns the periods in which at least one DNSBL responded.
+func (h *historyStore) responsePeriods() (all []Period) {
+	for _, list := range h.lists {
+		all = append(all, list...)
+	}
+	slices.SortFunc(all, func(a, b Period) int { return a.From.Compare(b.From) })
+	var out []Period
+	for _, x := range all {
+		if n := len(out); n > 0 && x.From.Sub(out[n-1].Until) <= h.maxGap {
+			out[n-1].Until = maxTime(out[n-1].Until, x.Until)
+			continue
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// lastChecked returns the time of the most recent DNSBL result for an address.
+func lastChecked(lists []ListStatus) (t time.Time) {
+	for _, s := range lists {
+		if s.Result != dnslist.NoIPv6 {
+			t = maxTime(t, s.Checked)
+		}
+	}
+	return t
+}
+
+// intersectPeriods returns the periods that are covered by both a and b. An open period in a ends at until.
+func intersectPeriods(a, b []Period, until time.Time) (out []Period) {
+	for _, x := range a {
+		if x.Until.IsZero() {
+			x.Until = until
+		}
+		for _, y := range b {
+			from, until := maxTime(x.From, y.From), y.Until
+			if x.Until.Before(until) {
+				until = x.Until
+			}
+			if !until.Before(from) {
+				out = append(out, Period{from, until})
+			}
+		}
+	}
+	return out
+}
+
+// unmonitoredDuration returns the total length of the gaps between the periods after since.
+func unmonitoredDuration(list []Period, since time.Time) (d time.Duration) {
+	for i := 1; i < len(list); i++ {
+		if from := maxTime(since, list[i-1].Until); list[i].From.After(from) {
+			d += list[i].From.Sub(from)
+		}
+	}
+	return d
+}

@@ -1,0 +1,50 @@
+package responder
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Rejection is the SMTP reply to a blocked sender.
+type Rejection struct {
+	// Permanent selects a 550 reply, which bounces the message. Otherwise the reply is 450 and the sender retries.
+	Permanent bool
+	// Unblocked selects a 421 reply, which ends the session, because the sender is no longer blocked. Some MTAs reuse
+	// the connection for their next message, which would never reach the real MTA.
+	Unblocked bool
+	Text      string // explanation; characters outside printable ASCII become question marks
+}
+
+// maxReplyLength is the maximum length of a reply line, including CRLF (RFC 5321, section 4.5.3.1.5).
+const maxReplyLength = 512
+
+// lines formats the reply. Long text is wrapped into a multiline reply, which the sender reassembles.
+func (r *Rejection) lines() (out []string) {
+	code, status := 450, "4.7.1"
+	switch {
+	case r.Unblocked:
+		code, status = 421, "4.7.0"
+	case r.Permanent:
+		code, status = 550, "5.7.1"
+	}
+	const maxText = maxReplyLength - len("450-4.7.1 \r\n")
+	rest := toPrintableASCII(r.Text)
+	for len(rest) > maxText {
+		at := strings.LastIndexByte(rest[:maxText+1], ' ')
+		if at <= 0 {
+			at = maxText
+		}
+		out = append(out, fmt.Sprintf("%d-%s %s", code, status, rest[:at]))
+		rest = strings.TrimPrefix(rest[at:], " ")
+	}
+	return append(out, fmt.Sprintf("%d %s %s", code, status, rest))
+}
+
+func toPrintableASCII(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r > '~' {
+			return '?'
+		}
+		return r
+	}, s)
+}

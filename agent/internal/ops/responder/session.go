@@ -1,0 +1,215 @@
+package responder
+
+import (
+	"bufio"
+	"crypto/tls"
+	"errors"
+	"net"
+	"strings"
+	"time"
+)
+
+const (
+	maxCommandLength  = 2048 // in bytes; RFC 5321 allows 512, and extensions add to that
+	maxCommands       = 300  // a message to 100 recipients needs about a third of this
+	maxProtocolErrors = 10
+)
+
+// Timeouts limit how long a client may take. RFC 5321, section 4.5.3.2, allows minutes, but legitimate MTAs respond at
+// once.
+type Timeouts struct {
+	Command time.Duration // for receiving each command and sending each reply
+	Session time.Duration // for the whole session
+}
+
+// sessionConfig holds the settings that all SMTP sessions share.
+type sessionConfig struct {
+	name     string
+	tls      *tls.Config // if nil, STARTTLS is not offered
+	timeouts Timeouts
+}
+
+// session is the state of one SMTP connection.
+type session struct {
+	*sessionConfig
+	conn           net.Conn
+	in             *bufio.Reader
+	out            *bufio.Writer
+	deadline       time.Time
+	rejection      func() Rejection
+	isTLS          bool
+	greeted        bool
+	hasSender      bool // a MAIL command was accepted
+	rejected       bool // a rejection was sent to the client
+	protocolErrors int
+}
+
+var (
+	errSessionDone   = errors.New("the conversation is over")
+	errLimitExceeded = errors.New("the client sends too much")
+)
+
+// runSession conducts an SMTP session until the client quits or a limit is reached. It calls rejection for each
+// recipient. rejected reports whether a rejection was sent. The caller closes conn.
+func (cfg *sessionConfig) runSession(conn net.Conn, rejection func() Rejection) (rejected bool, err error) {
+	c := &session{sessionConfig: cfg, deadline: time.Now().Add(cfg.timeouts.Session), rejection: rejection}
+	c.setConn(conn)
+	err = c.run()
+	if errors.Is(err, errSessionDone) {
+		err = nil
+	}
+	return c.rejected, err
+}
+
+func (s *session) setConn(conn net.Conn) {
+	s.conn, s.in, s.out = conn, bufio.NewReaderSize(conn, maxCommandLength), bufio.NewWriterSize(conn, maxCommandLength)
+}
+
+func (s *session) run() error {
+	if err := s.reply("220 " + s.name + " ESMTP"); err != nil {
+		return err
+	}
+	for range maxCommands {
+		line, err := s.readCommand()
+		if err != nil {
+			return err
+		}
+		if err := s.handleCommand(line); err != nil {
+			return err
+		}
+		if s.protocolErrors > maxProtocolErrors {
+			break
+		}
+	}
+	return errors.Join(s.reply("421 4.7.0 Too many commands"), s.flush(), errLimitExceeded)
+}
+
+// readCommand returns the next command without its line ending. It flushes replies only before it blocks, so pipelined
+// commands get their replies together.
+func (s *session) readCommand() (string, error) {
+	if s.in.Buffered() == 0 {
+		if err := s.flush(); err != nil {
+			return "", err
+		}
+	}
+	if err := s.setDeadline(); err != nil {
+		return "", err
+	}
+	line, err := s.in.ReadSlice('\n')
+	if errors.Is(err, bufio.ErrBufferFull) {
+		return "", errors.Join(s.reply("500 5.5.2 Line too long"), s.flush(), errLimitExceeded)
+	}
+	return strings.TrimRight(string(line), "\r\n"), err
+}
+
+// setDeadline sets the deadline for the next read or write, capped by the session deadline.
+func (s *session) setDeadline() error {
+	step := time.Now().Add(s.timeouts.Command)
+	if s.deadline.Before(step) {
+		step = s.deadline
+	}
+	return s.conn.SetDeadline(step)
+}
+
+func (s *session) flush() error {
+	if err := s.setDeadline(); err != nil {
+		return err
+	}
+	return s.out.Flush()
+}
+
+// reply buffers the lines of an SMTP reply.
+func (s *session) reply(lines ...string) error {
+	for _, l := range lines {
+		if _, err := s.out.WriteString(l + "\r\n"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// handleCommand replies to one SMTP command. It ignores the command's arguments.
+func (s *session) handleCommand(line string) error {
+	verb, _, _ := strings.Cut(line, " ")
+	switch strings.ToUpper(verb) {
+	case "EHLO":
+		s.greeted, s.hasSender = true, false
+		return s.reply(s.ehloReply()...)
+	case "HELO":
+		s.greeted, s.hasSender = true, false
+		return s.reply("250 " + s.name)
+	case "STARTTLS":
+		return s.startTLS()
+	case "MAIL":
+		if !s.greeted {
+			return s.protocolError("503 5.5.1 Say EHLO first")
+		}
+		s.hasSender = true
+		return s.reply("250 2.1.0 Ok")
+	case "RCPT":
+		if !s.hasSender {
+			return s.protocolError("503 5.5.1 Say MAIL first")
+		}
+		return s.reject()
+	case "DATA":
+		if !s.hasSender {
+			return s.protocolError("503 5.5.1 Say MAIL first")
+		}
+		// RFC 5321, section 4.3.2, allows 450 and 550 after DATA. A 554 might turn the earlier 450 into a bounce.
+		return s.reject()
+	case "RSET":
+		s.hasSender = false
+		return s.reply("250 2.0.0 Ok")
+	case "NOOP":
+		return s.reply("250 2.0.0 Ok")
+	case "QUIT":
+		return errors.Join(s.reply("221 2.0.0 Bye"), s.flush(), errSessionDone)
+	}
+	return s.protocolError("502 5.5.1 Not known here")
+}
+
+func (s *session) protocolError(answer string) error {
+	s.protocolErrors++
+	return s.reply(answer)
+}
+
+func (s *session) reject() error {
+	r := s.rejection()
+	if err := errors.Join(s.reply(r.lines()...), s.flush()); err != nil {
+		return err
+	}
+	if r.Unblocked {
+		return errSessionDone
+	}
+	s.rejected = true
+	return nil
+}
+
+// ehloReply returns the reply to EHLO. A sender bounces a message immediately if the server lacks an extension that it
+// needs, so these extensions are advertised although no mail is accepted.
+func (s *session) ehloReply() []string {
+	list := []string{"250-" + s.name, "250-PIPELINING", "250-8BITMIME", "250-SMTPUTF8"}
+	if s.tls != nil && !s.isTLS {
+		list = append(list, "250-STARTTLS")
+	}
+	return append(list, "250 ENHANCEDSTATUSCODES")
+}
+
+func (s *session) startTLS() error {
+	if s.tls == nil || s.isTLS {
+		return s.protocolError("503 5.5.1 Not now")
+	}
+	if s.in.Buffered() > 0 { // may be plaintext injected by an attacker (RFC 3207, section 6)
+		return errors.Join(s.reply("501 5.5.4 STARTTLS is the last command of a group"), s.flush(), errLimitExceeded)
+	}
+	if err := errors.Join(s.reply("220 2.0.0 Go ahead"), s.flush(), s.setDeadline()); err != nil {
+		return err
+	}
+	conn := tls.Server(s.conn, s.tls)
+	if err := conn.Handshake(); err != nil {
+		return err
+	}
+	s.setConn(conn)
+	s.isTLS, s.greeted, s.hasSender = true, false, false
+	return nil
+}
