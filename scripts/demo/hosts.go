@@ -24,89 +24,90 @@ import (
 
 var hostNames = []string{"mx1", "mx2", "mx3"}
 
-// mailHost is a mail server and an agent.
+// mailHost is a demo host that runs an MTA and an agent.
 type mailHost struct {
-	name    string
-	dir     string                                         // of its own
-	command func(program string, args ...string) *exec.Cmd // runs a program on this host
-	path    string                                         // where the agent looks for Postfix's programs
-	peer    string                                         // its address in the cluster
-	config  string                                         // of the agent, besides what all have
+	name        string
+	dir         string                                         // the host's working directory
+	command     func(program string, args ...string) *exec.Cmd // builds a command that runs on this host
+	searchPath  string                                         // PATH in which the agent finds the Postfix tools
+	clusterAddr string                                         // the agent's cluster address
+	config      string                                         // host-specific part of the agent's config
 
-	server  string // the mail server's name
-	log     string // ... and its log
-	written int    // sessions that the demo wrote into the log, see paper.go
-	paper   bool   // the mail server refuses nobody by a DNS list, so the demo writes that it does
+	mtaName         string // name of the MTA
+	logPath         string // path of the MTA's log
+	sessionsWritten int    // number of sessions that writeSession has added to the log
+	fakeRejections  bool   // the MTA has no DNSBL support, so the demo logs the rejections itself
 
-	client *control.Client
-	agent  *exec.Cmd
-	ended  chan struct{} // closed when the agent has ended
+	client      *control.Client
+	agent       *exec.Cmd
+	agentExited chan struct{} // closed when the agent has exited
 }
 
 func newMailHost(dir, name string) (*mailHost, error) {
 	h := &mailHost{name: name, dir: filepath.Join(dir, name), command: exec.Command}
-	h.client = control.NewClient(h.file("control.sock"), 10*time.Second)
+	h.client = control.NewClient(h.filePath("control.sock"), 10*time.Second)
 	return h, os.Mkdir(h.dir, 0o755)
 }
 
-func (h *mailHost) file(name string) string { return filepath.Join(h.dir, name) }
+func (h *mailHost) filePath(name string) string { return filepath.Join(h.dir, name) }
 
-// program is one of mxshield's.
-func program(name string) string {
+// siblingBinary returns the path of an mxshield binary in the directory of the demo executable.
+func siblingBinary(name string) string {
 	self, _ := os.Executable()
 	return filepath.Join(filepath.Dir(self), name)
 }
 
-// startAgents runs an agent on each host, and returns when they read the logs and have met.
+// startAgents starts an agent on each host. It returns when all agents are tailing their logs and have joined the
+// cluster.
 func startAgents(ctx context.Context, hosts []*mailHost) error {
 	var peers []string
 	for _, h := range hosts {
-		peers = append(peers, strconv.Quote(h.peer))
+		peers = append(peers, strconv.Quote(h.clusterAddr))
 	}
 	key := make([]byte, 32)
 	_, _ = rand.Read(key)
 	for _, h := range hosts {
 		config := h.config + fmt.Sprintf("state: %s\nsocket: %s\npins: %s\ncluster: {name: %s, bind: %q, peers: [%s], key_file: %s}\n",
-			h.file("state.db"), h.file("control.sock"), filepath.Join(filepath.Dir(h.dir), "bpf", h.name),
-			h.name, h.peer, strings.Join(peers, ", "), h.file("cluster.key"))
-		log, err := os.Create(h.file("agent.log"))
-		if err := errors.Join(err, os.WriteFile(h.file("mxshield.yaml"), []byte(config), 0o600),
-			os.WriteFile(h.file("cluster.key"), base64.StdEncoding.AppendEncode(nil, key), 0o600)); err != nil {
+			h.filePath("state.db"), h.filePath("control.sock"), filepath.Join(filepath.Dir(h.dir), "bpf", h.name),
+			h.name, h.clusterAddr, strings.Join(peers, ", "), h.filePath("cluster.key"))
+		log, err := os.Create(h.filePath("agent.log"))
+		if err := errors.Join(err, os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600),
+			os.WriteFile(h.filePath("cluster.key"), base64.StdEncoding.AppendEncode(nil, key), 0o600)); err != nil {
 			return err
 		}
 		defer log.Close()
-		h.agent = h.command(program("mxshield-agent"), "--config", h.file("mxshield.yaml"))
-		h.agent.Env = append(os.Environ(), "PATH="+h.path)
+		h.agent = h.command(siblingBinary("mxshield-agent"), "--config", h.filePath("mxshield.yaml"))
+		h.agent.Env = append(os.Environ(), "PATH="+h.searchPath)
 		h.agent.Stdout, h.agent.Stderr = log, log
-		// A Ctrl-C is for the demo, and no agent outlives it.
+		// Setsid keeps Ctrl-C away from the agents, and Pdeathsig kills them when the demo exits.
 		h.agent.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 		if err := h.agent.Start(); err != nil {
 			return err
 		}
-		h.ended = make(chan struct{})
-		go func() { _ = h.agent.Wait(); close(h.ended) }()
+		h.agentExited = make(chan struct{})
+		go func() { _ = h.agent.Wait(); close(h.agentExited) }()
 	}
 	for _, h := range hosts {
-		if err := h.ready(ctx); err != nil {
-			log, _ := os.ReadFile(h.file("agent.log"))
+		if err := h.waitReady(ctx); err != nil {
+			log, _ := os.ReadFile(h.filePath("agent.log"))
 			return fmt.Errorf("%w; its log:\n%s", err, log)
 		}
 	}
 	return nil
 }
 
-// ready waits until the agent reads the log and has met the others, or has ended.
-func (h *mailHost) ready(ctx context.Context) error {
+// waitReady waits until the agent is tailing its log and sees all its peers, or until it exits.
+func (h *mailHost) waitReady(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
 		select {
-		case <-h.ended:
+		case <-h.agentExited:
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
-	return until(ctx, func() error {
+	return waitUntil(ctx, func() error {
 		s, err := h.status(ctx)
 		if err == nil && (len(s.Inputs) == 0 || s.Inputs[0].State != "following" || s.Cluster == nil || s.Cluster.Alive != len(hostNames)-1) {
 			err = fmt.Errorf("the agent of %s does not read its log, or has not met the others", h.name)
@@ -115,18 +116,18 @@ func (h *mailHost) ready(ctx context.Context) error {
 	})
 }
 
-// stopAgents sends a signal to agents and waits until they have ended.
+// stopAgents sends the signal s to the agents of hosts and waits for them to exit.
 func stopAgents(s os.Signal, hosts ...*mailHost) {
 	for _, h := range hosts {
-		if h.ended != nil {
+		if h.agentExited != nil {
 			_ = h.agent.Process.Signal(s)
 		}
 	}
 	for _, h := range hosts {
-		if h.ended != nil {
-			late := time.AfterFunc(10*time.Second, func() { _ = h.agent.Process.Kill() })
-			<-h.ended
-			late.Stop()
+		if h.agentExited != nil {
+			killTimer := time.AfterFunc(10*time.Second, func() { _ = h.agent.Process.Kill() })
+			<-h.agentExited
+			killTimer.Stop()
 		}
 	}
 }
@@ -136,8 +137,8 @@ func (h *mailHost) status(ctx context.Context) (*control.Status, error) {
 	return &s, h.client.Get(ctx, "/v1/status", nil, &s)
 }
 
-// differs returns the first of the sources that the host does not block, or that it blocks if it should not.
-func (h *mailHost) differs(ctx context.Context, block bool, sources []netip.Addr) error {
+// checkBlocked returns an error for the first source whose state on this host (blocked or not) differs from block.
+func (h *mailHost) checkBlocked(ctx context.Context, block bool, sources []netip.Addr) error {
 	var l control.List
 	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &l); err != nil {
 		return err
@@ -150,30 +151,30 @@ func (h *mailHost) differs(ctx context.Context, block bool, sources []netip.Addr
 	return nil
 }
 
-// ctl runs mxshieldctl and shows the first lines of what it prints.
-func (h *mailHost) ctl(ctx context.Context, lines int, args ...string) error {
-	cmd := exec.CommandContext(ctx, program("mxshieldctl"), args...)
-	cmd.Env = append(os.Environ(), "MXSHIELD_SOCKET="+h.file("control.sock"))
+// runCtl runs mxshieldctl and prints the first lines of its output.
+func (h *mailHost) runCtl(ctx context.Context, lines int, args ...string) error {
+	cmd := exec.CommandContext(ctx, siblingBinary("mxshieldctl"), args...)
+	cmd.Env = append(os.Environ(), "MXSHIELD_SOCKET="+h.filePath("control.sock"))
 	out, err := cmd.CombinedOutput()
 	text := strings.SplitAfter(string(out), "\n")
 	fmt.Printf("\n%s$ mxshieldctl %s | head -%d\n%s\n", h.name, strings.Join(args, " "), lines, strings.Join(text[:min(lines, len(text))], ""))
 	return err
 }
 
-// until waits until check finds nothing wrong. If ctx ends before, it returns what was wrong until then.
-func until(ctx context.Context, check func() error) error {
-	var wrong error
+// waitUntil polls check until it returns nil. If ctx ends first, waitUntil returns the most recent error of check.
+func waitUntil(ctx context.Context, check func() error) error {
+	var lastErr error
 	for {
-		now := check()
-		if now == nil {
+		err := check()
+		if err == nil {
 			return nil
 		}
-		if wrong == nil || ctx.Err() == nil { // else check itself was cut short
-			wrong = now
+		if lastErr == nil || ctx.Err() == nil { // ignore errors caused by the cancellation
+			lastErr = err
 		}
 		select {
 		case <-ctx.Done():
-			return wrong
+			return lastErr
 		case <-time.After(50 * time.Millisecond):
 		}
 	}

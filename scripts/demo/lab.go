@@ -21,8 +21,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// newLab makes network namespaces for the mail hosts and for the rest of the world. It fails where the demo may not do that, or may not load
-// programs into the kernel.
+// newLab creates network namespaces for the mail hosts and their clients. It fails if the process lacks the privileges
+// to create namespaces or to load BPF programs.
 func newLab() (l *lab.Lab, top *lab.Topology, err error) {
 	if err := features.HaveProgramType(ebpf.XDP); err != nil {
 		return nil, nil, err
@@ -30,7 +30,7 @@ func newLab() (l *lab.Lab, top *lab.Topology, err error) {
 	if l, err = lab.New(); err != nil {
 		return nil, nil, err
 	}
-	// A file system for the programs and tables of the agents, so that the machine's own has nothing of them.
+	// Mount a private bpffs for the agents' programs and maps, so that nothing is pinned in the machine's own bpffs.
 	bpf := filepath.Join(l.Dir(), "bpf")
 	if err = os.Mkdir(bpf, 0o700); err == nil {
 		err = unix.Mount("bpf", bpf, "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0700")
@@ -44,9 +44,9 @@ func newLab() (l *lab.Lab, top *lab.Topology, err error) {
 	return l, top, nil
 }
 
-// startServers runs a mail server on each host.
+// startServers starts an MTA on each host.
 func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHost, error) {
-	root, noPostfix := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println("Postfix:", s) })
+	root, rootErr := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println("Postfix:", s) })
 	var once sync.Once
 	pc, err := top.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
 	if err != nil {
@@ -62,27 +62,27 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 		}
 		hosts[i] = h
 		o := lab.Options{Hostname: name + ".example.org", Resolver: lab.Router4.String(), Main: map[string]string{
-			"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + listName,
+			"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
 		}}
 		all.Go(func() {
 			var mta lab.MTA
-			err := noPostfix
+			err := rootErr
 			if err == nil {
-				mta, err = lab.StartPostfix(ctx, top.MX[i], root, h.file("mta"), o)
+				mta, err = lab.StartPostfix(ctx, top.MX[i], root, h.filePath("mta"), o)
 			}
-			if h.paper = err != nil; h.paper {
+			if h.fakeRejections = err != nil; h.fakeRejections {
 				once.Do(func() {
 					reason, _, _ := strings.Cut(err.Error(), "\n")
 					fmt.Printf("Postfix cannot run here, so the demo uses a small SMTP server of its own (%s).\n", reason)
 				})
-				mta, errs[i] = lab.StartFallback(ctx, top.MX[i], h.file("small"), o)
+				mta, errs[i] = lab.StartFallback(ctx, top.MX[i], h.filePath("small"), o)
 			}
 			if errs[i] != nil {
 				return
 			}
-			h.server, h.log = mta.Name(), mta.LogPath()
-			h.command, h.path = top.MX[i].Command, mta.Bin()+":"+os.Getenv("PATH")
-			h.peer = lab.MXAddr4(i).String()
+			h.mtaName, h.logPath = mta.Name(), mta.LogPath()
+			h.command, h.searchPath = top.MX[i].Command, mta.Bin()+":"+os.Getenv("PATH")
+			h.clusterAddr = lab.MXAddr4(i).String()
 			h.config = fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
 		})
 	}
@@ -90,16 +90,16 @@ func startServers(ctx context.Context, l *lab.Lab, top *lab.Topology) ([]*mailHo
 	return hosts, errors.Join(errs...)
 }
 
-func mxPort(host int) netip.AddrPort { return netip.AddrPortFrom(lab.MXAddr4(host), 25) }
+func smtpAddr(host int) netip.AddrPort { return netip.AddrPortFrom(lab.MXAddr4(host), 25) }
 
-// answers lets each client connect to each mail host, and counts the answers.
-func answers(ctx context.Context, world *lab.Host, clients []netip.Addr) int {
+// countAnsweredConnects connects from each client to each mail host and returns how many attempts got a response.
+func countAnsweredConnects(ctx context.Context, clientHost *lab.Host, clients []netip.Addr) int {
 	var n atomic.Int64
 	var all sync.WaitGroup
 	for _, a := range clients {
 		for i := range hostNames {
 			all.Go(func() {
-				if !lab.ConnectTimesOut(ctx, world, a, mxPort(i), time.Second) {
+				if !lab.ConnectTimesOut(ctx, clientHost, a, smtpAddr(i), time.Second) {
 					n.Add(1)
 				}
 			})
@@ -109,9 +109,10 @@ func answers(ctx context.Context, world *lab.Host, clients []netip.Addr) int {
 	return int(n.Load())
 }
 
-// guess lets attackers try recipients at mx1 until ctx ends. They go on when nobody answers. In each session they try 20 without waiting for replies,
-// which is enough for a block. With less they might have to wait until flood mode is over before they can go on.
-func guess(ctx context.Context, world *lab.Host, attackers []netip.Addr) {
+// runDictionaryAttack has the attackers guess recipients at mx1 until ctx ends, even after timeouts. Each session
+// pipelines 20 recipients, which is enough for a block. With fewer, an attacker might not get another session until
+// flood mode ends.
+func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []netip.Addr) {
 	var names []string
 	for i := range 20 {
 		names = append(names, fmt.Sprintf("<guess%d@example.org>", i))
@@ -121,23 +122,23 @@ func guess(ctx context.Context, world *lab.Host, attackers []netip.Addr) {
 		Recipients: 1e6, PerSession: 1, Rcpt: []string{strings.Join(names, "\r\nRCPT TO:")}, Pause: 100 * time.Millisecond,
 	}
 	lab.Swarm(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
-		return lab.Dictionary(ctx, world, a, mxPort(0), o)
+		return lab.Dictionary(ctx, clientHost, a, smtpAddr(0), o)
 	})
 }
 
-// deliver sends honest mail to mx1, one message after another until enough is closed, and returns how long each took. As mail servers do, it tries
-// again until a message is taken.
-func deliver(ctx context.Context, world *lab.Host, enough <-chan struct{}) (took []time.Duration) {
+// sendLegitimateMail sends messages to mx1 one at a time until stop is closed, and returns how long each took. Like an
+// MTA, it retries each message until it is accepted.
+func sendLegitimateMail(ctx context.Context, clientHost *lab.Host, stop <-chan struct{}) (took []time.Duration) {
 	for {
-		began := time.Now()
-		for lab.Honest(ctx, world, lab.Honest4, mxPort(0), lab.HonestOptions{}).Accepted == 0 {
+		start := time.Now()
+		for lab.Honest(ctx, clientHost, lab.Honest4, smtpAddr(0), lab.HonestOptions{}).Accepted == 0 {
 			if ctx.Err() != nil {
 				return took
 			}
 		}
-		took = append(took, time.Since(began))
+		took = append(took, time.Since(start))
 		select {
-		case <-enough:
+		case <-stop:
 			return took
 		case <-time.After(50 * time.Millisecond):
 		}

@@ -1,15 +1,17 @@
 //go:build linux
 
-// Command demo shows mxshield at work on one machine: `make demo`.
+// Command demo demonstrates mxshield on a single machine. Run it with `make demo`.
 //
-// Three mail hosts in a cluster are attacked. Each line that begins with "ok" has been checked. The demo waits for events and not for times,
-// so that it is right on a busy machine, too.
+// The demo attacks a cluster of three mail hosts. Each output line that begins with "ok" reports a verified result. The
+// demo waits for events instead of sleeping, so it also works on a busy machine.
 //
-// As root it makes private network namespaces, with a real Postfix on each mail host (where that cannot be had, the lab's own SMTP server), real
-// connections, and packets that the kernel drops. Without the rights for that the mail servers are only logs, into which the demo writes, and the
-// agents run dry. Either way it leaves the machine's network, services and packages alone, and leaves nothing but the cached packages of Postfix.
+// As root, it creates private network namespaces and runs a real Postfix on each mail host, or the lab's built-in SMTP
+// server if Postfix is unavailable. Clients make real connections, and the kernel drops their packets. Without these
+// privileges, the demo writes the mail logs itself and the agents run in dry-run mode. In both cases it does not change
+// the machine's network, services or packages, and leaves only the cached Postfix packages behind.
 //
-// It expects mxshield-agent and mxshieldctl in its own folder. It ends with 0 if all is as it should be, and else with 1.
+// The demo expects mxshield-agent and mxshieldctl in the directory of its executable. It exits with status 0 if all
+// checks pass, and 1 otherwise.
 package main
 
 import (
@@ -23,13 +25,14 @@ import (
 )
 
 func main() {
-	// The agents die with the thread that started them, see startAgents. This one lasts as long as the demo.
+	// The agents are killed when the thread that started them exits (see startAgents). Locking keeps this thread alive
+	// for the whole demo.
 	runtime.LockOSThread()
-	// After `demo | head` a write fails, and the demo cleans up. Without this the signal would kill it.
+	// Catch SIGPIPE, so that `demo | head` does not kill the demo before it has cleaned up.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	err := show(ctx)
+	err := runDemo(ctx)
 	if ctx.Err() != nil {
 		err = errors.New("interrupted")
 	}

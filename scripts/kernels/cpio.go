@@ -7,15 +7,15 @@ import (
 	"io"
 )
 
-// cpio writes an initramfs: the "newc" format of the kernel's Documentation/driver-api/early-userspace/buffer-format.rst.
-// The first error is kept.
-type cpio struct {
+// cpioWriter writes an initramfs in the "newc" format, which the kernel describes in
+// Documentation/driver-api/early-userspace/buffer-format.rst. It records the first write error.
+type cpioWriter struct {
 	w     io.Writer
 	inode int
 	err   error
 }
 
-func newCPIO(w io.Writer) *cpio { return &cpio{w: w} }
+func newCPIOWriter(w io.Writer) *cpioWriter { return &cpioWriter{w: w} }
 
 const (
 	modeDir  = 0o040000
@@ -23,14 +23,17 @@ const (
 	modeLink = 0o120000
 )
 
-func (c *cpio) dir(name string)                         { c.entry(name, modeDir|0o755, nil) }
-func (c *cpio) file(name string, mode int, body []byte) { c.entry(name, modeFile|mode, body) }
-func (c *cpio) link(name, to string)                    { c.entry(name, modeLink|0o777, []byte(to)) }
-func (c *cpio) end()                                    { c.entry("TRAILER!!!", 0, nil) }
+func (c *cpioWriter) addDir(name string) { c.writeEntry(name, modeDir|0o755, nil) }
+func (c *cpioWriter) addFile(name string, mode int, body []byte) {
+	c.writeEntry(name, modeFile|mode, body)
+}
+func (c *cpioWriter) addSymlink(name, to string) { c.writeEntry(name, modeLink|0o777, []byte(to)) }
+func (c *cpioWriter) writeTrailer()              { c.writeEntry("TRAILER!!!", 0, nil) }
 
-func (c *cpio) entry(name string, mode int, body []byte) {
+func (c *cpioWriter) writeEntry(name string, mode int, body []byte) {
 	c.inode++
-	// magic, inode, mode, uid, gid, links, mtime, size, device (4), length of the name with its zero, checksum
+	// The header fields are magic, inode, mode, uid, gid, link count, mtime, size, four device numbers, name length
+	// including the NUL, and checksum.
 	head := fmt.Sprintf("070701%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x",
 		c.inode, mode, 0, 0, 1, 0, len(body), 0, 0, 0, 0, len(name)+1, 0) + name + "\x00"
 	c.write([]byte(head))
@@ -39,10 +42,10 @@ func (c *cpio) entry(name string, mode int, body []byte) {
 	c.pad(len(body))
 }
 
-// Head and body each end at a multiple of four.
-func (c *cpio) pad(n int) { c.write(make([]byte, -n&3)) }
+// pad writes the padding that aligns a header or body of n bytes to a multiple of four.
+func (c *cpioWriter) pad(n int) { c.write(make([]byte, -n&3)) }
 
-func (c *cpio) write(b []byte) {
+func (c *cpioWriter) write(b []byte) {
 	if c.err == nil {
 		_, c.err = c.w.Write(b)
 	}

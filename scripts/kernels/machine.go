@@ -18,31 +18,32 @@ import (
 
 const qemu = "qemu-system-x86_64"
 
-// modules that the tests need, with what they depend on; what a kernel has built in, or under another name, is not found
-// and not missed: the tests say so.
-var modules = []string{
+// requiredModules lists the kernel modules that the tests need. Their dependencies are loaded too. A module that is
+// built in or has another name is ignored, and the tests report any missing feature.
+var requiredModules = []string{
 	"veth", "dummy", "bridge", "bonding", "8021q", "tun", "ip_gre", "sit", "sch_ingress", "cls_bpf", "ipv6",
 	"virtio_pci", "virtio_net", "vmxnet3",
 	"inet_diag", "tcp_diag", "unix_diag", "nf_tables", "algif_hash", "crc32c_generic",
 }
 
-// machine is one emulated machine: a kernel, an initramfs with the tests in it, and nothing else.
+// machine is an emulated machine that consists only of a kernel and an initramfs with the test binaries.
 type machine struct {
-	tests  []string
-	match  string
-	limit  time.Duration
-	log    string // file
-	kernel string
-	initrd string // file, made by make
+	testBinaries []string
+	runPattern   string
+	timeout      time.Duration
+	logPath      string // path of the log file
+	kernelPath   string
+	initrdPath   string // path of the file that buildInitramfs writes
 
 	verbose bool
 }
 
-// doneMark ends what the machine says: without it, it has not come to the end.
-const doneMark = "mxshield-kernels: done"
+// doneMarker is the last line of the machine's output. If it is missing, the test run did not finish.
+const doneMarker = "mxshield-kernels: done"
 
-// init is the first program there. File systems come first: a program of BPF asks for them once and remembers. Console and
-// answers have a line each, so that the kernel's words do not fall into the midst of the tests'.
+// initScript is the machine's init process. It mounts the file systems first, because a program that uses BPF probes
+// for them once and caches the result. The console and the test output use separate serial ports, so that kernel
+// messages do not interleave with test results.
 const initScript = `#!/bin/sh
 export PATH=/bin HOME=/ TMPDIR=/tmp
 mount -t proc proc /proc
@@ -69,39 +70,39 @@ sleep 1
 poweroff -f
 `
 
-// make makes the initramfs and returns the kernel's version.
-func (m *machine) make(root string) (version string, err error) {
+// buildInitramfs writes the initramfs and returns the kernel version.
+func (m *machine) buildInitramfs(root string) (version string, err error) {
 	dirs, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(dirs) != 1 {
 		return "", fmt.Errorf("there should be one kernel in %s: %v", root, dirs)
 	}
 	version = filepath.Base(dirs[0])
-	m.kernel = filepath.Join(dirs[0], "vmlinuz")
-	if _, err := os.Stat(m.kernel); err != nil {
-		m.kernel = filepath.Join(root, "boot/vmlinuz-"+version) // before 7.0
+	m.kernelPath = filepath.Join(dirs[0], "vmlinuz")
+	if _, err := os.Stat(m.kernelPath); err != nil {
+		m.kernelPath = filepath.Join(root, "boot/vmlinuz-"+version) // location before Linux 7.0
 	}
 	busybox, err := os.ReadFile(filepath.Join(root, "usr/bin/busybox"))
 	if err != nil {
 		return version, err
 	}
-	f, err := os.Create(m.initrd)
+	f, err := os.Create(m.initrdPath)
 	if err != nil {
 		return version, err
 	}
 	defer f.Close()
-	w := newCPIO(f)
+	w := newCPIOWriter(f)
 	for _, dir := range []string{"bin", "dev", "proc", "sys", "tmp", "run", "etc", "tests", "lib"} {
-		w.dir(dir)
+		w.addDir(dir)
 	}
-	w.file("bin/busybox", 0o755, busybox)
+	w.addFile("bin/busybox", 0o755, busybox)
 	for _, name := range []string{
 		"sh", "mount", "mkdir", "cat", "echo", "insmod", "ip", "sync", "sleep", "poweroff", "stty", "ls", "setpriv",
 	} {
-		w.link("bin/"+name, "busybox")
+		w.addSymlink("bin/"+name, "busybox")
 	}
-	w.file("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
-	w.file("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
-	needed, err := modulesOf(filepath.Join(root, "usr/lib/modules", version))
+	w.addFile("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
+	w.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
+	needed, err := resolveModules(filepath.Join(root, "usr/lib/modules", version))
 	if err != nil {
 		return version, err
 	}
@@ -112,28 +113,28 @@ func (m *machine) make(root string) (version string, err error) {
 			return version, err
 		}
 		name := "lib/" + strings.TrimSuffix(filepath.Base(path), ".xz")
-		w.file(name, 0o644, body)
+		w.addFile(name, 0o644, body)
 		list.WriteString("/" + name + "\n")
 	}
-	w.file("modules", 0o644, []byte(list.String()))
-	for _, t := range m.tests {
+	w.addFile("modules", 0o644, []byte(list.String()))
+	for _, t := range m.testBinaries {
 		body, err := os.ReadFile(t)
 		if err != nil {
 			return version, err
 		}
-		w.file("tests/"+filepath.Base(t), 0o755, body)
+		w.addFile("tests/"+filepath.Base(t), 0o755, body)
 	}
 	match := ""
-	if m.match != "" {
-		match = "'-test.run=" + strings.ReplaceAll(m.match, "'", `'\''`) + "'"
+	if m.runPattern != "" {
+		match = "'-test.run=" + strings.ReplaceAll(m.runPattern, "'", `'\''`) + "'"
 	}
-	w.file("init", 0o755, fmt.Appendf(nil, initScript, m.limit, match, doneMark))
-	w.end()
+	w.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.timeout, match, doneMarker))
+	w.writeTrailer()
 	return version, w.err
 }
 
-// modulesOf returns the files of modules and of what they depend on, in the order to load them in.
-func modulesOf(dir string) ([]string, error) {
+// resolveModules returns the files of requiredModules and their dependencies, in load order.
+func resolveModules(dir string) ([]string, error) {
 	text, err := os.ReadFile(filepath.Join(dir, "modules.dep"))
 	if err != nil {
 		return nil, err
@@ -154,13 +155,13 @@ func modulesOf(dir string) ([]string, error) {
 		if slices.Contains(all, filepath.Join(dir, path)) {
 			return
 		}
-		// What comes last in the file comes first in the kernel.
+		// modules.dep lists dependencies in reverse load order.
 		for _, d := range slices.Backward(depends[path]) {
 			add(d)
 		}
 		all = append(all, filepath.Join(dir, path))
 	}
-	for _, name := range modules {
+	for _, name := range requiredModules {
 		if path := byName[name]; path != "" {
 			add(path)
 		}
@@ -179,71 +180,72 @@ func readModule(path string) ([]byte, error) {
 	return out, nil
 }
 
-// run runs the tests. A machine that dies before they begin is started anew: kernels change their own code while they
-// start, and the emulator now and then lets one processor run what another has half written.
+// run runs the tests, and restarts the machine if it crashes before they begin. The kernel patches its own code during
+// boot, and the emulator occasionally lets one CPU execute code that another has only partly written.
 func (m *machine) run(ctx context.Context) (results []result, err error) {
-	ctx, cancel := context.WithTimeout(ctx, m.limit)
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 	for range 3 {
-		var began bool
-		results, began, err = m.runOnce(ctx)
-		if err == nil || began || ctx.Err() != nil {
+		var started bool
+		results, started, err = m.runOnce(ctx)
+		if err == nil || started || ctx.Err() != nil {
 			break
 		}
 	}
 	return results, err
 }
 
-// runOnce starts the machine and waits for its end, or for the limit.
-func (m *machine) runOnce(ctx context.Context) (results []result, began bool, err error) {
-	log, err := os.Create(m.log)
+// runOnce boots the machine and waits until it exits or the timeout expires.
+func (m *machine) runOnce(ctx context.Context) (results []result, started bool, err error) {
+	log, err := os.Create(m.logPath)
 	if err != nil {
 		return nil, false, err
 	}
 	defer log.Close()
-	answers, into, err := os.Pipe()
+	testOutput, pipeWriter, err := os.Pipe()
 	if err != nil {
 		return nil, false, err
 	}
-	defer answers.Close()
+	defer testOutput.Close()
 	cmd := exec.CommandContext(ctx, qemu,
-		// Two processors, as some of the tests want, in turns: in threads of their own one may run code that the other is just changing,
-		// and hang in it or die of the int3 that stands there for a moment. la57: the emulated five-level paging is slow.
+		// Some tests need two CPUs. They share one emulator thread, because with separate threads one CPU can execute
+		// code that the other is patching, and then hang or crash on the temporary int3. la57 is off because emulated
+		// five-level paging is slow.
 		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-smp", "2", "-m", "3000",
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		"-kernel", m.kernel, "-initrd", m.initrd,
+		"-kernel", m.kernelPath, "-initrd", m.initrdPath,
 		"-append", "console=ttyS0 loglevel=5 panic=-1 softlockup_panic=1 watchdog_thresh=60 tsc=reliable no_timer_check mitigations=off random.trust_cpu=on",
-		// Two network cards on one wire, for TestCards.
+		// TestRealDriversKeepDroppingAfterNICChanges needs two NICs on the same link.
 		"-netdev", "hubport,hubid=0,id=wire0", "-device", "vmxnet3,netdev=wire0,mac=52:54:00:00:00:01",
 		"-netdev", "hubport,hubid=0,id=wire1", "-device", "virtio-net-pci,netdev=wire1,mac=52:54:00:00:00:02",
-		"-chardev", "file,id=console,path="+m.log+".console", "-serial", "chardev:console",
+		"-chardev", "file,id=console,path="+m.logPath+".console", "-serial", "chardev:console",
 		"-chardev", "file,id=answers,path=/dev/fd/3", "-serial", "chardev:answers")
-	cmd.ExtraFiles = []*os.File{into}
+	cmd.ExtraFiles = []*os.File{pipeWriter}
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
-		into.Close()
+		pipeWriter.Close()
 		return nil, false, err
 	}
-	into.Close()
-	var shown io.Writer = log
+	pipeWriter.Close()
+	var output io.Writer = log
 	if m.verbose {
-		shown = io.MultiWriter(log, os.Stderr)
+		output = io.MultiWriter(log, os.Stderr)
 	}
-	results, began, done := read(io.TeeReader(answers, shown))
+	results, started, done := parseTestOutput(io.TeeReader(testOutput, output))
 	err = cmd.Wait()
-	if console, rerr := os.ReadFile(m.log + ".console"); rerr == nil {
+	if console, rerr := os.ReadFile(m.logPath + ".console"); rerr == nil {
 		fmt.Fprintf(log, "\nWhat the kernel said:\n%s", console)
-		os.Remove(m.log + ".console")
+		os.Remove(m.logPath + ".console")
 	}
 	switch {
 	case ctx.Err() != nil:
-		return results, began, fmt.Errorf("ended after %s: %w", m.limit, ctx.Err())
+		return results, started, fmt.Errorf("ended after %s: %w", m.timeout, ctx.Err())
 	case err != nil:
-		return results, began, fmt.Errorf("%s: %w", qemu, err)
+		return results, started, fmt.Errorf("%s: %w", qemu, err)
 	case !done:
-		return results, began, errNoEnd
+		return results, started, errIncompleteRun
 	}
-	return results, began, nil
+	return results, started, nil
 }
 
 type status string
@@ -254,7 +256,7 @@ const (
 	skipped status = "SKIP"
 )
 
-// result is that of one test, without its subtests.
+// result is the outcome of one top-level test.
 type result struct {
 	name   string
 	status status
@@ -262,9 +264,9 @@ type result struct {
 
 var resultLine = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+)`)
 
-// read reads what the tests say. began says that they were begun with, done that all were run to their end. A test binary that ends badly without
-// a failed test (a crash) counts as one.
-func read(r io.Reader) (results []result, began, done bool) {
+// parseTestOutput parses the machine's test output. started reports whether the tests began, and done whether all of
+// them ran to completion. A test binary that exits with an error but no failed test (a crash) counts as one failure.
+func parseTestOutput(r io.Reader) (results []result, started, done bool) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, 1<<20)
 	pkg, running, failures := "", "", 0
@@ -281,15 +283,15 @@ func read(r io.Reader) (results []result, began, done bool) {
 			running = name
 		}
 		if name, ok := strings.CutPrefix(line, "PACKAGE "); ok {
-			pkg, failures, began = name, 0, true
+			pkg, failures, started = name, 0, true
 		}
 		if code, ok := strings.CutPrefix(line, "EXIT "); ok {
 			if code != "0" && failures == 0 {
 				results = append(results, result{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
 			}
 		}
-		done = done || line == doneMark
+		done = done || line == doneMarker
 	}
 	_, _ = io.Copy(io.Discard, r)
-	return results, began, done
+	return results, started, done
 }

@@ -1,14 +1,15 @@
 //go:build linux
 
-// Command kernels runs the tests that need a kernel on other kernels than this machine's: it takes Debian's, from 5.10
-// to the newest, into private roots (see scripts/lab; nothing is installed), starts each in an emulated machine, and
-// prints how many tests passed, failed and were skipped there.
+// Command kernels runs the kernel-dependent tests on other kernel versions. It unpacks Debian's kernels, from 5.10 to
+// the newest, into private root file systems (see scripts/lab; nothing is installed), boots each in QEMU, and prints
+// how many tests passed, failed and were skipped.
 //
 //	go run ./scripts/kernels [-kernels 5.10,6.1] [-run REGEXP] [-keep DIR]
 //
-// It needs root, for the roots, and qemu-system-x86_64; everything is emulated, so no /dev/kvm, and a processor is busy for
-// some minutes per kernel. A test that is skipped there says why in DIR/KERNEL.log, where everything is that the tests and
-// the kernel said. Exit code 1 if a test failed or a kernel did not come to the end.
+// It needs qemu-system-x86_64, and root privileges to build the root file systems. The machines are fully emulated, so
+// /dev/kvm is not needed, and each kernel keeps one CPU busy for several minutes. DIR/KERNEL.log contains all test and
+// kernel output, including the reasons for skipped tests. The exit status is 1 if a test failed or a machine did not
+// finish.
 package main
 
 import (
@@ -28,7 +29,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// kernels are those that are tried, oldest first: the oldest that mxshield runs on, and one for each release of Debian since.
+// kernels lists the tested kernels, oldest first: the oldest that mxshield supports, and one for each later Debian
+// release.
 var kernels = []struct {
 	name string
 	kind lab.Kind
@@ -39,8 +41,8 @@ var kernels = []struct {
 	{"7", lab.KindLinux7},
 }
 
-// packages whose tests are run: those that talk to the kernel by what has changed since 5.10.
-var packages = []string{"./bpf", "./agent/internal/enforce/sessions"}
+// testedPackages lists the packages that use kernel interfaces that have changed since Linux 5.10.
+var testedPackages = []string{"./bpf", "./agent/internal/enforce/sessions"}
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -53,12 +55,12 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	var only, match, keep string
+	var only, match, logDir string
 	var limit time.Duration
 	var verbose bool
 	flag.StringVar(&only, "kernels", "", "comma-separated; all if empty")
 	flag.StringVar(&match, "run", "", "only the tests that match, as in go test")
-	flag.StringVar(&keep, "keep", "bin/kernels", "folder of the logs")
+	flag.StringVar(&logDir, "keep", "bin/kernels", "folder of the logs")
 	flag.DurationVar(&limit, "limit", 20*time.Minute, "for each kernel")
 	flag.BoolVar(&verbose, "v", false, "show what the machines say")
 	flag.Parse()
@@ -84,7 +86,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(tmp)
-	if err := os.MkdirAll(keep, 0o755); err != nil {
+	if err := os.MkdirAll(logDir, 0o755); err != nil {
 		return err
 	}
 	tests, err := buildTests(ctx, tmp)
@@ -92,49 +94,49 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	var rows []row
+	var rows []kernelReport
 	for _, k := range wanted {
-		progress("%s: making the machine", k.name)
-		m := machine{tests: tests, match: match, limit: limit, log: filepath.Join(keep, k.name+".log"), verbose: verbose}
-		r := row{kernel: k.name}
-		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { progress("%s: %s", k.name, s) })
+		logProgress("%s: making the machine", k.name)
+		m := machine{testBinaries: tests, runPattern: match, timeout: limit, logPath: filepath.Join(logDir, k.name+".log"), verbose: verbose}
+		r := kernelReport{kernel: k.name}
+		root, err := lab.Root(ctx, lab.CacheDir(), k.kind, func(s string) { logProgress("%s: %s", k.name, s) })
 		if err == nil {
-			m.initrd = filepath.Join(tmp, "initrd")
-			r.kernel, err = m.make(root)
+			m.initrdPath = filepath.Join(tmp, "initrd")
+			r.kernel, err = m.buildInitramfs(root)
 		}
 		if err == nil {
-			progress("%s: running", r.kernel)
+			logProgress("%s: running", r.kernel)
 			start := time.Now()
 			r.results, err = m.run(ctx)
-			r.took = time.Since(start)
+			r.duration = time.Since(start)
 		}
 		r.err = err
 		rows = append(rows, r)
 		if ctx.Err() != nil {
 			break
 		}
-		for _, name := range r.failed() {
-			progress("%s: FAIL %s", r.kernel, name)
+		for _, name := range r.failedTests() {
+			logProgress("%s: FAIL %s", r.kernel, name)
 		}
 		if err != nil {
-			progress("%s: %v", r.kernel, err)
+			logProgress("%s: %v", r.kernel, err)
 		}
 	}
-	fmt.Print(table(rows))
+	fmt.Print(formatSummary(rows))
 	for _, r := range rows {
-		if r.err != nil || len(r.failed()) > 0 {
-			return fmt.Errorf("not all is well; the logs are in %s", keep)
+		if r.err != nil || len(r.failedTests()) > 0 {
+			return fmt.Errorf("not all is well; the logs are in %s", logDir)
 		}
 	}
 	return ctx.Err()
 }
 
-func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
+func logProgress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
-// buildTests builds the test binaries, static, so that they run where nothing else is.
+// buildTests builds statically linked test binaries, which run in an initramfs without libraries.
 func buildTests(ctx context.Context, dir string) ([]string, error) {
 	var all []string
-	for _, pkg := range packages {
+	for _, pkg := range testedPackages {
 		out := filepath.Join(dir, filepath.Base(pkg)+".test")
 		cmd := exec.CommandContext(ctx, "go", "test", "-c", "-ldflags", "-s -w", "-o", out, pkg)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64")
@@ -146,15 +148,15 @@ func buildTests(ctx context.Context, dir string) ([]string, error) {
 	return all, nil
 }
 
-// row is a line of the table.
-type row struct {
-	kernel  string
-	results []result
-	took    time.Duration
-	err     error
+// kernelReport holds the test results for one kernel, which form one row of the summary table.
+type kernelReport struct {
+	kernel   string
+	results  []result
+	duration time.Duration
+	err      error
 }
 
-func (r row) count(s status) int {
+func (r kernelReport) count(s status) int {
 	n := 0
 	for _, x := range r.results {
 		if x.status == s {
@@ -164,7 +166,7 @@ func (r row) count(s status) int {
 	return n
 }
 
-func (r row) failed() []string {
+func (r kernelReport) failedTests() []string {
 	var names []string
 	for _, x := range r.results {
 		if x.status == failed {
@@ -174,11 +176,11 @@ func (r row) failed() []string {
 	return names
 }
 
-func table(rows []row) string {
+func formatSummary(rows []kernelReport) string {
 	var b strings.Builder
 	b.WriteString("| kernel | passed | failed | skipped | minutes |\n|---|---|---|---|---|\n")
 	for _, r := range rows {
-		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |", r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.took.Minutes())
+		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |", r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.duration.Minutes())
 		if r.err != nil {
 			fmt.Fprintf(&b, " did not come to the end: %s |", strings.ReplaceAll(firstLine(r.err), "|", "/"))
 		}
@@ -192,4 +194,4 @@ func firstLine(err error) string {
 	return line
 }
 
-var errNoEnd = errors.New("the machine stopped before the tests were through")
+var errIncompleteRun = errors.New("the machine stopped before the tests were through")

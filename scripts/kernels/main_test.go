@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-func TestRead(t *testing.T) {
+func TestParseTestOutputCountsResultsAndCrashes(t *testing.T) {
 	const good = `PACKAGE bpf.test
 === RUN   TestA
 === RUN   TestA/sub
@@ -26,43 +26,43 @@ EXIT 0
 `
 	all := []result{{"TestA", passed}, {"TestB", skipped}}
 	for _, c := range []struct {
-		name, text  string
-		want        []result
-		began, done bool
+		name, text    string
+		want          []result
+		started, done bool
 	}{
-		{"good", good + doneMark + "\n", all, true, true},
-		{"with the returns of a serial line", strings.ReplaceAll(good+doneMark+"\n", "\n", "\r\n"), all, true, true},
+		{"good", good + doneMarker + "\n", all, true, true},
+		{"with the returns of a serial line", strings.ReplaceAll(good+doneMarker+"\n", "\n", "\r\n"), all, true, true},
 		{"died in between", good, all, true, false},
 		{"died before", "[    0.1] panic\n", nil, false, false},
-		{"a failed one counts once", "PACKAGE bpf.test\n--- FAIL: TestC (0.00s)\nFAIL\nEXIT 1\n" + doneMark,
+		{"a failed one counts once", "PACKAGE bpf.test\n--- FAIL: TestC (0.00s)\nFAIL\nEXIT 1\n" + doneMarker,
 			[]result{{"TestC", failed}}, true, true},
-		{"a crash is a failure", "PACKAGE bpf.test\n=== RUN   TestD\n=== RUN   TestD/x\npanic: oops\nEXIT 2\n" + doneMark,
+		{"a crash is a failure", "PACKAGE bpf.test\n=== RUN   TestD\n=== RUN   TestD/x\npanic: oops\nEXIT 2\n" + doneMarker,
 			[]result{{"bpf.test, exit code 2, TestD", failed}}, true, true},
 		{"the failures of one package do not hide the crash of the next",
-			"PACKAGE a\n--- FAIL: TestC (0.00s)\nEXIT 1\nPACKAGE b\n=== RUN   TestD\nEXIT 2\n" + doneMark,
+			"PACKAGE a\n--- FAIL: TestC (0.00s)\nEXIT 1\nPACKAGE b\n=== RUN   TestD\nEXIT 2\n" + doneMarker,
 			[]result{{"TestC", failed}, {"b, exit code 2, TestD", failed}}, true, true},
 	} {
-		got, began, done := read(strings.NewReader(c.text))
-		if !slices.Equal(got, c.want) || began != c.began || done != c.done {
-			t.Errorf("%s: %v, began %v, done %v; want %v, %v, %v", c.name, got, began, done, c.want, c.began, c.done)
+		got, started, done := parseTestOutput(strings.NewReader(c.text))
+		if !slices.Equal(got, c.want) || started != c.started || done != c.done {
+			t.Errorf("%s: got %v, started %v, done %v; want %v, %v, %v", c.name, got, started, done, c.want, c.started, c.done)
 		}
 	}
 }
 
-func TestTable(t *testing.T) {
-	got := table([]row{
+func TestSummaryShowsCountsAndErrors(t *testing.T) {
+	got := formatSummary([]kernelReport{
 		{kernel: "5.10.0", results: []result{{"A", passed}, {"B", passed}, {"C", failed}, {"D", skipped}}},
 		{kernel: "6.1.0", err: errors.New("boom\nand more")},
 	})
 	for _, line := range []string{"| 5.10.0 | 2 | 1 | 1 |", "| 6.1.0 | 0 | 0 | 0 | 0.0 | did not come to the end: boom |"} {
 		if !strings.Contains(got, line) {
-			t.Errorf("%q is not in\n%s", line, got)
+			t.Errorf("table does not contain %q:\n%s", line, got)
 		}
 	}
 }
 
-// A module comes after those it needs, once.
-func TestModulesOf(t *testing.T) {
+// Each module must be listed once, after its dependencies.
+func TestResolveModulesOrdersDependenciesFirst(t *testing.T) {
 	dir := t.TempDir()
 	dep := "kernel/net/bridge/bridge.ko: kernel/net/802/stp.ko kernel/net/llc/llc.ko\n" +
 		"kernel/net/802/stp.ko: kernel/net/llc/llc.ko\nkernel/net/llc/llc.ko:\n" +
@@ -70,7 +70,7 @@ func TestModulesOf(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "modules.dep"), []byte(dep), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	got, err := modulesOf(dir)
+	got, err := resolveModules(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,6 +79,6 @@ func TestModulesOf(t *testing.T) {
 		want[i] = filepath.Join(dir, want[i])
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -10,8 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ConnectTimesOut says whether a connection attempt gets no answer at all for
-// d: neither a handshake nor a refusal.
+// ConnectTimesOut reports whether a connection attempt gets no response within d, neither a SYN-ACK nor a reset.
 //
 // It polls the socket itself. On a busy machine, a net.Dialer reports a timeout whenever its goroutine did not run
 // before the deadline, even if the kernel has completed the handshake.
@@ -35,8 +34,8 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 	if unix.Connect(fd, socketAddress(to)) != unix.EINPROGRESS {
 		return false
 	}
-	const step = 100 * time.Millisecond // between checks of ctx
-	for deadline := time.Now().Add(d); !over(ctx); {
+	const step = 100 * time.Millisecond // interval between checks of ctx
+	for deadline := time.Now().Add(d); !contextEnded(ctx); {
 		wait := min(max(time.Until(deadline), 0), step)
 		timeout := unix.NsecToTimespec(wait.Nanoseconds())
 		n, err := unix.Ppoll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, &timeout, nil)

@@ -13,31 +13,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Knock is one attempt to connect. Any answer counts, a refusal too: the packet was not dropped.
+// Probe records one connection attempt. A reset also counts as a response, because it shows that the SYN was not
+// dropped.
 type Knock struct {
 	Began    time.Time
-	Answered time.Time // zero: never
+	Answered time.Time // zero if there was no response
 }
 
 const (
-	// maxWait is how long a knock waits for its answer: less than TCP waits before it sends its SYN again, so that each
-	// stands for one packet.
-	maxWait = 800 * time.Millisecond
-	// lastWait is the same for those that are open when the knocking ends.
-	lastWait = 200 * time.Millisecond
+	// probeTimeout is how long a probe waits for a response. It is shorter than TCP's SYN retransmission timeout, so
+	// each probe is exactly one packet.
+	probeTimeout = 800 * time.Millisecond
+	// finalProbeTimeout is how long ProbeUntil waits for pending probes after its context ends.
+	finalProbeTimeout = 200 * time.Millisecond
 )
 
-// KnockUntil begins a connection every so often until ctx ends, each from a port of its own, and ends each as soon as it is
-// answered. It shows to a few milliseconds when packets begin to be dropped and when they pass again.
-func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, every time.Duration) (all []Knock, err error) {
-	type waiting struct{ fd, knock int }
-	var open []waiting
+// ProbeUntil starts a connection from a new source port at each interval until ctx ends, and closes each as soon as it
+// gets a response. The result shows to within a few milliseconds when packet drops start and stop.
+func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, interval time.Duration) (all []Knock, err error) {
+	type pendingProbe struct{ fd, index int }
+	var open []pendingProbe
 	defer func() {
 		for _, w := range open {
 			unix.Close(w.fd)
 		}
 	}()
-	// The namespace matters only where a socket is made.
+	// Only the creation of sockets has to happen inside the namespace.
 	err = h.Do(func() error {
 		next := time.Now()
 		var end time.Time
@@ -45,22 +46,22 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 			now := time.Now()
 			if ctx.Err() != nil {
 				if end.IsZero() {
-					end = now.Add(lastWait)
+					end = now.Add(finalProbeTimeout)
 				}
 			} else if !now.Before(next) {
-				fd, err := knock(from, to)
+				fd, err := startProbe(from, to)
 				if err != nil {
 					return err
 				}
-				open = append(open, waiting{fd, len(all)})
+				open = append(open, pendingProbe{fd, len(all)})
 				all = append(all, Knock{Began: now})
-				next = now.Add(every)
+				next = now.Add(interval)
 			}
 			fds := make([]unix.PollFd, len(open))
 			for i, w := range open {
 				fds[i] = unix.PollFd{Fd: int32(w.fd), Events: unix.POLLOUT}
 			}
-			wait := int(max(1, min(every, 50*time.Millisecond)/time.Millisecond))
+			wait := int(max(1, min(interval, 50*time.Millisecond)/time.Millisecond))
 			if _, err := unix.Poll(fds, wait); err != nil && !errors.Is(err, unix.EINTR) {
 				return fmt.Errorf("poll: %w", err)
 			}
@@ -69,8 +70,8 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 			for i, w := range open {
 				switch {
 				case fds[i].Revents != 0:
-					all[w.knock].Answered = now
-				case now.Sub(all[w.knock].Began) < maxWait:
+					all[w.index].Answered = now
+				case now.Sub(all[w.index].Began) < probeTimeout:
 					left = append(left, w)
 					continue
 				}
@@ -83,8 +84,8 @@ func KnockUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	return all, err
 }
 
-// Closed is when the first knock began that was dropped, as were all after it; zero if that never came. The door closed
-// less than one pause between knocks earlier.
+// DroppedSince returns the start time of the first probe in the final run of unanswered probes, or the zero time if
+// there is no such run. The drops began less than one probe interval earlier.
 func Closed(all []Knock) (at time.Time) {
 	for _, k := range slices.Backward(all) {
 		if !k.Answered.IsZero() {
@@ -92,10 +93,10 @@ func Closed(all []Knock) (at time.Time) {
 		}
 		at = k.Began
 	}
-	return time.Time{} // none was answered: who knows since when it is closed
+	return time.Time{} // no probe was answered, so the start of the drops is unknown
 }
 
-// Opened is when the first answer came; zero if none did.
+// FirstResponse returns the time of the first response to any probe, or the zero time if there was none.
 func Opened(all []Knock) (at time.Time) {
 	for _, k := range all {
 		if !k.Answered.IsZero() && (at.IsZero() || k.Answered.Before(at)) {
@@ -105,8 +106,8 @@ func Opened(all []Knock) (at time.Time) {
 	return at
 }
 
-// knock begins one connection, which a close resets.
-func knock(from netip.Addr, to netip.AddrPort) (fd int, err error) {
+// startProbe starts a non-blocking connect. Closing the returned socket resets the connection.
+func startProbe(from netip.Addr, to netip.AddrPort) (fd int, err error) {
 	family := unix.AF_INET
 	if from.Is6() {
 		family = unix.AF_INET6

@@ -18,55 +18,55 @@ import (
 	"time"
 )
 
-// session is one SMTP connection, client side. It writes what it is given, byte
-// for byte, and reads replies of a bounded size within a bounded time. net/smtp
-// does neither: it refuses line breaks and checks what it sends.
+// session is the client side of an SMTP connection. It sends its input verbatim, and limits the size of each reply and
+// the time to wait for it. net/smtp is unsuitable because it has no such limits, validates commands and rejects line
+// breaks.
 type session struct {
-	conn    net.Conn
-	in      *bufio.Reader
-	timeout time.Duration // for each reply
-	stop    func() bool
+	conn          net.Conn
+	reader        *bufio.Reader
+	timeout       time.Duration // timeout for each reply
+	stopAfterFunc func() bool
 }
 
 const (
-	maxReplyLine  = 2048 // RFC 5321 4.5.3.1.5 says 512
+	maxReplyLine  = 2048 // RFC 5321 4.5.3.1.5 specifies 512
 	maxReplyLines = 100
 )
 
-// open connects; the greeting is not yet read.
-func open(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, timeout time.Duration) (*session, error) {
+// dialSession connects to the server without reading the greeting.
+func dialSession(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, timeout time.Duration) (*session, error) {
 	conn, err := h.Dial(ctx, from, to)
 	if err != nil {
 		return nil, err
 	}
-	return attach(ctx, conn, timeout), nil
+	return newSession(ctx, conn, timeout), nil
 }
 
-// attach speaks SMTP over conn until ctx ends, in the middle of a read if need be.
-func attach(ctx context.Context, conn net.Conn, timeout time.Duration) *session {
-	s := &session{conn: conn, in: bufio.NewReaderSize(conn, maxReplyLine), timeout: timeout}
-	s.stop = context.AfterFunc(ctx, func() { conn.Close() })
+// newSession returns an SMTP session over conn. When ctx ends, conn is closed, which interrupts any pending read.
+func newSession(ctx context.Context, conn net.Conn, timeout time.Duration) *session {
+	s := &session{conn: conn, reader: bufio.NewReaderSize(conn, maxReplyLine), timeout: timeout}
+	s.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
 	return s
 }
 
 func (s *session) close() {
-	s.stop()
+	s.stopAfterFunc()
 	s.conn.Close()
 }
 
-// quit says good-bye properly; servers log a session without QUIT otherwise.
+// quit sends QUIT and closes the session. Servers log a session that ends without QUIT differently.
 func (s *session) quit() {
 	_, _, _ = s.command("QUIT")
 	s.close()
 }
 
-// command sends one line and reads the reply. A line with CR LF in it is
-// several commands to the server, and the replies run behind from then on.
+// command sends one line and reads one reply. The server treats a line that contains CR LF as several commands, so
+// later replies are then out of step with the commands.
 func (s *session) command(line string) (code int, text string, err error) {
 	if err := s.write(line + "\r\n"); err != nil {
 		return 0, "", err
 	}
-	return s.read()
+	return s.readReply()
 }
 
 func (s *session) write(text string) error {
@@ -77,17 +77,17 @@ func (s *session) write(text string) error {
 	return err
 }
 
-// line reads one line, without its end.
-func (s *session) line() (string, error) {
+// readLine reads one line and strips the line ending.
+func (s *session) readLine() (string, error) {
 	if err := s.conn.SetReadDeadline(time.Now().Add(s.timeout)); err != nil {
 		return "", err
 	}
-	line, err := s.in.ReadSlice('\n')
+	line, err := s.reader.ReadSlice('\n')
 	return strings.TrimRight(string(line), "\r\n"), err
 }
 
-// startTLS changes to TLS. The certificate is not looked at: servers of the lab
-// make their own.
+// startTLS upgrades the session to TLS. It does not verify the certificate, because the lab's servers use self-signed
+// ones.
 func (s *session) startTLS() error {
 	if code, text, err := s.command("STARTTLS"); err != nil || code != 220 {
 		return errors.Join(fmt.Errorf("STARTTLS: %d %s", code, text), err)
@@ -99,20 +99,20 @@ func (s *session) startTLS() error {
 	if err := c.Handshake(); err != nil {
 		return fmt.Errorf("TLS: %w", err)
 	}
-	s.conn, s.in = c, bufio.NewReaderSize(c, maxReplyLine)
+	s.conn, s.reader = c, bufio.NewReaderSize(c, maxReplyLine)
 	return nil
 }
 
-// read reads one reply, of one or more lines.
-func (s *session) read() (code int, text string, err error) {
+// readReply reads one SMTP reply, which may span several lines.
+func (s *session) readReply() (code int, text string, err error) {
 	if err := s.conn.SetReadDeadline(time.Now().Add(s.timeout)); err != nil {
 		return 0, "", err
 	}
 	for n := range maxReplyLines {
-		// A postscreen that was talked to too early leaves its teaser ("220-")
-		// without an end and goes on with the reply to the early command.
+		// After a pregreet, postscreen leaves its teaser banner ("220-") unfinished and continues with the reply to the
+		// early command.
 		if n > 0 {
-			next, err := s.in.Peek(3)
+			next, err := s.reader.Peek(3)
 			if err != nil {
 				return 0, "", err
 			}
@@ -120,7 +120,7 @@ func (s *session) read() (code int, text string, err error) {
 				return code, "", nil
 			}
 		}
-		line, err := s.in.ReadSlice('\n')
+		line, err := s.reader.ReadSlice('\n')
 		if err != nil {
 			return 0, "", err
 		}
@@ -138,15 +138,15 @@ func (s *session) read() (code int, text string, err error) {
 	return 0, "", errors.New("endless reply")
 }
 
-// over is ctx.Err() != nil, but does not lag behind the deadline as that does:
-// an operation that was given the same deadline may fail a moment earlier.
-func over(ctx context.Context) bool {
+// contextEnded reports whether ctx is canceled or past its deadline. ctx.Err alone is not enough, because an operation
+// with the same deadline may fail slightly before ctx.Err is set.
+func contextEnded(ctx context.Context) bool {
 	end, ok := ctx.Deadline()
 	return ctx.Err() != nil || ok && !time.Now().Before(end)
 }
 
-// timedOut tells silence (dropped packets) from an answer of any kind.
-func timedOut(err error) bool {
+// isTimeout reports whether err is a timeout, which indicates dropped packets, as opposed to any kind of response.
+func isTimeout(err error) bool {
 	var ne net.Error
 	return errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) ||
 		errors.As(err, &ne) && ne.Timeout()

@@ -14,57 +14,55 @@ import (
 	"time"
 )
 
-// Talk is how a client talks. The texts go out literally, so that they can
-// hold anything: what reaches the server's log is then the server's doing.
-// Put no CR LF into them unless further commands are meant.
+// ClientOptions configures an SMTP client. The strings are sent verbatim and may contain anything, so any sanitizing
+// that shows in the log is done by the server. A CR LF in a string starts another command.
 type Talk struct {
-	Helo    string        // argument of EHLO; "client.example.net"
-	From    string        // argument of MAIL FROM:, brackets included; "<sender@example.net>"
-	Connect time.Duration // to connect; 2 s
-	Reply   time.Duration // to wait for each reply; 10 s
-	TLS     bool          // STARTTLS before the first EHLO that counts
-	Persist bool          // go on after a connect or a reply timed out; else that ends it
+	Helo    string        // EHLO argument; default "client.example.net"
+	From    string        // MAIL FROM argument with angle brackets; default "<sender@example.net>"
+	Connect time.Duration // connect timeout; default 2 s
+	Reply   time.Duration // timeout for each reply; default 10 s
+	TLS     bool          // negotiate STARTTLS before the rest of the session
+	Persist bool          // continue after a timeout instead of stopping the client
 }
 
-func (t Talk) withDefaults() Talk {
-	if t.Helo == "" {
-		t.Helo = "client.example.net"
+func (o Talk) withDefaults() Talk {
+	if o.Helo == "" {
+		o.Helo = "client.example.net"
 	}
-	if t.From == "" {
-		t.From = "<sender@example.net>"
+	if o.From == "" {
+		o.From = "<sender@example.net>"
 	}
-	if t.Connect == 0 {
-		t.Connect = 2 * time.Second
+	if o.Connect == 0 {
+		o.Connect = 2 * time.Second
 	}
-	if t.Reply == 0 {
-		t.Reply = 10 * time.Second
+	if o.Reply == 0 {
+		o.Reply = 10 * time.Second
 	}
-	return t
+	return o
 }
 
-// Result is what one client saw, or several (Sum).
+// Result holds the counts that one client observed, or the totals of several clients (see Sum).
 type Result struct {
-	Sessions        int // connections that were greeted with 220
-	Refused         int // connections greeted with another code, or ended before the greeting
-	Accepted        int // recipients, messages or logins answered 2xx, by generator
-	Rejected        int // the same answered 4xx or 5xx
-	Ended           int // sessions that the server ended early (421, or it closed)
-	Silent          int // sessions in which a reply never came: packets dropped in mid-session
-	ConnectTimeouts int // SYNs that nobody answered
-	ConnectErrors   int // connects that failed otherwise (refused, unreachable)
+	Sessions        int // connections greeted with 220
+	Refused         int // connections greeted with another code or closed before the greeting
+	Accepted        int // recipients, messages or logins (depending on the client) that got a 2xx reply
+	Rejected        int // recipients, messages or logins that got a 4xx or 5xx reply
+	Ended           int // sessions that the server ended early, with 421 or by closing
+	Silent          int // sessions in which a reply timed out because packets were dropped
+	ConnectTimeouts int // connection attempts that got no response
+	ConnectErrors   int // connection attempts that failed otherwise (refused, unreachable)
 
-	FirstOffence time.Time // when the first refusal arrived, or the first early talk was sent
-	FirstTimeout time.Time // when the first thing was sent that was never answered (connect or command)
+	FirstOffence time.Time // time of the first rejection or pregreet
+	FirstTimeout time.Time // send time of the first SYN or command that got no response
 	Elapsed      time.Duration
-	Last         string // last reply or error, for people
+	Last         string // last reply or error, for diagnostics
 }
 
-// Blocked says whether packets went unanswered. So they do when a server is
-// overrun: with more clients than it has processes, its queue of finished
-// handshakes (100 for Postfix) is full and the kernel drops SYNs.
+// Blocked reports whether any packets went unanswered. That also happens when the server is overloaded: with more
+// clients than processes, its accept queue (100 for Postfix) fills up and the kernel drops SYNs.
 func (r Result) Blocked() bool { return r.ConnectTimeouts+r.Silent > 0 }
 
-// Sum adds counts, and keeps the earliest times and the longest duration.
+// Sum combines results. It adds the counts and keeps the earliest times and the longest duration.
 func Sum(all []Result) Result {
 	var t Result
 	for _, r := range all {
@@ -93,50 +91,50 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// client is one address at work.
+// client generates traffic from one source address and collects the Result.
 type client struct {
 	Result
-	host  *Host
-	from  netip.Addr
-	to    netip.AddrPort
-	talk  Talk
-	began time.Time
-	sent  time.Time // of the last thing sent
+	host       *Host
+	from       netip.Addr
+	to         netip.AddrPort
+	opts       Talk
+	startedAt  time.Time
+	lastSentAt time.Time // time of the last SYN or command
 }
 
 func newClient(h *Host, from netip.Addr, to netip.AddrPort, t Talk) *client {
-	return &client{host: h, from: from, to: to, talk: t.withDefaults(), began: time.Now()}
+	return &client{host: h, from: from, to: to, opts: t.withDefaults(), startedAt: time.Now()}
 }
 
 func (c *client) result() Result {
-	c.Elapsed = time.Since(c.began)
+	c.Elapsed = time.Since(c.startedAt)
 	return c.Result
 }
 
-// more says whether there is a point in another session.
-func (c *client) more(ctx context.Context) bool {
-	return !over(ctx) && (c.talk.Persist || !c.Blocked())
+// shouldContinue reports whether the client should start another session.
+func (c *client) shouldContinue(ctx context.Context) bool {
+	return !contextEnded(ctx) && (c.opts.Persist || !c.Blocked())
 }
 
-func (c *client) offend() {
+func (c *client) recordOffence() {
 	if c.FirstOffence.IsZero() {
 		c.FirstOffence = time.Now()
 	}
 }
 
-// connect opens a session, or counts why not and returns nil.
+// connect opens a session. On failure, it counts the error and returns nil.
 func (c *client) connect(ctx context.Context) *session {
-	dialCtx, cancel := context.WithTimeout(ctx, c.talk.Connect)
+	dialCtx, cancel := context.WithTimeout(ctx, c.opts.Connect)
 	defer cancel()
-	c.sent = time.Now()
+	c.lastSentAt = time.Now()
 	conn, err := c.host.Dial(dialCtx, c.from, c.to)
 	switch {
 	case err == nil:
-		return attach(ctx, conn, c.talk.Reply)
-	case over(ctx): // told to stop: says nothing about the server
-	case timedOut(err):
+		return newSession(ctx, conn, c.opts.Reply)
+	case contextEnded(ctx): // canceled by the caller, so not a server failure
+	case isTimeout(err):
 		c.ConnectTimeouts++
-		c.FirstTimeout = earlier(c.FirstTimeout, c.sent)
+		c.FirstTimeout = earlier(c.FirstTimeout, c.lastSentAt)
 	default:
 		c.ConnectErrors++
 	}
@@ -144,19 +142,19 @@ func (c *client) connect(ctx context.Context) *session {
 	return nil
 }
 
-// greeted waits for the 220; false means that the session is over and counted.
-func (c *client) greeted(ctx context.Context, s *session) bool {
-	c.sent = time.Now()
-	code, text, err := s.read()
+// readGreeting waits for the 220 greeting. If it returns false, the session has been closed and counted.
+func (c *client) readGreeting(ctx context.Context, s *session) bool {
+	c.lastSentAt = time.Now()
+	code, text, err := s.readReply()
 	switch {
 	case err != nil:
-		if !timedOut(err) && !over(ctx) {
+		if !isTimeout(err) && !contextEnded(ctx) {
 			c.Refused++
 			c.Last = err.Error()
 			s.close()
 			return false
 		}
-		c.lost(ctx, s, err)
+		c.failSession(ctx, s, err)
 		return false
 	case code != 220:
 		c.Last = fmt.Sprint(code, " ", text)
@@ -164,12 +162,12 @@ func (c *client) greeted(ctx context.Context, s *session) bool {
 		s.close()
 		return false
 	}
-	if c.talk.TLS {
-		if code := c.say(ctx, s, "EHLO "+c.talk.Helo); code == 0 {
+	if c.opts.TLS {
+		if code := c.sendCommand(ctx, s, "EHLO "+c.opts.Helo); code == 0 {
 			return false
 		}
 		if err := s.startTLS(); err != nil {
-			c.lost(ctx, s, err)
+			c.failSession(ctx, s, err)
 			return false
 		}
 	}
@@ -177,13 +175,13 @@ func (c *client) greeted(ctx context.Context, s *session) bool {
 	return true
 }
 
-// lost ends a session that failed with err.
-func (c *client) lost(ctx context.Context, s *session, err error) {
+// failSession counts and closes a session that failed with err.
+func (c *client) failSession(ctx context.Context, s *session, err error) {
 	switch {
-	case over(ctx):
-	case timedOut(err):
+	case contextEnded(ctx):
+	case isTimeout(err):
 		c.Silent++
-		c.FirstTimeout = earlier(c.FirstTimeout, c.sent)
+		c.FirstTimeout = earlier(c.FirstTimeout, c.lastSentAt)
 	default:
 		c.Ended++
 	}
@@ -191,12 +189,12 @@ func (c *client) lost(ctx context.Context, s *session, err error) {
 	s.close()
 }
 
-// say sends a command. Code 0 means that the session is over and counted.
-func (c *client) say(ctx context.Context, s *session, line string) int {
-	c.sent = time.Now()
+// sendCommand sends a command and returns the reply code. If it returns 0, the session has been closed and counted.
+func (c *client) sendCommand(ctx context.Context, s *session, line string) int {
+	c.lastSentAt = time.Now()
 	code, text, err := s.command(line)
 	if err != nil {
-		c.lost(ctx, s, err)
+		c.failSession(ctx, s, err)
 		return 0
 	}
 	c.Last = fmt.Sprint(code, " ", text)
@@ -208,31 +206,30 @@ func (c *client) say(ctx context.Context, s *session, line string) int {
 	return code
 }
 
-// count books a reply to the thing the generator is about.
-func (c *client) count(code int) {
+// countReply counts the reply to a recipient, message or login as accepted or rejected.
+func (c *client) countReply(code int) {
 	switch code / 100 {
 	case 2, 3:
 		c.Accepted++
 	case 4, 5:
 		c.Rejected++
-		c.offend()
+		c.recordOffence()
 	}
 }
 
-// DictionaryOptions: Recipients unknown recipients in all (20), PerSession of
-// them in each session (5). Rcpt, if set, gives the arguments of RCPT TO:
-// literally, again and again; else they are made up names at Domain
-// (example.org).
+// DictionaryOptions configures a dictionary attack. The client tries a total of Recipients unknown recipients (default
+// 20), PerSession of them in each session (default 5). If Rcpt is set, the client cycles through it and sends each
+// element verbatim as the RCPT TO argument. Otherwise it generates addresses in Domain (default example.org).
 type DictionaryOptions struct {
 	Talk
 	Recipients int
 	PerSession int
 	Domain     string
 	Rcpt       []string
-	Pause      time.Duration // between sessions
+	Pause      time.Duration // delay between sessions
 }
 
-// Dictionary guesses recipients. Accepted and Rejected count recipients.
+// Dictionary runs a dictionary attack. In the result, Accepted and Rejected count recipients.
 func Dictionary(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o DictionaryOptions) Result {
 	if o.Recipients == 0 {
 		o.Recipients = 20
@@ -248,39 +245,38 @@ func Dictionary(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 		if len(o.Rcpt) > 0 {
 			return o.Rcpt[i%len(o.Rcpt)]
 		}
-		return fmt.Sprintf("<guess%d.%d@%s>", i, c.began.UnixNano()%1e6, o.Domain)
+		return fmt.Sprintf("<guess%d.%d@%s>", i, c.startedAt.UnixNano()%1e6, o.Domain)
 	}
-	// One session costs at least one guess, so this ends even if every
-	// session is refused at once.
-	for tried := 0; tried < o.Recipients && c.more(ctx); {
-		n := c.guess(ctx, min(o.PerSession, o.Recipients-tried), func(i int) string { return rcpt(tried + i) })
+	// Each session counts as at least one attempt, so the loop ends even if the server rejects every connection.
+	for tried := 0; tried < o.Recipients && c.shouldContinue(ctx); {
+		n := c.tryRecipients(ctx, min(o.PerSession, o.Recipients-tried), func(i int) string { return rcpt(tried + i) })
 		tried += max(n, 1)
-		pause(ctx, o.Pause)
+		sleepContext(ctx, o.Pause)
 	}
 	return c.result()
 }
 
-// guess tries n recipients in one session and returns how many were answered.
-func (c *client) guess(ctx context.Context, n int, rcpt func(int) string) int {
+// tryRecipients tries n recipients in one session and returns how many got a reply.
+func (c *client) tryRecipients(ctx context.Context, n int, rcpt func(int) string) int {
 	s := c.connect(ctx)
-	if s == nil || !c.greeted(ctx, s) {
+	if s == nil || !c.readGreeting(ctx, s) {
 		return 0
 	}
-	if c.say(ctx, s, "EHLO "+c.talk.Helo) == 0 || c.say(ctx, s, "MAIL FROM:"+c.talk.From) == 0 {
+	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 || c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From) == 0 {
 		return 0
 	}
 	for i := range n {
-		code := c.say(ctx, s, "RCPT TO:"+rcpt(i))
+		code := c.sendCommand(ctx, s, "RCPT TO:"+rcpt(i))
 		if code == 0 {
 			return i
 		}
-		c.count(code)
+		c.countReply(code)
 	}
 	s.quit()
 	return n
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleepContext(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}
@@ -290,16 +286,16 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// RelayOptions: Attempts sessions (1) with one foreign recipient each. The first is Rcpt (<victim@example.com>), and the others are in
-// subdomains of its domain, because repeated attempts at one domain look like a user who has not authenticated.
+// RelayOptions configures RelayProbe. The client opens Attempts sessions (default 1), each with one external recipient.
+// The first recipient is Rcpt (default <victim@example.com>). The others are in subdomains of its domain, because
+// repeated attempts at one domain look like a user who has not authenticated.
 type RelayOptions struct {
 	Talk
 	Attempts int
 	Rcpt     string
 }
 
-// RelayProbe asks whether the server is an open relay. Accepted and Rejected
-// count recipients.
+// RelayProbe tests whether the server is an open relay. In the result, Accepted and Rejected count recipients.
 func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o RelayOptions) Result {
 	if o.Rcpt == "" {
 		o.Rcpt = "<victim@example.com>"
@@ -311,9 +307,9 @@ func RelayProbe(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort
 	return Dictionary(ctx, h, from, to, DictionaryOptions{Talk: o.Talk, Recipients: len(recipients), PerSession: 1, Rcpt: recipients})
 }
 
-// SASLOptions: Attempts logins (10), PerSession (3) of them in each session,
-// with the names of Users in turn (literally; guess1@example.org and so on if
-// empty) and Password ("wrong"). Mechanism is LOGIN (the default) or PLAIN.
+// SASLOptions configures a brute-force attack. The client makes Attempts logins (default 10), PerSession of them in
+// each session (default 3). It cycles through Users, which are sent verbatim (default guess1@example.org and so on),
+// and uses Password (default "wrong"). Mechanism is LOGIN (the default) or PLAIN.
 type SASLOptions struct {
 	Talk
 	Attempts   int
@@ -321,18 +317,18 @@ type SASLOptions struct {
 	Users      []string
 	Password   string
 	Mechanism  string
-	Pause      time.Duration // between sessions
+	Pause      time.Duration // delay between sessions
 }
 
-// SASLBrute tries to log in. Accepted counts good logins, Rejected bad ones. A
-// port without AUTH rejects every attempt too (503).
+// SASLBrute runs a brute-force attack with SMTP AUTH. In the result, Accepted counts successful logins and Rejected
+// failed ones. A port that does not offer AUTH rejects every attempt with 503.
 func SASLBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.Talk)
-	for tried := 0; tried < o.Attempts && c.more(ctx); {
-		n := c.logins(ctx, min(o.PerSession, o.Attempts-tried), o, func(i int) string { return o.user(tried + i) })
+	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
+		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, func(i int) string { return o.user(tried + i) })
 		tried += max(n, 1)
-		pause(ctx, o.Pause)
+		sleepContext(ctx, o.Pause)
 	}
 	return c.result()
 }
@@ -357,14 +353,14 @@ func (o SASLOptions) user(i int) string {
 	return fmt.Sprintf("guess%d@example.org", i+1)
 }
 
-// logins tries up to n names in one session and returns how many were answered.
-// A good login ends the session: a second AUTH is not allowed after it.
-func (c *client) logins(ctx context.Context, n int, o SASLOptions, user func(int) string) int {
+// tryLogins tries up to n user names in one session and returns how many got a reply. A successful login ends the
+// session, because SMTP does not allow a second AUTH after it.
+func (c *client) tryLogins(ctx context.Context, n int, o SASLOptions, user func(int) string) int {
 	s := c.connect(ctx)
-	if s == nil || !c.greeted(ctx, s) {
+	if s == nil || !c.readGreeting(ctx, s) {
 		return 0
 	}
-	if c.say(ctx, s, "EHLO "+c.talk.Helo) == 0 {
+	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
 	for i := range n {
@@ -372,7 +368,7 @@ func (c *client) logins(ctx context.Context, n int, o SASLOptions, user func(int
 		if code == 0 {
 			return i
 		}
-		c.count(code)
+		c.countReply(code)
 		if code == 235 {
 			s.quit()
 			return i + 1
@@ -382,37 +378,37 @@ func (c *client) logins(ctx context.Context, n int, o SASLOptions, user func(int
 	return n
 }
 
-// login does one AUTH and returns the last code.
+// login performs one AUTH exchange and returns the final reply code.
 func (c *client) login(ctx context.Context, s *session, mechanism, user, password string) int {
 	b64 := base64.StdEncoding.EncodeToString
 	if strings.EqualFold(mechanism, "PLAIN") {
-		return c.say(ctx, s, "AUTH PLAIN "+b64([]byte("\x00"+user+"\x00"+password)))
+		return c.sendCommand(ctx, s, "AUTH PLAIN "+b64([]byte("\x00"+user+"\x00"+password)))
 	}
 	for _, line := range []string{"AUTH LOGIN", b64([]byte(user))} {
-		if code := c.say(ctx, s, line); code != 334 {
+		if code := c.sendCommand(ctx, s, line); code != 334 {
 			return code
 		}
 	}
-	return c.say(ctx, s, b64([]byte(password)))
+	return c.sendCommand(ctx, s, b64([]byte(password)))
 }
 
-// PregreetOptions: Attempts sessions (1) that send Text at once ("EHLO HELO\r\n").
+// PregreetOptions configures Pregreet. The client opens Attempts sessions (default 1) and sends Text immediately in
+// each. The default Text is an EHLO command.
 type PregreetOptions struct {
 	Talk
 	Attempts int
 	Text     string
 }
 
-// Pregreet talks before the server has greeted, and then tries one recipient
-// (user1@example.org), which Accepted and Rejected count: a plain smtpd does not
-// mind the haste, a postscreen that enforces does.
+// Pregreet sends a command before the server's greeting, and then tries the recipient user1@example.org, which is
+// counted in Accepted or Rejected. A plain smtpd tolerates the pregreet, but postscreen in enforce mode does not.
 func Pregreet(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o PregreetOptions) Result {
 	if o.Text == "" {
 		o.Text = "EHLO " + o.withDefaults().Helo + "\r\n"
 	}
 	c := newClient(h, from, to, o.Talk)
 	for range max(o.Attempts, 1) {
-		if !c.more(ctx) {
+		if !c.shouldContinue(ctx) {
 			break
 		}
 		c.pregreet(ctx, o.Text)
@@ -425,34 +421,34 @@ func (c *client) pregreet(ctx context.Context, text string) {
 	if s == nil {
 		return
 	}
-	c.sent = time.Now()
+	c.lastSentAt = time.Now()
 	if err := s.write(text); err != nil {
-		c.lost(ctx, s, err)
+		c.failSession(ctx, s, err)
 		return
 	}
-	c.offend()
-	if !c.greeted(ctx, s) {
+	c.recordOffence()
+	if !c.readGreeting(ctx, s) {
 		return
 	}
 	for range strings.Count(text, "\n") {
-		if _, _, err := s.read(); err != nil {
-			c.lost(ctx, s, err)
+		if _, _, err := s.readReply(); err != nil {
+			c.failSession(ctx, s, err)
 			return
 		}
 	}
-	if c.say(ctx, s, "MAIL FROM:"+c.talk.From) == 0 {
+	if c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From) == 0 {
 		return
 	}
-	if code := c.say(ctx, s, "RCPT TO:<"+userAddress(1)+">"); code != 0 {
-		c.count(code)
+	if code := c.sendCommand(ctx, s, "RCPT TO:<"+userAddress(1)+">"); code != 0 {
+		c.countReply(code)
 		s.quit()
 	}
 }
 
-// HonestOptions: Messages (1) one after another, Interval apart, each to all of
-// To (user1@example.org), addresses without brackets; Unknown recipients that do
-// not exist are tried in each as well. User and Password log in first, for 587.
-// Body is the message, literally up to dot stuffing.
+// LegitimateOptions configures Legitimate. The client sends Messages messages (default 1), Interval apart. Each goes to
+// all addresses in To, which have no angle brackets (default user1@example.org), and to Unknown additional nonexistent
+// recipients. If User and Password are set, the client logs in first, as port 587 requires. Body is sent verbatim
+// except for dot-stuffing.
 type HonestOptions struct {
 	Talk
 	Messages int
@@ -464,13 +460,13 @@ type HonestOptions struct {
 	Body     string
 }
 
-// HonestResult counts messages in Accepted and Rejected.
+// LegitimateResult is the result of Legitimate. Its Accepted and Rejected fields count messages.
 type HonestResult struct {
 	Result
-	Latencies []time.Duration // of each accepted message: from the connect to the reply to its last dot
+	Latencies []time.Duration // for each accepted message, the time from connect to the final reply
 }
 
-// Quantile of the latencies, 0 to 1; 0 if there are none.
+// Quantile returns the q-quantile of the latencies, for q between 0 and 1. It returns 0 if there are no latencies.
 func (r HonestResult) Quantile(q float64) time.Duration {
 	if len(r.Latencies) == 0 {
 		return 0
@@ -480,10 +476,9 @@ func (r HonestResult) Quantile(q float64) time.Duration {
 	return s[min(max(i, 0), len(s)-1)]
 }
 
-// Honest delivers mail as a well-behaved sender does, one session per message.
-// A message is Accepted when the server took it, Rejected when it refused the
-// sender, the login, all recipients or the message; a message that never got
-// so far is in one of the other counts.
+// Legitimate delivers mail like a well-behaved sender, with one session per message. A message counts as Accepted if
+// the server accepted it, and as Rejected if the server rejected the sender, the login, all recipients or the content.
+// A message that failed earlier appears in one of the other counts.
 func Honest(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o HonestOptions) HonestResult {
 	if len(o.To) == 0 {
 		o.To = []string{userAddress(1)}
@@ -492,9 +487,9 @@ func Honest(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o 
 	var r HonestResult
 	for i := range max(o.Messages, 1) {
 		if i > 0 {
-			pause(ctx, o.Interval)
+			sleepContext(ctx, o.Interval)
 		}
-		if !c.more(ctx) {
+		if !c.shouldContinue(ctx) {
 			break
 		}
 		if took := c.deliver(ctx, o, i); took > 0 {
@@ -505,63 +500,63 @@ func Honest(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o 
 	return r
 }
 
-// deliver sends one message and returns how long that took, 0 if it was not taken.
+// deliver sends one message and returns how long that took, or 0 if the message was not accepted.
 func (c *client) deliver(ctx context.Context, o HonestOptions, n int) time.Duration {
-	began := time.Now()
+	start := time.Now()
 	s := c.connect(ctx)
-	if s == nil || !c.greeted(ctx, s) {
+	if s == nil || !c.readGreeting(ctx, s) {
 		return 0
 	}
-	if c.say(ctx, s, "EHLO "+c.talk.Helo) == 0 {
+	if c.sendCommand(ctx, s, "EHLO "+c.opts.Helo) == 0 {
 		return 0
 	}
-	// refused books an answer that ends the message. 0 is booked already.
-	refused := func(code int) time.Duration {
+	// abort counts a reply that ends the transaction. Code 0 has already been counted.
+	abort := func(code int) time.Duration {
 		if code != 0 {
-			c.count(code)
+			c.countReply(code)
 			s.quit()
 		}
 		return 0
 	}
 	if o.User != "" {
 		if code := c.login(ctx, s, "PLAIN", o.User, o.Password); code != 235 {
-			return refused(code)
+			return abort(code)
 		}
 	}
-	if code := c.say(ctx, s, "MAIL FROM:"+c.talk.From); code/100 != 2 {
-		return refused(code)
+	if code := c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From); code/100 != 2 {
+		return abort(code)
 	}
 	rcpt := slices.Clone(o.To)
 	for i := range o.Unknown {
 		rcpt = append(rcpt, fmt.Sprintf("left%d.%d@example.org", n, i))
 	}
-	taken, last := 0, 0
+	accepted, last := 0, 0
 	for _, to := range rcpt {
-		if last = c.say(ctx, s, "RCPT TO:<"+to+">"); last == 0 {
+		if last = c.sendCommand(ctx, s, "RCPT TO:<"+to+">"); last == 0 {
 			return 0
 		}
 		if last/100 == 2 {
-			taken++
+			accepted++
 		}
 	}
-	if taken == 0 {
-		return refused(last)
+	if accepted == 0 {
+		return abort(last)
 	}
-	if code := c.say(ctx, s, "DATA"); code != 354 {
-		return refused(code)
+	if code := c.sendCommand(ctx, s, "DATA"); code != 354 {
+		return abort(code)
 	}
-	code := c.say(ctx, s, message(c.talk, o, n)+".")
+	code := c.sendCommand(ctx, s, buildMessage(c.opts, o, n)+".")
 	if code/100 != 2 {
-		return refused(code)
+		return abort(code)
 	}
-	took := time.Since(began)
+	took := time.Since(start)
 	c.Accepted++
 	s.quit()
 	return took
 }
 
-// message ends with CR LF.
-func message(t Talk, o HonestOptions, n int) string {
+// buildMessage returns the dot-stuffed text of message n, ending in CR LF.
+func buildMessage(t Talk, o HonestOptions, n int) string {
 	body := o.Body
 	if body == "" {
 		body = fmt.Sprintf("From: %s\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%d.%d@example.net>\r\n\r\nHello.\r\n",
@@ -576,9 +571,8 @@ func message(t Talk, o HonestOptions, n int) string {
 	return strings.ReplaceAll(body, "\r\n.", "\r\n..")
 }
 
-// Swarm runs fn once for every source, at most parallel of them at a time, and
-// returns the results in the order of sources. Those that ctx kept from
-// starting are zero.
+// RunClients calls fn once for each source, with at most parallel calls at a time, and returns the results in the order
+// of sources. If ctx ends before a call starts, its result is the zero value.
 func Swarm(ctx context.Context, sources []netip.Addr, parallel int, fn func(context.Context, netip.Addr) Result) []Result {
 	out := make([]Result, len(sources))
 	next := make(chan int)
@@ -591,7 +585,7 @@ func Swarm(ctx context.Context, sources []netip.Addr, parallel int, fn func(cont
 		})
 	}
 	for i := range sources {
-		if over(ctx) {
+		if contextEnded(ctx) {
 			break
 		}
 		next <- i

@@ -11,17 +11,17 @@ import (
 	"strings"
 )
 
-// CrowdSec is the local API of a CrowdSec that reads no logs and talks to nobody outside its host. The lab's Close ends it.
+// CrowdSec is a CrowdSec local API server that reads no logs and contacts nothing outside its host. Lab.Close stops it.
 type CrowdSec struct {
 	host      *Host
 	root, dir string
 	server    *DNSServer
 }
 
-// CrowdSecAt is where it listens.
+// CrowdSecAddr is the address on which the CrowdSec local API listens.
 const CrowdSecAt = "127.0.0.1:8080"
 
-// Its configuration; %[1]s is the working folder.
+// crowdSecConf is the CrowdSec configuration template. %[1]s is the working directory.
 const crowdSecConf = `common: {daemonize: false, log_media: stdout, log_level: info, working_dir: .}
 config_paths:
   config_dir: %[1]s
@@ -38,7 +38,7 @@ api:
 prometheus: {enabled: false}
 `
 
-// StartCrowdSec starts CrowdSec on a host, with its files in dir, which must be there.
+// StartCrowdSec starts CrowdSec on host. It keeps its files in dir, which must exist.
 func StartCrowdSec(ctx context.Context, host *Host, root, dir string) (*CrowdSec, error) {
 	c := &CrowdSec{host: host, root: root, dir: dir}
 	if err := os.Mkdir(filepath.Join(dir, "none"), 0o700); err != nil {
@@ -61,12 +61,12 @@ func StartCrowdSec(ctx context.Context, host *Host, root, dir string) (*CrowdSec
 	return c, c.Start(ctx)
 }
 
-// Start starts it again after Stop.
+// Start starts the CrowdSec server. It may be called again after Stop.
 func (c *CrowdSec) Start(ctx context.Context) (err error) {
-	if c.server, err = startDNS(c.host, c.root, c.dir, "usr/bin/crowdsec", "-c", filepath.Join(c.dir, "config.yaml"), "-no-cs", "-no-capi"); err != nil {
+	if c.server, err = startProgram(c.host, c.root, c.dir, "usr/bin/crowdsec", "-c", filepath.Join(c.dir, "config.yaml"), "-no-cs", "-no-capi"); err != nil {
 		return err
 	}
-	return c.server.await(ctx, func() bool {
+	return c.server.waitReady(ctx, func() bool {
 		conn, err := c.host.Dial(ctx, netip.Addr{}, netip.MustParseAddrPort(CrowdSecAt))
 		if err != nil {
 			return false
@@ -76,16 +76,16 @@ func (c *CrowdSec) Start(ctx context.Context) (err error) {
 	})
 }
 
-// Stop ends it.
+// Stop kills the CrowdSec server and waits for it to exit.
 func (c *CrowdSec) Stop() error {
 	err := c.server.cmd.Process.Kill()
 	<-c.server.done
 	return err
 }
 
-// Cscli runs CrowdSec's command, and returns what it prints.
+// Cscli runs cscli, CrowdSec's command-line tool, and returns its output.
 func (c *CrowdSec) Cscli(args ...string) (string, error) {
-	cmd, err := inRoot(c.host, c.root, "usr/bin/cscli", append([]string{"-c", filepath.Join(c.dir, "config.yaml")}, args...)...)
+	cmd, err := commandFromRoot(c.host, c.root, "usr/bin/cscli", append([]string{"-c", filepath.Join(c.dir, "config.yaml")}, args...)...)
 	if err != nil {
 		return "", err
 	}

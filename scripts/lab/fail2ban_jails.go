@@ -11,36 +11,37 @@ import (
 	"slices"
 )
 
-// StartJails runs a fail2ban-server with these jails, the text of a jail.local, and an action of that name. It sees folder as target. The
-// last jail to start is named, too.
-func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, action, actionText, folder, target string) (*Fail2ban, error) {
+// StartJails starts a fail2ban-server with a custom configuration. jails is the content of jail.local, and last is the
+// name of the jail that starts last. action and actionText are the name and definition of a ban action. The directory
+// dir is mounted at target inside the private root.
+func StartJails(ctx context.Context, host *Host, rootDir, workDir, jails, last, action, actionText, dir, target string) (*Fail2ban, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
 		return nil, err
 	}
-	f := &Fail2ban{version: info.version("fail2ban"), bans: "log/fail2ban.log", mark: "] Ban ", jail: last}
+	f := &Fail2ban{version: info.version("fail2ban"), banLog: "log/fail2ban.log", banMarker: "] Ban ", lastJail: last}
 	f.server = server{
-		host: host, work: workDir, name: "fail2ban", last: []string{"console.log", "log/fail2ban.log"},
-		dirs: []string{"conf:etc/lab", "log:var/log", folder + ":" + target},
+		host: host, workDir: workDir, name: "fail2ban", diagnosticLogs: []string{"console.log", "log/fail2ban.log"},
+		bindMounts: []string{"conf:etc/lab", "log:var/log", dir + ":" + target},
 	}
 	o := Options{}.withDefaults()
-	if err := f.write(map[string]string{"conf/jail.local": jails, "conf/" + action + ".conf": actionText, "log/auth.log": ""}, o); err != nil {
+	if err := f.writeWorkDir(map[string]string{"conf/jail.local": jails, "conf/" + action + ".conf": actionText, "log/auth.log": ""}, o); err != nil {
 		return nil, err
 	}
-	return f, f.await(ctx, rootDir, o)
+	return f, f.startAndWait(ctx, rootDir, o)
 }
 
-// Client runs fail2ban-client.
+// Client runs fail2ban-client with args and returns its output.
 func (f *Fail2ban) Client(ctx context.Context, args ...string) (string, error) {
 	in := []string{fmt.Sprintf("--target=%d", f.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--", "fail2ban-client"}
 	out, err := exec.CommandContext(ctx, "nsenter", slices.Concat(in, args)...).CombinedOutput()
 	if err != nil {
-		err = fmt.Errorf("fail2ban-client %v: %w: %s", args, err, tailOf(out, 300))
+		err = fmt.Errorf("fail2ban-client %v: %w: %s", args, err, lastBytes(out, 300))
 	}
 	return string(out), err
 }
 
-// Restart stops the server as a service manager does, and has it start again. It does not wait for that.
+// Restart stops the server as a service manager would, and makes it start again. It does not wait for the new server.
 func (f *Fail2ban) Restart(ctx context.Context) error {
 	if err := os.WriteFile(f.path("conf/again"), nil, 0o644); err != nil {
 		return err
@@ -49,5 +50,5 @@ func (f *Fail2ban) Restart(ctx context.Context) error {
 	return err
 }
 
-// Log is the path of fail2ban's own log.
+// Log returns the path of fail2ban's own log.
 func (f *Fail2ban) Log() string { return filepath.Join(f.LogDir(), "fail2ban.log") }

@@ -1,14 +1,12 @@
 //go:build linux
 
-// Package lab is a mail host, its attackers and its honest senders on one
-// machine: network namespaces, a real Postfix (or Exim, OpenSMTPD, Sendmail, Courier,
-// Cyrus, Dovecot; see StartDaemon) in a private root, and clients that speak real SMTP. The demo program and the end-to-end tests are written
-// on top of it.
+// Package lab simulates mail hosts, attackers and legitimate senders on one machine. It provides network namespaces,
+// real mail servers in private root file systems (Postfix, Exim, OpenSMTPD, Sendmail, Courier, Cyrus and Dovecot; see
+// StartPostfix and StartDaemon), and clients that use real SMTP. The demo and the end-to-end tests are built on it.
 //
-// It needs root (namespaces, mounts) and nothing else of the host: no package
-// is installed, no service started, no interface touched. What it makes is
-// named after the process that made it, mxshield-lab-PID-..., so that what a
-// killed run left behind can be told from what a live one uses (Sweep).
+// The lab needs root privileges for namespaces and mounts. It installs no packages, starts no services and changes no
+// interfaces on the machine. The names of its resources include the creator's PID (mxshield-lab-PID-...), so Sweep can
+// distinguish the leftovers of a killed run from resources that are in use.
 //
 //	l, err := lab.New()
 //	defer l.Close()
@@ -18,8 +16,8 @@
 //	r := lab.Dictionary(ctx, top.Net, lab.Sources(lab.Attack4, 1)[0],
 //		netip.AddrPortFrom(lab.MX4, 25), lab.DictionaryOptions{Recipients: 20})
 //
-// What it is not: a sandbox. The mail server runs as root in its own mount,
-// pid and network namespaces, and trusts whoever wrote its options.
+// The lab is not a sandbox. A mail server runs as root in its own mount, PID and network namespaces, and its options
+// are trusted input.
 package lab
 
 import (
@@ -39,35 +37,33 @@ import (
 )
 
 var (
-	// ErrNotRoot: namespaces and mounts need root.
+	// ErrNotRoot is returned if the process lacks the root privileges that namespaces and mounts require.
 	ErrNotRoot = errors.New("the lab needs root (network namespaces and mounts)")
-	// ErrClosed: the lab was closed, perhaps by a signal handler, while
-	// something was still being added to it.
+	// ErrClosed is returned when a resource is added to a lab that has been closed, for example by a signal handler.
 	ErrClosed = errors.New("the lab is closed")
 )
 
-const prefix = "mxshield-lab-"
+const namePrefix = "mxshield-lab-"
 
-var serial atomic.Uint32
+var labCounter atomic.Uint32
 
-// Lab owns everything that was made in it. All methods are safe for concurrent
-// use, Close from a signal handler's goroutine included.
+// Lab owns all hosts and servers that are created in it. Its methods are safe for concurrent use, and Close may be
+// called from a goroutine that handles signals.
 type Lab struct {
-	id  string // mxshield-lab-PID-N
+	id  string // has the form mxshield-lab-PID-N
 	dir string
 
-	mu      sync.Mutex
-	closed  bool
-	err     error // what Close returned
-	hosts   []*Host
-	servers []stopper
+	mu       sync.Mutex
+	closed   bool
+	closeErr error // result of the first Close
+	hosts    []*Host
+	servers  []stopper
 }
 
 type stopper interface{ Stop() error }
 
-// New makes an empty lab with a private folder, and sweeps away what dead runs
-// left behind. What cannot be swept is noted on stderr: it is in nobody's way,
-// since every lab has names of its own.
+// New creates an empty lab with a private directory, and removes the leftovers of dead runs. A failure to remove them
+// is only reported on stderr, because each lab uses unique names and cannot conflict with them.
 func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, ErrNotRoot
@@ -75,25 +71,24 @@ func New() (*Lab, error) {
 	if err := Sweep(); err != nil {
 		fmt.Fprintf(os.Stderr, "note: something of a dead lab is left: %v\n", err)
 	}
-	id := fmt.Sprintf("%s%d-%d", prefix, os.Getpid(), serial.Add(1))
+	id := fmt.Sprintf("%s%d-%d", namePrefix, os.Getpid(), labCounter.Add(1))
 	dir, err := os.MkdirTemp("", id+"-")
 	if err != nil {
 		return nil, fmt.Errorf("make the lab's folder: %w", err)
 	}
-	// 0755: Postfix and Dovecot drop to users of their own and must be able
-	// to reach their files in here.
+	// Postfix and Dovecot switch to unprivileged users, which must be able to reach their files in this directory.
 	if err := os.Chmod(dir, 0o755); err != nil {
 		return nil, err
 	}
 	return &Lab{id: id, dir: dir}, nil
 }
 
-// Dir is a private folder that Close removes.
+// Dir returns the lab's private directory, which Close removes.
 func (l *Lab) Dir() string { return l.dir }
 
-// adopt makes Close responsible for s. It must be called before s can leave
-// anything behind that its own failure path does not remove.
-func (l *Lab) adopt(s stopper) error {
+// stopOnClose registers s to be stopped by Close. It must be called before s can create anything that its own error
+// handling does not remove.
+func (l *Lab) stopOnClose(s stopper) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -103,53 +98,51 @@ func (l *Lab) adopt(s stopper) error {
 	return nil
 }
 
-// Close stops the mail servers, ends every process that still runs in one of
-// the lab's namespaces (SIGTERM, two seconds, SIGKILL; by pid), and removes
-// namespaces, mounts and the folder. It may be called often and from several
-// goroutines: later callers wait for the first and get its error.
+// Close stops the mail servers, terminates all remaining processes in the lab's namespaces (by PID, with SIGTERM and
+// after two seconds SIGKILL), and removes the namespaces, mounts and directory. It may be called repeatedly and
+// concurrently. Later calls wait for the first and return its error.
 func (l *Lab) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return l.err
+		return l.closeErr
 	}
 	l.closed = true
 	var errs []error
 	for _, s := range slices.Backward(l.servers) {
 		errs = append(errs, s.Stop())
 	}
-	var spaces []string
+	var namespaces []string
 	for _, h := range l.hosts {
-		spaces = append(spaces, h.Netns())
+		namespaces = append(namespaces, h.Netns())
 	}
-	errs = append(errs, endProcesses(spaces))
+	errs = append(errs, terminateProcesses(namespaces))
 	for _, h := range slices.Backward(l.hosts) {
 		errs = append(errs, h.close())
 	}
 	errs = append(errs, removeTree(l.dir))
-	l.err = errors.Join(errs...)
-	return l.err
+	l.closeErr = errors.Join(errs...)
+	return l.closeErr
 }
 
-// Sweep removes what labs of dead processes left behind: processes inside their
-// namespaces, the namespaces, mounts under their folders, the folders. A lab
-// whose pid is alive (even if the pid was reused since) is left alone.
+// Sweep removes the leftovers of labs whose process has died: the processes in their namespaces, the namespaces, and
+// their directories with any mounts below them. It skips a lab whose PID exists, even if the PID has been reused.
 func Sweep() error {
 	var errs []error
-	var spaces []string
+	var namespaces []string
 	for _, name := range dirNames(netnsDir) {
-		if deadOwner(name) {
-			spaces = append(spaces, filepath.Join(netnsDir, name))
+		if isOrphaned(name) {
+			namespaces = append(namespaces, filepath.Join(netnsDir, name))
 		}
 	}
-	if len(spaces) > 0 {
-		errs = append(errs, endProcesses(spaces))
+	if len(namespaces) > 0 {
+		errs = append(errs, terminateProcesses(namespaces))
 	}
-	for _, path := range spaces {
+	for _, path := range namespaces {
 		errs = append(errs, removeNetns(path))
 	}
 	for _, name := range dirNames(os.TempDir()) {
-		if deadOwner(name) {
+		if isOrphaned(name) {
 			errs = append(errs, removeTree(filepath.Join(os.TempDir(), name)))
 		}
 	}
@@ -168,36 +161,35 @@ func dirNames(dir string) []string {
 	return names
 }
 
-var ownName = regexp.MustCompile(`^` + prefix + `([0-9]{1,9})-[0-9]+-`)
+var labNamePattern = regexp.MustCompile(`^` + namePrefix + `([0-9]{1,9})-[0-9]+-`)
 
-// deadOwner says whether name belongs to a lab whose process is gone.
-func deadOwner(name string) bool {
-	m := ownName.FindStringSubmatch(name)
+// isOrphaned reports whether name belongs to a lab whose process no longer exists.
+func isOrphaned(name string) bool {
+	m := labNamePattern.FindStringSubmatch(name)
 	if m == nil {
 		return false
 	}
 	pid, err := strconv.Atoi(m[1])
-	return err == nil && !alive(pid)
+	return err == nil && !isAlive(pid)
 }
 
-// alive is false for zombies: they hold nothing any more.
-func alive(pid int) bool {
+// isAlive reports whether the process exists. Zombies count as dead, because they hold no resources.
+func isAlive(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return false
 	}
-	// The command name before the state may hold blanks and brackets.
+	// The command name, which precedes the state, may contain spaces and parentheses.
 	rest := stat[strings.LastIndexByte(string(stat), ')')+1:]
 	f := strings.Fields(string(rest))
 	return len(f) > 0 && f[0] != "Z" && f[0] != "X"
 }
 
-// endProcesses ends every process whose network namespace is one of spaces.
-// Only somebody who entered such a namespace on purpose is there: a child of
-// Command, or a child of that.
-func endProcesses(spaces []string) error {
+// terminateProcesses terminates every process in the given network namespaces. Only processes that were started there
+// deliberately, by Host.Command, and their descendants can be affected.
+func terminateProcesses(namespaces []string) error {
 	var ids []unix.Stat_t
-	for _, path := range spaces {
+	for _, path := range namespaces {
 		var st unix.Stat_t
 		if unix.Stat(path, &st) == nil {
 			ids = append(ids, st)
@@ -214,14 +206,14 @@ func endProcesses(spaces []string) error {
 		}
 		for _, name := range dirNames("/proc") {
 			pid, err := strconv.Atoi(name)
-			if err != nil || pid == os.Getpid() || !inside(pid, ids) || !alive(pid) {
+			if err != nil || pid == os.Getpid() || !inNamespaces(pid, ids) || !isAlive(pid) {
 				continue
 			}
 			left++
-			// os.FindProcess holds the process, so that a pid that is reused
-			// between the look and the signal is not hit.
+			// os.FindProcess holds a handle to the process, so the signal cannot reach another process that reuses the
+			// PID after the check.
 			p, err := os.FindProcess(pid)
-			if err == nil && inside(pid, ids) {
+			if err == nil && inNamespaces(pid, ids) {
 				_ = p.Signal(sig)
 			}
 			if err == nil {
@@ -237,7 +229,7 @@ func endProcesses(spaces []string) error {
 	}
 }
 
-func inside(pid int, ids []unix.Stat_t) bool {
+func inNamespaces(pid int, ids []unix.Stat_t) bool {
 	var st unix.Stat_t
 	if unix.Stat(fmt.Sprintf("/proc/%d/ns/net", pid), &st) != nil {
 		return false
@@ -245,9 +237,8 @@ func inside(pid int, ids []unix.Stat_t) bool {
 	return slices.ContainsFunc(ids, func(id unix.Stat_t) bool { return id.Ino == st.Ino && id.Dev == st.Dev })
 }
 
-// removeTree removes dir and first whatever is mounted below it: RemoveAll
-// would otherwise walk into the mounts. The lab itself mounts only in private
-// mount namespaces; a test may have mounted something of its own here.
+// removeTree unmounts everything below dir and then removes dir. RemoveAll alone would descend into the mounts. The lab
+// itself only mounts in private mount namespaces, but a test may have added its own mounts.
 func removeTree(dir string) error {
 	info, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -271,7 +262,7 @@ func removeTree(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// unescapeMount undoes the octal escapes of /proc/self/mountinfo.
+// unescapeMount decodes the octal escapes in a path from /proc/self/mountinfo.
 func unescapeMount(s string) string {
 	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(s)
 }

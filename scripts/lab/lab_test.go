@@ -35,7 +35,7 @@ func newLab(t *testing.T) *Lab {
 	t.Helper()
 	l, err := New()
 	if errors.Is(err, ErrNotRoot) {
-		t.Skip("not run: ", err)
+		t.Skip("skipped: ", err)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -62,13 +62,13 @@ func postfixRoot(t *testing.T) string {
 	t.Helper()
 	dir, err := PostfixRoot(t.Context(), CacheDir(), func(s string) { t.Log(s) })
 	if err != nil {
-		t.Skip("not run: no Postfix here: ", err)
+		t.Skip("skipped: Postfix is unavailable: ", err)
 	}
 	return dir
 }
 
-// eachMTA runs test against a real Postfix and against the fallback.
-func eachMTA(t *testing.T, o Options, test func(*testing.T, *Topology, MTA)) {
+// forEachMTA runs test against a real Postfix and against the Fallback server.
+func forEachMTA(t *testing.T, o Options, test func(*testing.T, *Topology, MTA)) {
 	t.Helper()
 	t.Run("postfix", func(t *testing.T) {
 		l, top := newTopology(t)
@@ -87,16 +87,16 @@ func eachMTA(t *testing.T, o Options, test func(*testing.T, *Topology, MTA)) {
 func startPostfix(t *testing.T, l *Lab, top *Topology, o Options) *Postfix {
 	t.Helper()
 	root := postfixRoot(t)
-	began := time.Now()
+	start := time.Now()
 	p, err := StartPostfix(t.Context(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s started in %v", p.Name(), time.Since(began).Round(time.Millisecond))
+	t.Logf("%s started in %v", p.Name(), time.Since(start).Round(time.Millisecond))
 	return p
 }
 
-// awaitLog waits until want lines (at least) of the log match, and returns them.
+// awaitLog waits until at least want lines of the MTA's log match pattern, and returns them.
 func awaitLog(t *testing.T, m MTA, want int, pattern string) []string {
 	t.Helper()
 	return awaitFile(t, m.LogPath(), want, pattern)
@@ -112,13 +112,13 @@ func awaitFile(t *testing.T, path string, want int, pattern string) []string {
 			return got
 		}
 	}
-	t.Fatalf("%s has fewer than %d lines with %q:\n%s", path, want, pattern, tailOf(text, 4000))
+	t.Fatalf("%s has fewer than %d lines with %q:\n%s", path, want, pattern, lastBytes(text, 4000))
 	return nil
 }
 
-func TestHonestMailIsLogged(t *testing.T) {
+func TestLegitimateMailIsLogged(t *testing.T) {
 	t.Parallel()
-	eachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
+	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
 		for _, c := range []struct {
 			from netip.Addr
 			to   netip.AddrPort
@@ -138,9 +138,9 @@ func TestHonestMailIsLogged(t *testing.T) {
 	})
 }
 
-func TestUnknownRecipientAndRelay(t *testing.T) {
+func TestUnknownRecipientsAndRelayAttemptsAreRejected(t *testing.T) {
 	t.Parallel()
-	eachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
+	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
 		from := Sources(Attack4, 1)[0]
 		r := Dictionary(t.Context(), top.Net, from, mx25, DictionaryOptions{Recipients: 7, PerSession: 3})
 		if r.Sessions != 3 || r.Rejected != 7 || r.Accepted != 0 || r.FirstOffence.IsZero() || r.Blocked() {
@@ -157,7 +157,7 @@ func TestUnknownRecipientAndRelay(t *testing.T) {
 	})
 }
 
-func TestHostileTexts(t *testing.T) {
+func TestHostileClientStringsReachPostfixLog(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{})
@@ -178,9 +178,9 @@ func TestHostileTexts(t *testing.T) {
 	}
 }
 
-func TestSASL(t *testing.T) {
+func TestSASLLoginsAreCheckedAndLogged(t *testing.T) {
 	t.Parallel()
-	eachMTA(t, Options{AuthOnMX: true}, func(t *testing.T, top *Topology, m MTA) {
+	forEachMTA(t, Options{AuthOnMX: true}, func(t *testing.T, top *Topology, m MTA) {
 		from := Sources(Attack4, 1)[0]
 		for _, c := range []struct {
 			to                netip.AddrPort
@@ -198,7 +198,7 @@ func TestSASL(t *testing.T) {
 				t.Fatalf("%+v, the right password: got %+v", c, r)
 			}
 		}
-		// Mail of somebody who logged in may go anywhere.
+		// An authenticated user may send mail to any domain.
 		r := Honest(t.Context(), top.Net, Honest4, mx587, HonestOptions{User: "user7@example.org", Password: "secret", To: []string{"friend@example.com"}})
 		if r.Accepted != 1 {
 			t.Fatalf("submission: got %+v", r)
@@ -207,7 +207,7 @@ func TestSASL(t *testing.T) {
 	})
 }
 
-func TestPostscreen(t *testing.T) {
+func TestPostscreenRejectsPregreetAndPassesLegitimateClient(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{Postscreen: true})
@@ -221,15 +221,15 @@ func TestPostscreen(t *testing.T) {
 
 	h := Honest(t.Context(), top.Net, Honest4, mx25, HonestOptions{Messages: 2})
 	if h.Accepted != 2 || h.Quantile(1) < 2*time.Second || h.Quantile(0) > time.Second {
-		t.Fatalf("the first message should wait for the greeting, the second not: %+v", h)
+		t.Fatalf("want a greeting delay for the first message only, got %+v", h)
 	}
 	awaitLog(t, m, 1, `postfix/postscreen\[\d+\]: PASS NEW \[203\.0\.113\.10\]:\d+`)
 	awaitLog(t, m, 1, `postfix/qmgr\[\d+\]: .* \(queue active\)`)
 }
 
-func TestRotate(t *testing.T) {
+func TestRotateStartsNewLogFile(t *testing.T) {
 	t.Parallel()
-	eachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
+	forEachMTA(t, Options{}, func(t *testing.T, top *Topology, m MTA) {
 		if r := Honest(t.Context(), top.Net, Honest4, mx25, HonestOptions{}); r.Accepted != 1 {
 			t.Fatalf("got %+v", r)
 		}
@@ -243,7 +243,7 @@ func TestRotate(t *testing.T) {
 		}
 		after, err := os.Stat(m.LogPath())
 		if err != nil || os.SameFile(before, after) {
-			t.Fatalf("the log is the old file still (%v)", err)
+			t.Fatalf("the log was not replaced by a new file (error %v)", err)
 		}
 		if r := Honest(t.Context(), top.Net, Honest6, mx25v6, HonestOptions{}); r.Accepted != 1 {
 			t.Fatalf("after the rotation: got %+v", r)
@@ -251,16 +251,16 @@ func TestRotate(t *testing.T) {
 		awaitLog(t, m, 1, `client=unknown\[2001:db8:600d::10\]`)
 		old, _ := filepath.Glob(m.LogPath() + ".*")
 		if len(old) != 1 {
-			t.Fatalf("rotated files: %q", old)
+			t.Fatalf("got rotated files %q, want one", old)
 		}
 		awaitFile(t, old[0], 1, `client=unknown\[203\.0\.113\.10\]`)
 	})
 }
 
-func TestPostconf(t *testing.T) {
+func TestPostconfReportsLogPathAndNetworks(t *testing.T) {
 	t.Parallel()
 	o := Options{MyNetworks: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/28"), netip.MustParsePrefix("2001:db8:600d::/64")}}
-	eachMTA(t, o, func(t *testing.T, _ *Topology, m MTA) {
+	forEachMTA(t, o, func(t *testing.T, _ *Topology, m MTA) {
 		cmd := exec.Command("sh", "-c", "postconf -h maillog_file mynetworks && postconf mynetworks")
 		cmd.Env = []string{"PATH=" + m.Bin() + ":" + os.Getenv("PATH")}
 		out, err := cmd.CombinedOutput()
@@ -271,7 +271,7 @@ func TestPostconf(t *testing.T) {
 	})
 }
 
-func TestDictionaryOverFiftySources(t *testing.T) {
+func TestDictionaryAttackFromFiftySourcesIsLogged(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{})
@@ -291,8 +291,8 @@ func TestDictionaryOverFiftySources(t *testing.T) {
 	}
 }
 
-// A blackhole route on the mail host is what a blocked source looks like.
-func TestConnectTimesOut(t *testing.T) {
+// A blackhole route on the mail host simulates a blocked source.
+func TestConnectTimesOutOnlyWhenPacketsAreDropped(t *testing.T) {
 	l, top := newTopology(t)
 	if _, err := StartFallback(t.Context(), top.MX[0], filepath.Join(l.Dir(), "mta"), Options{}); err != nil {
 		t.Fatal(err)
@@ -307,15 +307,15 @@ func TestConnectTimesOut(t *testing.T) {
 			t.Errorf("%s: got %v", from[i], got)
 		}
 	}
-	// Refused is an answer.
+	// A refused connection is a response, not a timeout.
 	if ConnectTimesOut(t.Context(), top.Net, from[1], netip.AddrPortFrom(MX4, 26), 300*time.Millisecond) {
-		t.Error("a refused connection counts as timed out")
+		t.Error("a refused connection was reported as a timeout")
 	}
 	r := Dictionary(t.Context(), top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Connect: 200 * time.Millisecond}})
 	if r.ConnectTimeouts != 1 || !r.Blocked() || r.FirstTimeout.IsZero() || r.Sessions != 0 {
 		t.Errorf("got %+v", r)
 	}
-	// A cancelled context ends every generator, and says nothing of the server.
+	// Canceling the context stops the client and must not be counted as a block.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	r = Dictionary(ctx, top.Net, from[0], mx25, DictionaryOptions{Talk: Talk{Persist: true}, Recipients: 1000})
@@ -324,7 +324,7 @@ func TestConnectTimesOut(t *testing.T) {
 	}
 }
 
-func TestCluster(t *testing.T) {
+func TestClusterHostsAreReachable(t *testing.T) {
 	l := newLab(t)
 	top, err := l.Cluster(3)
 	if err != nil {
@@ -340,94 +340,96 @@ func TestCluster(t *testing.T) {
 			}
 		}
 	}
-	// Mail hosts reach each other.
+	// The mail hosts can reach each other.
 	if r := Honest(t.Context(), top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), HonestOptions{}); r.Accepted != 1 {
 		t.Fatalf("mx1 to mx3: got %+v", r)
 	}
 }
 
-// What passes between two sides of a cut vanishes, and nothing else does. Knocks see it to the packet.
-func TestCut(t *testing.T) {
+// A partition drops the packets between its two sides and no others. Probes show this for each individual packet.
+func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 	l := newLab(t)
 	top, err := l.Cluster(3)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Nobody listens: a refusal is an answer.
-	lost := func(from, to int, six bool) bool {
+	// No server is listening, so a reachable host responds with a reset.
+	lost := func(from, to int, ipv6 bool) bool {
 		a, b := MXAddr4(from), MXAddr4(to)
-		if six {
+		if ipv6 {
 			a, b = MXAddr6(from), MXAddr6(to)
 		}
 		return ConnectTimesOut(t.Context(), top.MX[from], a, netip.AddrPortFrom(b, 25), 300*time.Millisecond)
 	}
-	both := func(ok func(six bool) bool) bool { return ok(false) && ok(true) }
-	whole := func() {
+	both := func(ok func(ipv6 bool) bool) bool { return ok(false) && ok(true) }
+	waitConnected := func() {
 		t.Helper()
-		end := time.Now().Add(30 * time.Second) // links and neighbours may take a moment
-		for !both(func(six bool) bool { return !lost(0, 2, six) && !lost(2, 1, six) && !lost(0, 1, six) }) {
+		end := time.Now().Add(30 * time.Second) // links and neighbor entries may take a moment to come up
+		for !both(func(ipv6 bool) bool { return !lost(0, 2, ipv6) && !lost(2, 1, ipv6) && !lost(0, 1, ipv6) }) {
 			if time.Now().After(end) {
-				t.Fatal("packets are lost without a cut")
+				t.Fatal("packets are lost although there is no partition")
 			}
 		}
 	}
-	whole()
+	waitConnected()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	knocks := make(chan []Knock, 1)
+	probes := make(chan []Knock, 1)
 	go func() {
 		all, err := KnockUntil(ctx, top.MX[0], MXAddr4(0), netip.AddrPortFrom(MXAddr4(2), 25), 5*time.Millisecond)
 		if err != nil {
 			t.Error(err)
 		}
-		knocks <- all
+		probes <- all
 	}()
-	time.Sleep(200 * time.Millisecond) // some knocks
+	time.Sleep(200 * time.Millisecond) // collect some probes before the partition
 	if err := top.Cut([]int{0, 1}, []int{2}); err != nil {
 		t.Fatal(err)
 	}
 	cut := time.Now()
-	if !both(func(six bool) bool { return lost(0, 2, six) && lost(1, 2, six) && lost(2, 0, six) && !lost(0, 1, six) }) {
-		t.Error("cut in the wrong place")
+	if !both(func(ipv6 bool) bool {
+		return lost(0, 2, ipv6) && lost(1, 2, ipv6) && lost(2, 0, ipv6) && !lost(0, 1, ipv6)
+	}) {
+		t.Error("the partition does not separate exactly the given hosts")
 	}
 	for i := range top.MX {
 		if ConnectTimesOut(t.Context(), top.Net, Honest4, netip.AddrPortFrom(MXAddr4(i), 25), 300*time.Millisecond) {
-			t.Errorf("mx%d is cut from everybody", i+1)
+			t.Errorf("mx%d is unreachable from Net during the partition", i+1)
 		}
 	}
-	mending := time.Now()
+	healStart := time.Now()
 	if err := top.Mend([]int{0, 1}, []int{2}); err != nil {
 		t.Fatal(err)
 	}
-	mended := time.Now()
-	whole()
-	time.Sleep(200 * time.Millisecond) // some knocks
+	healEnd := time.Now()
+	waitConnected()
+	time.Sleep(200 * time.Millisecond) // collect some probes after the partition
 	stop()
-	all := <-knocks
+	all := <-probes
 	count := map[string]int{}
 	for _, k := range all {
 		answered := !k.Answered.IsZero()
 		switch {
 		case answered && k.Answered.Before(k.Began):
-			t.Errorf("answered before it began: %+v", k)
+			t.Errorf("probe was answered before it started: %+v", k)
 		case answered && k.Answered.Before(cut):
 			count["before"]++
-		case k.Began.After(cut) && k.Began.Before(mending):
+		case k.Began.After(cut) && k.Began.Before(healStart):
 			count["cut"]++
 			if answered {
-				t.Errorf("answered %s after the cut", k.Began.Sub(cut))
+				t.Errorf("probe sent %s after the start of the partition was answered", k.Began.Sub(cut))
 			}
-		case answered && k.Began.After(mended):
+		case answered && k.Began.After(healEnd):
 			count["after"]++
 		}
 	}
 	if count["before"] == 0 || count["cut"] == 0 || count["after"] == 0 {
-		t.Errorf("knocks: %v of %d", count, len(all))
+		t.Errorf("want probes in every phase, got %v of %d", count, len(all))
 	}
 }
 
-// The host's own mounts, bpf's file system among them, are the child's too.
-func TestCommandKeepsMounts(t *testing.T) {
+// A child process must see the machine's mounts, including bpffs.
+func TestCommandSharesMountNamespace(t *testing.T) {
 	_, top := newTopology(t)
 	out, err := top.MX[0].Command("readlink", "/proc/self/ns/mnt", "/proc/self/ns/net").CombinedOutput()
 	if err != nil {
@@ -436,11 +438,11 @@ func TestCommandKeepsMounts(t *testing.T) {
 	mnt, _ := os.Readlink("/proc/self/ns/mnt")
 	netw, _ := os.Readlink("/proc/self/ns/net")
 	if f := strings.Fields(string(out)); len(f) != 2 || f[0] != mnt || f[1] == netw {
-		t.Fatalf("the child is in %q, we are in %s %s", f, mnt, netw)
+		t.Fatalf("child is in namespaces %q, parent in %s %s; want only the network namespace to differ", f, mnt, netw)
 	}
 }
 
-func TestWithoutOverlay(t *testing.T) {
+func TestPostfixRunsWithoutOverlayFS(t *testing.T) {
 	t.Parallel()
 	l, top := newTopology(t)
 	m := startPostfix(t, l, top, Options{copyRoot: true})
@@ -450,11 +452,11 @@ func TestWithoutOverlay(t *testing.T) {
 	awaitLog(t, m, 1, `queue active`)
 }
 
-// traces are what is left of the labs of process pid: namespaces, mounts,
-// folders, and processes below pid or in the network namespaces spaces.
-func traces(t *testing.T, pid int, spaces []unix.Stat_t) (out []string) {
+// findLeftovers lists the remaining resources of the labs of process pid: namespaces, mounts, directories, and
+// processes that are children of pid or run in one of the given network namespaces.
+func findLeftovers(t *testing.T, pid int, namespaces []unix.Stat_t) (out []string) {
 	t.Helper()
-	own := fmt.Sprintf("%s%d-", prefix, pid)
+	own := fmt.Sprintf("%s%d-", namePrefix, pid)
 	for _, dir := range []string{netnsDir, os.TempDir()} {
 		for _, name := range dirNames(dir) {
 			if strings.HasPrefix(name, own) {
@@ -473,12 +475,12 @@ func traces(t *testing.T, pid int, spaces []unix.Stat_t) (out []string) {
 	}
 	for _, name := range dirNames("/proc") {
 		p, err := strconv.Atoi(name)
-		if err != nil || p == os.Getpid() || !alive(p) {
+		if err != nil || p == os.Getpid() || !isAlive(p) {
 			continue
 		}
 		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p))
 		f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-		if len(f) > 1 && f[1] == strconv.Itoa(pid) || inside(p, spaces) {
+		if len(f) > 1 && f[1] == strconv.Itoa(pid) || inNamespaces(p, namespaces) {
 			cmdline, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p))
 			out = append(out, fmt.Sprintf("process %d %q", p, cmdline))
 		}
@@ -486,7 +488,7 @@ func traces(t *testing.T, pid int, spaces []unix.Stat_t) (out []string) {
 	return out
 }
 
-func stats(hosts ...*Host) (out []unix.Stat_t) {
+func statNamespaces(hosts ...*Host) (out []unix.Stat_t) {
 	for _, h := range hosts {
 		var st unix.Stat_t
 		if unix.Stat(h.Netns(), &st) == nil {
@@ -496,38 +498,37 @@ func stats(hosts ...*Host) (out []unix.Stat_t) {
 	return out
 }
 
-func TestCloseLeavesNothing(t *testing.T) {
-	before := traces(t, os.Getpid(), nil)
+func TestCloseRemovesAllResources(t *testing.T) {
+	before := findLeftovers(t, os.Getpid(), nil)
 	if len(before) != 0 {
-		t.Skip("not run: there is something already: ", before)
+		t.Skip("skipped: lab resources already exist: ", before)
 	}
 	l, top := newTopology(t)
 	p := startPostfix(t, l, top, Options{Postscreen: true})
-	spaces := stats(top.MX[0], top.Net)
-	// Something that does not want to go, like an agent in the middle of its
-	// shutdown, and somebody who is being served.
-	deaf := top.MX[0].Command("sh", "-c", "trap '' TERM; echo deaf; sleep 1000; sleep 1000")
-	pipe, err := deaf.StdoutPipe()
+	namespaces := statNamespaces(top.MX[0], top.Net)
+	// Start a process that ignores SIGTERM, like an agent that is shutting down, and keep a client connected.
+	stubborn := top.MX[0].Command("sh", "-c", "trap '' TERM; echo deaf; sleep 1000; sleep 1000")
+	pipe, err := stubborn.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := deaf.Start(); err != nil {
+	if err := stubborn.Start(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := pipe.Read(make([]byte, 4)); err != nil {
 		t.Fatal(err)
 	}
-	go deaf.Wait()
+	go stubborn.Wait()
 	if conn, err := top.Net.Dial(t.Context(), Honest4, mx25); err != nil {
 		t.Fatal(err)
 	} else {
 		defer conn.Close()
 	}
-	if got := traces(t, os.Getpid(), spaces); len(got) < 6 {
-		t.Fatalf("the check does not see a running lab: %q", got)
+	if got := findLeftovers(t, os.Getpid(), namespaces); len(got) < 6 {
+		t.Fatalf("findLeftovers does not detect a running lab: %q", got)
 	}
 
-	began := time.Now()
+	start := time.Now()
 	results := make(chan error, 3)
 	for range 3 {
 		go func() { results <- l.Close() }()
@@ -537,87 +538,88 @@ func TestCloseLeavesNothing(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	t.Logf("closed in %v", time.Since(began).Round(time.Millisecond))
-	if got := traces(t, os.Getpid(), spaces); len(got) != 0 {
+	t.Logf("closed in %v", time.Since(start).Round(time.Millisecond))
+	if got := findLeftovers(t, os.Getpid(), namespaces); len(got) != 0 {
 		t.Errorf("left behind:\n%s", strings.Join(got, "\n"))
 	}
 	if err := p.Stop(); err != nil {
 		t.Errorf("stop after close: %v", err)
 	}
 	if _, err := l.NewHost("late"); !errors.Is(err, ErrClosed) {
-		t.Errorf("a host in a closed lab: %v", err)
+		t.Errorf("NewHost after Close: got %v, want ErrClosed", err)
 	}
 	if err := top.Net.AddLocal(netip.MustParsePrefix("198.51.100.0/24")); !errors.Is(err, ErrClosed) {
-		t.Errorf("a route in a closed lab: %v", err)
+		t.Errorf("AddLocal after Close: got %v, want ErrClosed", err)
 	}
 }
 
-// TestMain lets the test binary be the lab that TestKilled kills.
+// TestMain also lets the test binary act as the lab process that TestSweepCleansUpAfterKilledProcess kills.
 func TestMain(m *testing.M) {
 	if os.Getenv("MXSHIELD_LAB_VICTIM") == "" {
 		_ = flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0)))) // the tests mostly wait for Postfix
 		os.Exit(m.Run())
 	}
 	l, err := New()
-	check(err)
+	exitOnError(err)
 	top, err := l.Standard()
-	check(err)
+	exitOnError(err)
 	root, err := PostfixRoot(context.Background(), CacheDir(), nil)
-	check(err)
+	exitOnError(err)
 	_, err = StartPostfix(context.Background(), top.MX[0], root, filepath.Join(l.Dir(), "mta"), Options{})
-	check(err)
-	check(top.MX[0].Command("sleep", "1000").Start())
+	exitOnError(err)
+	exitOnError(top.MX[0].Command("sleep", "1000").Start())
 	fmt.Println("ready", top.MX[0].Netns(), top.Net.Netns())
 	select {}
 }
 
-func check(err error) {
+func exitOnError(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func TestKilled(t *testing.T) {
+func TestSweepCleansUpAfterKilledProcess(t *testing.T) {
 	newLab(t)
 	postfixRoot(t)
-	victim := exec.Command("/proc/self/exe")
-	victim.Env = append(os.Environ(), "MXSHIELD_LAB_VICTIM=1")
-	victim.Stderr = os.Stderr
-	out, err := victim.StdoutPipe()
+	child := exec.Command("/proc/self/exe")
+	child.Env = append(os.Environ(), "MXSHIELD_LAB_VICTIM=1")
+	child.Stderr = os.Stderr
+	out, err := child.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := victim.Start(); err != nil {
+	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var mx, world string
-	_, err = fmt.Fscanf(out, "ready %s %s\n", &mx, &world)
-	spaces := stats(&Host{path: mx}, &Host{path: world})
-	_ = victim.Process.Signal(syscall.SIGKILL)
-	_ = victim.Wait()
-	if err != nil || len(spaces) != 2 {
-		t.Fatalf("the victim did not get ready: %v", err)
+	var mx, netHost string
+	_, err = fmt.Fscanf(out, "ready %s %s\n", &mx, &netHost)
+	namespaces := statNamespaces(&Host{path: mx}, &Host{path: netHost})
+	_ = child.Process.Signal(syscall.SIGKILL)
+	_ = child.Wait()
+	if err != nil || len(namespaces) != 2 {
+		t.Fatalf("the child process did not become ready: %v", err)
 	}
-	if got := traces(t, victim.Process.Pid, spaces); len(got) < 4 {
-		t.Fatalf("the check does not see what the dead left: %q", got)
+	if got := findLeftovers(t, child.Process.Pid, namespaces); len(got) < 4 {
+		t.Fatalf("findLeftovers does not detect the killed lab: %q", got)
 	}
 	if err := Sweep(); err != nil {
 		t.Fatal(err)
 	}
-	if got := traces(t, victim.Process.Pid, spaces); len(got) != 0 {
+	if got := findLeftovers(t, child.Process.Pid, namespaces); len(got) != 0 {
 		t.Errorf("left behind:\n%s", strings.Join(got, "\n"))
 	}
 }
 
-// `ip netns add` beside an open lab puts /run/netns on itself, and the lab's namespaces under it. They are removed all the
-// same. What nobody can remove is no reason not to open the next lab. Runs in a process with a /run/netns of its own.
-func TestCoveredNamespaces(t *testing.T) {
+// Running `ip netns add` while a lab is open bind-mounts /run/netns on itself, which hides the lab's namespace mounts.
+// Close must still remove them. Leftovers that cannot be removed must not prevent a new lab. The test runs in a
+// subprocess with a private /run/netns.
+func TestCloseRemovesShadowedNamespaces(t *testing.T) {
 	if os.Getenv("MXSHIELD_LAB_COVERED") == "" {
 		if os.Geteuid() != 0 {
-			t.Skip("not run: ", ErrNotRoot)
+			t.Skip("skipped: ", ErrNotRoot)
 		}
-		cmd := exec.Command("/proc/self/exe", "-test.run=^TestCoveredNamespaces$", "-test.v")
+		cmd := exec.Command("/proc/self/exe", "-test.run=^TestCloseRemovesShadowedNamespaces$", "-test.v")
 		cmd.Env = append(os.Environ(), "MXSHIELD_LAB_COVERED=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -625,42 +627,42 @@ func TestCoveredNamespaces(t *testing.T) {
 		}
 		return
 	}
-	check(os.MkdirAll(netnsDir, 0o755))
-	check(unix.Mount("netns", netnsDir, "tmpfs", 0, ""))
+	exitOnError(os.MkdirAll(netnsDir, 0o755))
+	exitOnError(unix.Mount("netns", netnsDir, "tmpfs", 0, ""))
 	l := newLab(t)
 	if _, err := l.NewHost("mx"); err != nil {
 		t.Fatal(err)
 	}
-	// What `ip netns add` does.
-	check(unix.Mount(netnsDir, netnsDir, "none", unix.MS_BIND|unix.MS_REC, ""))
-	check(unix.Mount("", netnsDir, "none", unix.MS_SHARED|unix.MS_REC, ""))
+	// Repeat the mounts that `ip netns add` performs.
+	exitOnError(unix.Mount(netnsDir, netnsDir, "none", unix.MS_BIND|unix.MS_REC, ""))
+	exitOnError(unix.Mount("", netnsDir, "none", unix.MS_SHARED|unix.MS_REC, ""))
 	if _, err := l.NewHost("late"); err != nil {
 		t.Fatal(err)
 	}
 	if err := l.Close(); err != nil {
-		t.Errorf("close a lab that was covered: %v", err)
+		t.Errorf("close a lab with shadowed namespace mounts: %v", err)
 	}
 	if names := dirNames(netnsDir); len(names) != 0 {
 		t.Errorf("left behind: %q", names)
 	}
 
-	stuck := filepath.Join(netnsDir, prefix+"999999999-1-mx")
-	check(os.MkdirAll(filepath.Join(stuck, "full"), 0o755))
+	stuck := filepath.Join(netnsDir, namePrefix+"999999999-1-mx")
+	exitOnError(os.MkdirAll(filepath.Join(stuck, "full"), 0o755))
 	if err := Sweep(); err == nil {
-		t.Error("a folder with something in it was swept away")
+		t.Error("Sweep returned no error for a non-empty directory")
 	}
 	newLab(t)
 }
 
-// An interrupted download leaves no half root, and a dead one's rest is removed.
-func TestInterruptedRoot(t *testing.T) {
+// An interrupted download must leave no partial root, and the temporary directory of a dead run must be removed.
+func TestInterruptedDownloadLeavesNoPartialRoot(t *testing.T) {
 	newLab(t)
 	cache := t.TempDir()
 	rel, err := hostRelease()
 	if err != nil {
-		t.Skip("not run: ", err)
+		t.Skip("skipped: ", err)
 	}
-	for _, dir := range []string{"tmp-dead/root/usr", rel.key() + "without-lab.json"} {
+	for _, dir := range []string{"tmp-dead/root/usr", rel.cacheKey() + "without-lab.json"} {
 		if err := os.MkdirAll(filepath.Join(cache, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -668,17 +670,17 @@ func TestInterruptedRoot(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if dir, err := PostfixRoot(ctx, cache, nil); err == nil {
-		t.Fatalf("got %s", dir)
+		t.Fatalf("got root %s, want an error", dir)
 	}
-	// Package lists stay: the next try reads what is missing.
+	// The package lists are kept, so that the next attempt only downloads what is missing.
 	left := slices.DeleteFunc(dirNames(cache), func(name string) bool { return strings.HasPrefix(name, "apt-") })
 	slices.Sort(left)
-	want := []string{"lock", rel.key() + "without-lab.json"}
-	if slices.Sort(want); !slices.Equal(left, want) { // which of them is first depends on the distribution's name
+	want := []string{"lock", rel.cacheKey() + "without-lab.json"}
+	if slices.Sort(want); !slices.Equal(left, want) { // the order depends on the distribution's name
 		t.Errorf("the cache holds %q, want %q", left, want)
 	}
 
-	// While somebody else is at it, a caller waits.
+	// A caller must wait while another process holds the lock.
 	unlock, err := lockFile(t.Context(), filepath.Join(cache, "lock"), func(string) {})
 	if err != nil {
 		t.Fatal(err)
@@ -686,29 +688,29 @@ func TestInterruptedRoot(t *testing.T) {
 	defer unlock()
 	ctx, cancel = context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	said := ""
-	if _, err := PostfixRoot(ctx, cache, func(s string) { said += s }); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(said, "waiting") {
-		t.Errorf("got %v, said %q", err, said)
+	logged := ""
+	if _, err := PostfixRoot(ctx, cache, func(s string) { logged += s }); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(logged, "waiting") {
+		t.Errorf("got error %v and log %q, want a timeout while waiting for the lock", err, logged)
 	}
 }
 
-func TestDeadOwner(t *testing.T) {
+func TestIsOrphanedMatchesOnlyLabsOfDeadProcesses(t *testing.T) {
 	for name, want := range map[string]bool{
-		fmt.Sprintf("%s%d-1-mx", prefix, os.Getpid()): false,
-		prefix + "999999999-1-mx":                     true,
-		prefix + "999999999-1-":                       true,
-		prefix + "999999999":                          false,
-		prefix + "x-1-mx":                             false,
-		"mx":                                          false,
-		"other-" + prefix + "999999999-1-mx":          false,
+		fmt.Sprintf("%s%d-1-mx", namePrefix, os.Getpid()): false,
+		namePrefix + "999999999-1-mx":                     true,
+		namePrefix + "999999999-1-":                       true,
+		namePrefix + "999999999":                          false,
+		namePrefix + "x-1-mx":                             false,
+		"mx":                                              false,
+		"other-" + namePrefix + "999999999-1-mx":          false,
 	} {
-		if got := deadOwner(name); got != want {
+		if got := isOrphaned(name); got != want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
 }
 
-func TestSources(t *testing.T) {
+func TestSourcesSpreadsAddressesOverNetworks(t *testing.T) {
 	for _, c := range []struct {
 		p       netip.Prefix
 		n, want int
@@ -721,7 +723,7 @@ func TestSources(t *testing.T) {
 	} {
 		got := Sources(c.p, c.n)
 		if len(got) != c.want || got[len(got)-1].String() != c.last {
-			t.Errorf("%s, %d: got %d, the last %s", c.p, c.n, len(got), got[len(got)-1])
+			t.Errorf("Sources(%s, %d): got %d addresses, ending with %s", c.p, c.n, len(got), got[len(got)-1])
 		}
 	}
 }

@@ -20,45 +20,45 @@ import (
 	"time"
 )
 
-// Daemon is a running Exim, OpenSMTPD, Sendmail, Courier or Cyrus. It takes mail for user1 to
-// userN@example.org on ports 25 and 587 and throws it away, and knows their
-// passwords, as Postfix does. Cyrus takes no mail by SMTP, and its users are user1 to userN.
+// Daemon is a running Exim, OpenSMTPD, Sendmail, Courier or Cyrus server. Like the lab's Postfix, it accepts mail and
+// logins for user1@example.org to userN@example.org on ports 25 and 587. It discards the mail. Cyrus does not serve
+// SMTP, and its user names have no domain.
 type Daemon struct {
 	server
-	kind    Kind
-	version string
-	log     string // under work
-	syslog  bool
+	kind       Kind
+	version    string
+	logFile    string // log path relative to the working directory
+	usesSyslog bool
 }
 
 var _ MTA = (*Daemon)(nil)
 
-// A recipe says how a kind of daemon is run.
+// daemonRecipe describes how to configure and start one kind of mail server.
 type daemonRecipe struct {
-	title   string
-	pkg     string
-	dirs    []string
-	files   func(o Options) (map[string]string, error)
-	script  string
-	ownLog  string // the log under work if it is not rsyslog's
-	syslogs bool   // it has no log of its own
+	title       string
+	packageName string
+	bindMounts  []string
+	files       func(o Options) (map[string]string, error)
+	script      string
+	logFile     string // path of the server's own log file, relative to the working directory
+	syslogOnly  bool   // the server can only log through syslog
 }
 
 var daemonRecipes = map[Kind]daemonRecipe{
 	KindExim: {
-		title: "Exim", pkg: "exim4-daemon-light",
-		dirs: []string{"conf:etc/exim4", "log:var/log"}, files: eximFiles, ownLog: "log/exim/mainlog",
+		title: "Exim", packageName: "exim4-daemon-light",
+		bindMounts: []string{"conf:etc/exim4", "log:var/log"}, files: eximFiles, logFile: "log/exim/mainlog",
 		script: `
 			install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
 			exec /usr/sbin/exim4 -bdf -q30m`,
 	},
-	KindCourier:    courier,
-	KindCyrus:      cyrus,
-	KindOpenSMTPD:  opensmtpd,
-	KindOpenSMTPD7: opensmtpd,
+	KindCourier:    courierRecipe,
+	KindCyrus:      cyrusRecipe,
+	KindOpenSMTPD:  opensmtpdRecipe,
+	KindOpenSMTPD7: opensmtpdRecipe,
 	KindSendmail: {
-		title: "Sendmail", pkg: "sendmail-bin",
-		dirs: []string{"conf:etc/lab", "log:var/log"}, files: sendmailFiles, syslogs: true,
+		title: "Sendmail", packageName: "sendmail-bin",
+		bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: sendmailFiles, syslogOnly: true,
 		script: `
 			cp /etc/lab/Sendmail.conf /usr/lib/sasl2/Sendmail.conf
 			cp /etc/lab/Sendmail.conf /etc/mail/sasl/Sendmail.conf
@@ -80,9 +80,9 @@ var daemonRecipes = map[Kind]daemonRecipe{
 	},
 }
 
-var courier = daemonRecipe{
-	title: "Courier", pkg: "courier-mta",
-	dirs: []string{"conf:etc/lab", "log:var/log"}, files: courierFiles, syslogs: true,
+var courierRecipe = daemonRecipe{
+	title: "Courier", packageName: "courier-mta",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: courierFiles, syslogOnly: true,
 	script: `
 		install -d -o root -g courier -m 775 /run/courier
 		install -d -o courier -g courier -m 750 /run/courier/authdaemon
@@ -115,9 +115,9 @@ var courier = daemonRecipe{
 		done`,
 }
 
-var cyrus = daemonRecipe{
-	title: "Cyrus", pkg: "cyrus-imapd",
-	dirs: []string{"conf:etc/lab", "log:var/log"}, files: cyrusFiles, syslogs: true,
+var cyrusRecipe = daemonRecipe{
+	title: "Cyrus", packageName: "cyrus-imapd",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: cyrusFiles, syslogOnly: true,
 	script: `
 		cp /etc/lab/imapd.conf /etc/lab/cyrus.conf /etc/
 		install -d -o cyrus -g mail -m 755 /run/cyrus /run/cyrus/proc /run/cyrus/lock /run/cyrus/socket
@@ -129,9 +129,9 @@ var cyrus = daemonRecipe{
 		exec /usr/sbin/cyrmaster`,
 }
 
-var opensmtpd = daemonRecipe{
-	title: "OpenSMTPD", pkg: "opensmtpd",
-	dirs: []string{"conf:etc/lab", "log:var/log"}, files: opensmtpdFiles, syslogs: true,
+var opensmtpdRecipe = daemonRecipe{
+	title: "OpenSMTPD", packageName: "opensmtpd",
+	bindMounts: []string{"conf:etc/lab", "log:var/log"}, files: opensmtpdFiles, syslogOnly: true,
 	script: `
 		install -d -o vmail -g vmail /var/vmail
 		mkdir -p /etc/ssl/certs
@@ -141,16 +141,16 @@ var opensmtpd = daemonRecipe{
 		exec /usr/sbin/smtpd -F -f /etc/lab/smtpd.conf`,
 }
 
-// StartDaemon runs the server of rootDir (see Root) on host, as StartPostfix
-// does, and returns when ports 25 and 587 greet, of Courier 143 and 110 too, of Cyrus these and 4190. Of o it heeds Recipients,
-// Password, Hostname, Resolver, Syslog and Extra.
+// StartDaemon starts the mail server from rootDir (see Root) on host, like StartPostfix. It returns once ports 25 and
+// 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
+// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog and ExtraConfig.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	r, ok := daemonRecipes[kind]
 	if !ok {
 		return nil, fmt.Errorf("%s is no mail server that StartDaemon knows", kind)
 	}
 	o = o.withDefaults()
-	if r.syslogs && o.Syslog == "" {
+	if r.syslogOnly && o.Syslog == "" {
 		o.Syslog = "iso"
 	}
 	info, err := readRootInfo(rootDir)
@@ -163,26 +163,26 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if strings.ContainsAny(workDir+rootDir, ":,") {
 		return nil, fmt.Errorf("overlay mounts do not take a colon or comma in %s or %s", workDir, rootDir)
 	}
-	d := &Daemon{kind: kind, version: info.version(r.pkg), syslog: o.Syslog != "", log: "log/mail.log"}
-	if !d.syslog {
-		d.log = r.ownLog
+	d := &Daemon{kind: kind, version: info.version(r.packageName), usesSyslog: o.Syslog != "", logFile: "log/mail.log"}
+	if !d.usesSyslog {
+		d.logFile = r.logFile
 	}
-	d.server = server{host: host, work: workDir, name: r.title, dirs: r.dirs, last: []string{"console.log", d.log}}
+	d.server = server{host: host, workDir: workDir, name: r.title, bindMounts: r.bindMounts, diagnosticLogs: []string{"console.log", d.logFile}}
 	files, err := r.files(o)
 	if err != nil {
 		return nil, err
 	}
 	script := r.script
-	if d.syslog {
+	if d.usesSyslog {
 		files["conf/rsyslog.conf"] = rsyslogConf(o)
-		target, _, _ := strings.Cut(r.dirs[0][len("conf:"):], ":")
+		target, _, _ := strings.Cut(r.bindMounts[0][len("conf:"):], ":")
 		script = startSyslog + " /" + target + "/rsyslog.conf\n" + script
 	}
-	if err := d.write(files, o); err != nil {
+	if err := d.writeWorkDir(files, o); err != nil {
 		return nil, fmt.Errorf("configure %s: %w", r.title, err)
 	}
 	if kind == KindSendmail && !strings.Contains(o.Extra, "Family=inet6") {
-		// Its two sockets on one port.
+		// Sendmail binds separate IPv4 and IPv6 sockets to the same port.
 		if err := host.Sysctl("net/ipv6/bindv6only", "1"); err != nil {
 			return nil, err
 		}
@@ -190,7 +190,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	if err := d.start(rootDir, script, o); err != nil {
 		return nil, fmt.Errorf("start %s: %w", r.title, err)
 	}
-	if err := host.lab.adopt(d); err != nil {
+	if err := host.lab.stopOnClose(d); err != nil {
 		return nil, errors.Join(err, d.Stop())
 	}
 	ports := []uint16{25, 587}
@@ -208,36 +208,36 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	return d, nil
 }
 
-// Name says which server it is.
+// Name returns the server's name and version.
 func (d *Daemon) Name() string { return d.name + " " + d.version }
 
-// LogPath is the log as a path of the machine: Exim's main log, or what rsyslog
-// writes.
-func (d *Daemon) LogPath() string { return d.path(d.log) }
+// LogPath returns the path, outside the private root, of Exim's main log or of the file that rsyslog writes.
+func (d *Daemon) LogPath() string { return d.path(d.logFile) }
 
-// Bin is an empty folder.
+// Bin returns an empty directory, because these servers have no postconf.
 func (d *Daemon) Bin() string { return d.path("bin") }
 
-// Rotate renames the log to LogPath.1. A new one is there on return.
+// Rotate renames the log by appending ".1" to its path. If the server logs through rsyslog, Rotate waits for the new
+// file.
 func (d *Daemon) Rotate() error {
-	if d.syslog {
+	if d.usesSyslog {
 		return d.rotateSyslog(d.LogPath())
 	}
-	// Exim opens its files anew for each process that writes.
+	// Each Exim process reopens the log files, so no signal is needed.
 	return os.Rename(d.LogPath(), d.LogPath()+".1")
 }
 
-// inbox is where Exim, OpenSMTPD and Courier put their mail.
-func (o Options) inbox() string {
+// inboxPath returns the file to which Exim, OpenSMTPD and Courier deliver mail.
+func (o Options) inboxPath() string {
 	if o.Inbox {
 		return "/tmp/inbox"
 	}
 	return "/dev/null"
 }
 
-// Inbox returns what came with Options.Inbox: all messages in one text.
+// Inbox returns the concatenated text of all delivered messages. It requires Options.Inbox.
 func (d *Daemon) Inbox() string {
-	for _, root := range []string{"upper", "root"} { // the second one is without an overlay
+	for _, root := range []string{"upper", "root"} { // "root" is used if there is no overlay
 		if b, err := os.ReadFile(d.path(root + "/tmp/inbox")); err == nil {
 			return string(b)
 		}
@@ -252,7 +252,7 @@ func eximFiles(o Options) (map[string]string, error) {
 	}
 	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
 	if !strings.Contains(acl, "acl_check_rcpt:") {
-		// The rules of Exim's own example configuration, without what asks DNS.
+		// These are the rules from Exim's example configuration, without those that query DNS.
 		acl += `
 acl_check_rcpt:
   accept  hosts = :
@@ -273,7 +273,7 @@ acl_lab_connect:
   accept
 `
 	return map[string]string{
-		"conf/users": recipientNames(o, "%s\n"),
+		"conf/users": formatLocalParts(o, "%s\n"),
 		"conf/exim4.conf": `primary_hostname = ` + o.Hostname + `
 domainlist local_domains = example.org
 acl_smtp_rcpt = acl_check_rcpt
@@ -297,7 +297,7 @@ local:
 begin transports
 drop:
   driver = appendfile
-  file = ` + o.inbox() + `
+  file = ` + o.inboxPath() + `
   user = Debian-exim
 
 begin retry
@@ -319,7 +319,7 @@ login_server:
 `}, nil
 }
 
-func recipientNames(o Options, format string) string {
+func formatLocalParts(o Options, format string) string {
 	var b strings.Builder
 	for i := range o.Recipients {
 		name, _, _ := strings.Cut(userAddress(i+1), "@")
@@ -328,8 +328,9 @@ func recipientNames(o Options, format string) string {
 	return b.String()
 }
 
-// courierFiles: a fault costs a client of Courier 8, 16, ... seconds (TARPIT), and five connections are all that one may
-// have; whether an attacker is slowed down is what the lab is there to measure.
+// courierFiles returns the configuration files for Courier. They disable its tarpit (delays of 8, 16, ... seconds after
+// errors) and raise its limit of five connections per client, because the lab measures whether mxshield slows an
+// attacker down.
 func courierFiles(o Options) (map[string]string, error) {
 	var users strings.Builder
 	sum := sha256.Sum256([]byte(o.Password))
@@ -347,7 +348,7 @@ func courierFiles(o Options) (map[string]string, error) {
 		"conf/esmtpacceptmailfor": "example.org\n",
 		"conf/userdb":             users.String(),
 		"conf/add.authdaemonrc":   `authmodulelist="authuserdb"` + "\n",
-		"conf/add.courierd":       `DEFAULTDELIVERY="| /bin/cat >>` + o.inbox() + `"` + "\n",
+		"conf/add.courierd":       `DEFAULTDELIVERY="| /bin/cat >>` + o.inboxPath() + `"` + "\n",
 		"conf/add.esmtpd":         mx,
 		"conf/add.esmtpd-msa":     mx + "PORT=587\nAUTH_REQUIRED=1\nESMTPAUTH=\"LOGIN PLAIN\"\n",
 		"conf/add.imapd":          many,
@@ -355,10 +356,11 @@ func courierFiles(o Options) (map[string]string, error) {
 	}, nil
 }
 
-// cyrusFiles: without a pause, which is three seconds, each failure would cost a test that.
+// cyrusFiles returns the configuration files for Cyrus. They disable the default three-second delay after a failed
+// login, which would slow down the tests.
 func cyrusFiles(o Options) (map[string]string, error) {
 	var passwords strings.Builder
-	for i := range min(o.Recipients, 6) { // each costs a process
+	for i := range min(o.Recipients, 6) { // creating each user starts a process
 		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
 	}
 	return map[string]string{
@@ -396,17 +398,18 @@ EVENTS {
 	}, nil
 }
 
-// opensmtpdFiles: OpenSMTPD offers AUTH only under TLS, so it needs a key.
+// opensmtpdFiles returns the configuration files for OpenSMTPD. They include a key and certificate, because OpenSMTPD
+// offers AUTH only over TLS.
 func opensmtpdFiles(o Options) (map[string]string, error) {
-	cert, key, err := selfSigned(o.Hostname)
+	cert, key, err := selfSignedCert(o.Hostname)
 	if err != nil {
 		return nil, err
 	}
 	return map[string]string{
 		"conf/mx.crt":   cert,
 		"conf/mx.key":   key,
-		"conf/users":    recipients(o, "%s vmail\n"),
-		"conf/names":    recipients(o, "%s\n"),
+		"conf/users":    formatRecipients(o, "%s vmail\n"),
+		"conf/names":    formatRecipients(o, "%s\n"),
 		"conf/password": o.Password,
 		"conf/smtpd.conf": `pki lab cert "/etc/lab/mx.crt"
 pki lab key "/etc/lab/mx.key"
@@ -417,16 +420,16 @@ listen on 0.0.0.0 port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on :: port 25 tls pki lab hostname "` + o.Hostname + `"
 listen on 0.0.0.0 port 587 tls pki lab auth <passwords> hostname "` + o.Hostname + `"
 listen on :: port 587 tls pki lab auth <passwords> hostname "` + o.Hostname + `"
-action drop mda "/bin/cat >>` + o.inbox() + `" virtual <users>
+action drop mda "/bin/cat >>` + o.inboxPath() + `" virtual <users>
 action out relay
 match from any for domain "example.org" action drop
 match auth from any for any action out
 `}, nil
 }
 
-// selfSigned makes a certificate of a day, and its key, as PEM.
-func selfSigned(name string) (cert, key string, err error) {
-	// Not an elliptic curve: OpenSMTPD 6.8 fails with those under OpenSSL 3.
+// selfSignedCert returns a PEM-encoded self-signed certificate that is valid for one day, and its key.
+func selfSignedCert(name string) (cert, key string, err error) {
+	// Use RSA, because OpenSMTPD 6.8 fails with elliptic curve keys under OpenSSL 3.
 	k, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		return "", "", err
@@ -450,16 +453,16 @@ func selfSigned(name string) (cert, key string, err error) {
 
 func sendmailFiles(o Options) (map[string]string, error) {
 	var passwords strings.Builder
-	for i := range min(o.Recipients, 3) { // each costs a process
+	for i := range min(o.Recipients, 3) { // creating each user starts a process
 		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
 	}
 	return map[string]string{
 		"conf/passwords":        passwords.String(),
-		"conf/hosts":            "127.0.0.1 " + o.Hostname + "\n", // else it asks DNS for its own name
+		"conf/hosts":            "127.0.0.1 " + o.Hostname + "\n", // avoids a DNS query for Sendmail's own name
 		"conf/local-host-names": "example.org\n",
 		"conf/submit.cf":        "",
 		"conf/access":           "GreetPause:198.18.77\t500\n",
-		"conf/virtusertable":    recipients(o, "%s nobody\n"),
+		"conf/virtusertable":    formatRecipients(o, "%s nobody\n"),
 		"conf/Sendmail.conf":    "pwcheck_method: auxprop\nauxprop_plugin: sasldb\nmech_list: PLAIN LOGIN\n",
 		"conf/sendmail.mc": `divert(0)dnl
 OSTYPE(` + "`debian')dnl" + `

@@ -22,32 +22,31 @@ import (
 	"github.com/emersion/go-smtp"
 )
 
-// Fallback is a small SMTP server in this process that logs in the words of
-// Postfix, for machines where a real one cannot be had. Tests of what the agent
-// makes of a log may use it; a claim about Postfix may not.
+// Fallback is a small in-process SMTP server that logs in Postfix's format, for machines where Postfix is unavailable.
+// Tests of the agent's log handling may use it, but tests of Postfix's behavior must not.
 //
-// It knows connect, disconnect, unknown recipients, relay denied, failed logins
-// and accepted mail. It has no postscreen, no process limit and no error limit.
+// It logs connects, disconnects, unknown recipients, denied relay attempts, failed logins and accepted mail. It has no
+// postscreen, process limit or error limit.
 type Fallback struct {
-	work    string
-	o       Options
-	servers []*smtp.Server
-	doors   []net.Listener
-	served  sync.WaitGroup
-	pid     atomic.Uint32 // of the next session, as each smtpd has its own
+	workDir    string
+	opts       Options
+	servers    []*smtp.Server
+	listeners  []net.Listener
+	serving    sync.WaitGroup
+	pidCounter atomic.Uint32 // counter that gives each session its own fake smtpd PID
 
 	mu  sync.Mutex
-	log *os.File // nil when stopped
+	log *os.File // nil after Stop
 }
 
-// StartFallback listens on ports 25 and 587 of host. Of the options it follows
-// Recipients, Password, Hostname, AuthOnMX and MyNetworks (for postconf).
+// StartFallback starts a Fallback server on ports 25 and 587 of host. It uses the options Recipients, Password,
+// Hostname, AuthOnMX and MyNetworks (only for postconf output).
 func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (*Fallback, error) {
 	workDir, err := filepath.Abs(workDir)
 	if err != nil {
 		return nil, err
 	}
-	f := &Fallback{work: workDir, o: o.withDefaults()}
+	f := &Fallback{workDir: workDir, opts: o.withDefaults()}
 	for _, dir := range []string{"log", "bin"} {
 		if err := os.MkdirAll(filepath.Join(workDir, dir), 0o755); err != nil {
 			return nil, err
@@ -62,20 +61,20 @@ func StartFallback(ctx context.Context, host *Host, workDir string, o Options) (
 	for _, service := range []struct {
 		addr, tag string
 		auth      bool
-	}{{":25", "postfix/smtpd", f.o.AuthOnMX}, {":587", "postfix/submission/smtpd", true}} {
+	}{{":25", "postfix/smtpd", f.opts.AuthOnMX}, {":587", "postfix/submission/smtpd", true}} {
 		ln, err := host.Listen(ctx, service.addr)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("listen on %s of %s: %w", service.addr, host.name, err), f.Stop())
 		}
-		s := smtp.NewServer(&backend{f: f, tag: service.tag, auth: service.auth})
-		s.Domain = f.o.Hostname
+		s := smtp.NewServer(&smtpBackend{server: f, tag: service.tag, offersAuth: service.auth})
+		s.Domain = f.opts.Hostname
 		s.AllowInsecureAuth = true
 		s.ReadTimeout, s.WriteTimeout = 5*time.Minute, time.Minute
 		s.ErrorLog = log.New(io.Discard, "", 0)
-		f.servers, f.doors = append(f.servers, s), append(f.doors, ln)
-		f.served.Go(func() { _ = s.Serve(&loggingListener{ln, f, service.tag}) })
+		f.servers, f.listeners = append(f.servers, s), append(f.listeners, ln)
+		f.serving.Go(func() { _ = s.Serve(&loggingListener{ln, f, service.tag}) })
 	}
-	if err := host.lab.adopt(f); err != nil {
+	if err := host.lab.stopOnClose(f); err != nil {
 		return nil, errors.Join(err, f.Stop())
 	}
 	return f, nil
@@ -85,7 +84,7 @@ func openLog(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 }
 
-// postconfScript answers the two parameters an agent asks for.
+// postconfScript returns a fake postconf that supports the two parameters that the agent queries.
 func (f *Fallback) postconfScript() string {
 	return fmt.Sprintf(`#!/bin/sh
 bare=
@@ -99,19 +98,19 @@ for a; do
 	esac
 	case $a in -*) ;; *) [ "$bare" ] && echo "$v" || echo "$a = $v" ;; esac
 done
-`, f.LogPath(), f.o.networks())
+`, f.LogPath(), f.opts.myNetworksValue())
 }
 
-// Name says that this is not Postfix.
+// Name returns a name that distinguishes this server from Postfix.
 func (f *Fallback) Name() string { return "built-in SMTP server" }
 
-// LogPath is the log, as of Postfix.
-func (f *Fallback) LogPath() string { return filepath.Join(f.work, "log/mail.log") }
+// LogPath returns the path of the Postfix-format log.
+func (f *Fallback) LogPath() string { return filepath.Join(f.workDir, "log/mail.log") }
 
-// Bin is a folder with a postconf that knows maillog_file and mynetworks.
-func (f *Fallback) Bin() string { return filepath.Join(f.work, "bin") }
+// Bin returns a directory with a fake postconf that supports maillog_file and mynetworks.
+func (f *Fallback) Bin() string { return filepath.Join(f.workDir, "bin") }
 
-// Rotate renames the log and begins a new one.
+// Rotate renames the log and starts a new one.
 func (f *Fallback) Rotate() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -130,14 +129,14 @@ func (f *Fallback) Rotate() error {
 	return nil
 }
 
-// Stop closes all connections. It may be called again.
+// Stop closes all connections. It is safe to call more than once.
 func (f *Fallback) Stop() error {
 	for i, s := range f.servers {
-		_ = s.Close() // says "already closed" the second time
-		// A server that has not begun to serve does not know its listener yet.
-		_ = f.doors[i].Close()
+		_ = s.Close() // returns an "already closed" error on the second call
+		// Close the listener too, because the server only tracks it once Serve has started.
+		_ = f.listeners[i].Close()
 	}
-	f.served.Wait()
+	f.serving.Wait()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.log == nil {
@@ -148,16 +147,16 @@ func (f *Fallback) Stop() error {
 	return err
 }
 
-// say writes one line as postlogd does. Clients write parts of it: like
-// Postfix, nothing unprintable goes in.
-func (f *Fallback) say(tag string, pid uint32, format string, args ...any) {
+// logf writes one log line in the format of postlogd. Like Postfix, it replaces unprintable characters, because clients
+// control parts of the line.
+func (f *Fallback) logf(tag string, pid uint32, format string, args ...any) {
 	text := strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '?'
 		}
 		return r
 	}, fmt.Sprintf(format, args...))
-	host, _, _ := strings.Cut(f.o.Hostname, ".")
+	host, _, _ := strings.Cut(f.opts.Hostname, ".")
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.log != nil {
@@ -165,11 +164,11 @@ func (f *Fallback) say(tag string, pid uint32, format string, args ...any) {
 	}
 }
 
-// loggingListener gives every connection a pid and logs its two ends.
+// loggingListener assigns a fake PID to each connection and logs its connect and disconnect.
 type loggingListener struct {
 	net.Listener
-	f   *Fallback
-	tag string
+	server *Fallback
+	tag    string
 }
 
 func (l *loggingListener) Accept() (net.Conn, error) {
@@ -181,21 +180,21 @@ func (l *loggingListener) Accept() (net.Conn, error) {
 	if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
 		peer = fmt.Sprintf("unknown[%s]", ap.Addr().Unmap())
 	}
-	lc := &loggedConn{Conn: c, l: l, pid: 1000 + l.f.pid.Add(1), peer: peer}
-	l.f.say(l.tag, lc.pid, "connect from %s", peer)
+	lc := &loggedConn{Conn: c, listener: l, pid: 1000 + l.server.pidCounter.Add(1), peer: peer}
+	l.server.logf(l.tag, lc.pid, "connect from %s", peer)
 	return lc, nil
 }
 
 type loggedConn struct {
 	net.Conn
-	l    *loggingListener
-	pid  uint32
-	peer string
-	once sync.Once
+	listener *loggingListener
+	pid      uint32
+	peer     string
+	once     sync.Once
 
-	// Counts for the disconnect line; closing may be another goroutine's.
-	mu                             sync.Mutex
-	auth, authOK, rcpt, rcptOK, ok int
+	// mu guards the command counters for the disconnect line, because Close may run in another goroutine.
+	mu                                  sync.Mutex
+	auth, authOK, rcpt, rcptOK, otherOK int
 }
 
 func (c *loggedConn) Close() error {
@@ -204,135 +203,135 @@ func (c *loggedConn) Close() error {
 		defer c.mu.Unlock()
 		text := ""
 		if c.auth > 0 {
-			text += " auth=" + ratio(c.authOK, c.auth)
+			text += " auth=" + formatCommandCount(c.authOK, c.auth)
 		}
 		if c.rcpt > 0 {
-			text += " rcpt=" + ratio(c.rcptOK, c.rcpt)
+			text += " rcpt=" + formatCommandCount(c.rcptOK, c.rcpt)
 		}
-		c.l.f.say(c.l.tag, c.pid, "disconnect from %s%s commands=%s",
-			c.peer, text, ratio(c.ok+c.authOK+c.rcptOK, c.ok+c.auth+c.rcpt))
+		c.listener.server.logf(c.listener.tag, c.pid, "disconnect from %s%s commands=%s",
+			c.peer, text, formatCommandCount(c.otherOK+c.authOK+c.rcptOK, c.otherOK+c.auth+c.rcpt))
 	})
 	return c.Conn.Close()
 }
 
-// ratio is "ok/all", or "all" if all were, as Postfix counts commands.
-func ratio(ok, all int) string {
+// formatCommandCount formats a command counter as Postfix does: "ok/all", or only the total if all commands succeeded.
+func formatCommandCount(ok, all int) string {
 	if ok == all && all > 0 {
 		return fmt.Sprint(all)
 	}
 	return fmt.Sprintf("%d/%d", ok, all)
 }
 
-type backend struct {
-	f    *Fallback
-	tag  string
-	auth bool
+type smtpBackend struct {
+	server     *Fallback
+	tag        string
+	offersAuth bool
 }
 
-func (b *backend) NewSession(c *smtp.Conn) (smtp.Session, error) {
-	s := &visit{b: b, conn: c.Conn().(*loggedConn), helo: c.Hostname()}
-	if b.auth {
-		return &authVisit{s}, nil
+func (b *smtpBackend) NewSession(c *smtp.Conn) (smtp.Session, error) {
+	s := &serverSession{backend: b, conn: c.Conn().(*loggedConn), helo: c.Hostname()}
+	if b.offersAuth {
+		return &authSession{s}, nil
 	}
 	return s, nil
 }
 
-// visit is one SMTP session.
-type visit struct {
-	b    *backend
-	conn *loggedConn
-	helo string
-	user string // logged in
-	mech string
+// serverSession is one SMTP session of the Fallback server.
+type serverSession struct {
+	backend   *smtpBackend
+	conn      *loggedConn
+	helo      string
+	user      string // authenticated user name
+	mechanism string
 
-	from string
-	rcpt int
-	id   string // queue id, from the first accepted recipient on
+	from      string
+	rcptCount int
+	queueID   string // queue ID, assigned at the first accepted recipient
 }
 
-func (v *visit) Reset() { v.from, v.rcpt, v.id = "", 0, "" }
+func (s *serverSession) Reset() { s.from, s.rcptCount, s.queueID = "", 0, "" }
 
-func (v *visit) Logout() error { return nil }
+func (s *serverSession) Logout() error { return nil }
 
-func (v *visit) Mail(from string, _ *smtp.MailOptions) error {
-	v.from = from
-	v.conn.add(&v.conn.ok, 1)
+func (s *serverSession) Mail(from string, _ *smtp.MailOptions) error {
+	s.from = from
+	s.conn.addCount(&s.conn.otherOK, 1)
 	return nil
 }
 
-// add counts for the disconnect line.
-func (c *loggedConn) add(n *int, d int) {
+// addCount adds d to the command counter n while holding the lock.
+func (c *loggedConn) addCount(n *int, d int) {
 	c.mu.Lock()
 	*n += d
 	c.mu.Unlock()
 }
 
-func (v *visit) Rcpt(to string, _ *smtp.RcptOptions) error {
-	v.conn.add(&v.conn.rcpt, 1)
-	f := v.b.f
+func (s *serverSession) Rcpt(to string, _ *smtp.RcptOptions) error {
+	s.conn.addCount(&s.conn.rcpt, 1)
+	f := s.backend.server
 	local, domain, _ := strings.Cut(to, "@")
 	var n int
 	_, scanErr := fmt.Sscanf(local, "user%d", &n)
-	known := scanErr == nil && n >= 1 && n <= f.o.Recipients && local == fmt.Sprintf("user%d", n)
-	switch ours := strings.EqualFold(domain, "example.org"); {
-	case v.b.tag != "postfix/smtpd" && v.user == "":
-		return v.refuse(554, smtp.EnhancedCode{5, 7, 1}, to, "Recipient address rejected: Access denied")
-	case !ours && v.user == "":
-		return v.refuse(554, smtp.EnhancedCode{5, 7, 1}, to, "Relay access denied")
-	case ours && !known:
-		return v.refuse(550, smtp.EnhancedCode{5, 1, 1}, to, "Recipient address rejected: User unknown in virtual mailbox table")
+	known := scanErr == nil && n >= 1 && n <= f.opts.Recipients && local == fmt.Sprintf("user%d", n)
+	switch matches := strings.EqualFold(domain, "example.org"); {
+	case s.backend.tag != "postfix/smtpd" && s.user == "":
+		return s.rejectRecipient(554, smtp.EnhancedCode{5, 7, 1}, to, "Recipient address rejected: Access denied")
+	case !matches && s.user == "":
+		return s.rejectRecipient(554, smtp.EnhancedCode{5, 7, 1}, to, "Relay access denied")
+	case matches && !known:
+		return s.rejectRecipient(550, smtp.EnhancedCode{5, 1, 1}, to, "Recipient address rejected: User unknown in virtual mailbox table")
 	}
-	if v.id == "" {
-		v.id = rand.Text()[:11]
+	if s.queueID == "" {
+		s.queueID = rand.Text()[:11]
 		login := ""
-		if v.user != "" {
-			login = fmt.Sprintf(", sasl_method=%s, sasl_username=%s", v.mech, v.user)
+		if s.user != "" {
+			login = fmt.Sprintf(", sasl_method=%s, sasl_username=%s", s.mechanism, s.user)
 		}
-		f.say(v.b.tag, v.conn.pid, "%s: client=%s%s", v.id, v.conn.peer, login)
+		f.logf(s.backend.tag, s.conn.pid, "%s: client=%s%s", s.queueID, s.conn.peer, login)
 	}
-	v.rcpt++
-	v.conn.add(&v.conn.rcptOK, 1)
+	s.rcptCount++
+	s.conn.addCount(&s.conn.rcptOK, 1)
 	return nil
 }
 
-func (v *visit) refuse(code int, enhanced smtp.EnhancedCode, to, text string) error {
-	id := v.id
+func (s *serverSession) rejectRecipient(code int, enhanced smtp.EnhancedCode, to, text string) error {
+	id := s.queueID
 	if id == "" {
 		id = "NOQUEUE"
 	}
-	v.b.f.say(v.b.tag, v.conn.pid, "%s: reject: RCPT from %s: %d %d.%d.%d <%s>: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-		id, v.conn.peer, code, enhanced[0], enhanced[1], enhanced[2], to, text, v.from, to, v.helo)
+	s.backend.server.logf(s.backend.tag, s.conn.pid, "%s: reject: RCPT from %s: %d %d.%d.%d <%s>: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+		id, s.conn.peer, code, enhanced[0], enhanced[1], enhanced[2], to, text, s.from, to, s.helo)
 	return &smtp.SMTPError{Code: code, EnhancedCode: enhanced, Message: fmt.Sprintf("<%s>: %s", to, text)}
 }
 
-func (v *visit) Data(r io.Reader) error {
+func (s *serverSession) Data(r io.Reader) error {
 	size, err := io.Copy(io.Discard, io.LimitReader(r, 10<<20))
 	if err != nil {
 		return err
 	}
-	f := v.b.f
-	f.say("postfix/cleanup", v.conn.pid, "%s: message-id=<>", v.id)
-	f.say("postfix/qmgr", 999, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", v.id, v.from, size, v.rcpt)
-	f.say("postfix/qmgr", 999, "%s: removed", v.id)
-	v.conn.add(&v.conn.ok, 1)
+	f := s.backend.server
+	f.logf("postfix/cleanup", s.conn.pid, "%s: message-id=<>", s.queueID)
+	f.logf("postfix/qmgr", 999, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", s.queueID, s.from, size, s.rcptCount)
+	f.logf("postfix/qmgr", 999, "%s: removed", s.queueID)
+	s.conn.addCount(&s.conn.otherOK, 1)
 	return nil
 }
 
-// authVisit is a session on a service with AUTH.
-type authVisit struct{ *visit }
+// authSession is a session on a port that offers AUTH.
+type authSession struct{ *serverSession }
 
-func (v *authVisit) AuthMechanisms() []string { return []string{sasl.Plain, sasl.Login} }
+func (s *authSession) AuthMechanisms() []string { return []string{sasl.Plain, sasl.Login} }
 
-func (v *authVisit) Auth(mech string) (sasl.Server, error) {
+func (s *authSession) Auth(mech string) (sasl.Server, error) {
 	check := func(user, password string) error {
-		v.conn.add(&v.conn.auth, 1)
-		f := v.b.f
-		if password != f.o.Password || !strings.HasSuffix(user, "@example.org") {
-			f.say(v.b.tag, v.conn.pid, "warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s", v.conn.peer, mech, user)
+		s.conn.addCount(&s.conn.auth, 1)
+		f := s.backend.server
+		if password != f.opts.Password || !strings.HasSuffix(user, "@example.org") {
+			f.logf(s.backend.tag, s.conn.pid, "warning: %s: SASL %s authentication failed: (reason unavailable), sasl_username=%s", s.conn.peer, mech, user)
 			return &smtp.SMTPError{Code: 535, EnhancedCode: smtp.EnhancedCode{5, 7, 8}, Message: "Error: authentication failed: (reason unavailable)"}
 		}
-		v.user, v.mech = user, mech
-		v.conn.add(&v.conn.authOK, 1)
+		s.user, s.mechanism = user, mech
+		s.conn.addCount(&s.conn.authOK, 1)
 		return nil
 	}
 	switch mech {
@@ -344,8 +343,8 @@ func (v *authVisit) Auth(mech string) (sasl.Server, error) {
 	return nil, smtp.ErrAuthUnknownMechanism
 }
 
-// loginServer is the server side of AUTH LOGIN, which the library leaves out as
-// obsolete and which is what attackers use.
+// loginServer implements the server side of AUTH LOGIN. The SASL library omits this mechanism as obsolete, but
+// attackers use it.
 type loginServer struct {
 	check func(user, password string) error
 	step  int
@@ -359,7 +358,7 @@ func (l *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 		if response == nil {
 			return []byte("Username:"), false, nil
 		}
-		l.step++ // an initial response is the name
+		l.step++ // the initial response is the user name
 		fallthrough
 	case 2:
 		l.user = string(response)

@@ -15,13 +15,13 @@ import (
 	"time"
 )
 
-// MTA is a mail server that a lab runs: a real Postfix, or the Fallback.
+// MTA is a mail server that runs in a lab, such as Postfix or Fallback.
 type MTA interface {
-	Name() string    // "Postfix 3.7.11", "built-in SMTP server"
-	LogPath() string // its log, as a path of the machine
-	Bin() string     // a folder for the front of PATH, with a postconf in it
-	Rotate() error   // renames the log, as logrotate would; a new one is there on return
-	Stop() error     // leaves no process and no mount; the log stays
+	Name() string    // for example "Postfix 3.7.11" or "built-in SMTP server"
+	LogPath() string // path of the log outside the private root
+	Bin() string     // directory with a postconf, to be prepended to PATH
+	Rotate() error   // renames the log as logrotate would, and waits for the new file
+	Stop() error     // removes all processes and mounts, but keeps the log
 }
 
 var (
@@ -29,30 +29,29 @@ var (
 	_ MTA = (*Fallback)(nil)
 )
 
-// Options of a mail server. The zero value is a plain smtpd on port 25 and a
-// submission service with passwords on 587.
+// Options configures a mail server. The zero value gives a plain smtpd on port 25 and an authenticated submission
+// service on port 587.
 type Options struct {
-	Postscreen     bool           // postscreen on 25, greet wait 2 s, PREGREET refused
-	AuthOnMX       bool           // AUTH on port 25 too
-	TLS            bool           // STARTTLS, with an RSA key of 2048 bits
-	HardErrorLimit int            // smtpd_hard_error_limit; 20
-	ProcessLimit   int            // default_process_limit; 100
-	MyNetworks     []netip.Prefix // besides loopback
-	Recipients     int            // user1 ... userN@example.org exist, and may log in; 50
-	Password       string         // of all of them; "secret"
-	Hostname       string         // mx1.example.org
-	Resolver       string         // a name server's address; default: nobody, lookups fail at once
+	Postscreen     bool           // run postscreen on port 25, with a 2 s greet wait, and reject pregreets
+	AuthOnMX       bool           // also offer AUTH on port 25
+	TLS            bool           // offer STARTTLS with a 2048-bit RSA key
+	HardErrorLimit int            // smtpd_hard_error_limit; default 20
+	ProcessLimit   int            // default_process_limit; default 100
+	MyNetworks     []netip.Prefix // trusted networks in addition to loopback
+	Recipients     int            // number of accounts, user1 to userN@example.org; default 50
+	Password       string         // password of all accounts; default "secret"
+	Hostname       string         // default mx1.example.org
+	Resolver       string         // name server address; by default, all lookups fail immediately
 	Main           map[string]string
 
-	// Of the servers below rsyslog: "traditional" (RFC 3164 stamps) or "iso".
-	// Postfix and Dovecot log by themselves and Exim into its own files if it
-	// is empty; for the others that is "iso".
+	// Syslog makes the server log through rsyslog, with "traditional" (RFC 3164) or "iso" timestamps. If it is empty,
+	// Postfix, Dovecot and Exim write their own log files, and the other servers use "iso".
 	Syslog    string
-	Mailboxes bool   // Dovecot serves IMAP and POP3 on 143 and 110; needs the root KindDovecot
-	Inbox     bool   // Exim, OpenSMTPD and Courier keep their mail, see Daemon.Inbox; without, they throw it away
-	Extra     string // lines for Dovecot's configuration, or that of the server that is no Postfix
+	Mailboxes bool   // serve IMAP (143) and POP3 (110) with Dovecot; needs a KindDovecot root
+	Inbox     bool   // keep delivered mail for Daemon.Inbox (Exim, OpenSMTPD and Courier only)
+	Extra     string // extra config lines for Dovecot or, with StartDaemon, for that server
 
-	copyRoot bool // for tests: as on a machine where overlays cannot be had
+	copyRoot bool // copy the root instead of using an overlay, to test that fallback
 }
 
 func (o Options) withDefaults() Options {
@@ -76,8 +75,8 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// networks is mynetworks.
-func (o Options) networks() string {
+// myNetworksValue returns the value of Postfix's mynetworks parameter.
+func (o Options) myNetworksValue() string {
 	out := []string{"127.0.0.0/8", "[::1]/128"}
 	for _, p := range o.MyNetworks {
 		if p.Addr().Is6() {
@@ -91,23 +90,22 @@ func (o Options) networks() string {
 
 func userAddress(n int) string { return fmt.Sprintf("user%d@example.org", n) }
 
-// Postfix is a running Postfix with Dovecot as its SASL server.
+// Postfix is a running Postfix instance that uses Dovecot for SASL authentication.
 type Postfix struct {
 	server
 	version string
 	syslog  string
 }
 
-// StartPostfix runs the Postfix of rootDir (see PostfixRoot) on host and
-// returns when ports 25 and 587 greet. workDir is made if need be; it must not
-// hold another server's files and must have no colon or comma in its path. The
-// server's mail is for user1 to userN@example.org, whose mailboxes are in its
-// root: what the discard service takes is no delivery to the agent. Other mail
-// goes nowhere; nothing ever leaves the lab.
+// StartPostfix starts the Postfix from rootDir (see PostfixRoot) on host and returns once ports 25 and 587 send a
+// greeting. workDir is created if necessary. It must not contain another server's files, and its path must not contain
+// a colon or comma. Mail for user1@example.org to userN@example.org is delivered to mailboxes inside the private root,
+// because the agent does not count mail sent to the discard service as delivered. All other mail is discarded, so
+// nothing leaves the lab.
 //
-// It runs in its own pid and mount namespaces. If this process is killed with
-// SIGKILL it may live on (the kernel forgets whom to tell when master changes
-// its user); the next New or Sweep ends it.
+// Postfix runs in its own PID and mount namespaces. It may survive if this process is killed with SIGKILL, because the
+// kernel clears the parent-death signal when master changes its user ID. The next call of New or Sweep then terminates
+// it.
 func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Options) (*Postfix, error) {
 	o = o.withDefaults()
 	info, err := readRootInfo(rootDir)
@@ -121,8 +119,8 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 		return nil, err
 	}
 	p := &Postfix{version: info.version("postfix"), syslog: o.Syslog, server: server{
-		host: host, work: workDir, name: "Postfix", last: []string{"console.log", "log/dovecot.log", "log/mail.log"},
-		dirs: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log"},
+		host: host, workDir: workDir, name: "Postfix", diagnosticLogs: []string{"console.log", "log/dovecot.log", "log/mail.log"},
+		bindMounts: []string{"conf:etc/postfix", "dovecot:etc/dovecot", "log:var/log"},
 	}}
 	if err := p.writeFiles(info, rootDir, o); err != nil {
 		return nil, fmt.Errorf("configure Postfix: %w", err)
@@ -130,7 +128,7 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 	if err := p.start(rootDir, postfixScript(o), o); err != nil {
 		return nil, fmt.Errorf("start Postfix: %w", err)
 	}
-	if err := host.lab.adopt(p); err != nil {
+	if err := host.lab.stopOnClose(p); err != nil {
 		return nil, errors.Join(err, p.Stop())
 	}
 	ports := []uint16{25, 587}
@@ -190,18 +188,17 @@ func (p *Postfix) smtpdProcesses() ([]string, error) {
 	return pids, nil
 }
 
-// writeFiles makes the working folder: conf, dovecot and log (mounted into the
-// root), bin.
+// writeFiles populates the working directory: conf, dovecot and log, which are mounted into the private root, and bin.
 func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 	files := map[string]string{
 		"conf/main.cf":         p.mainCf(info, o),
 		"conf/master.cf":       masterCf(o),
-		"conf/recipients":      recipients(o, "%[1]s %[1]s/Maildir/\n"),
-		"dovecot/users":        recipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
+		"conf/recipients":      formatRecipients(o, "%[1]s %[1]s/Maildir/\n"),
+		"dovecot/users":        formatRecipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
 		"dovecot/dovecot.conf": dovecotConf(info.Dovecot, o),
 		"conf/rsyslog.conf":    rsyslogConf(o),
 	}
-	// These were part of the root's /etc/postfix, which conf covers.
+	// Copy these files from the root's /etc/postfix, because conf is mounted over that directory.
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
 			files["conf/"+name] = string(text)
@@ -209,17 +206,17 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 	}
 	if o.TLS {
 		var err error
-		if files["conf/mx.crt"], files["conf/mx.key"], err = selfSigned(o.Hostname); err != nil {
+		if files["conf/mx.crt"], files["conf/mx.key"], err = selfSignedCert(o.Hostname); err != nil {
 			return err
 		}
 	}
-	if err := p.write(files, o); err != nil {
+	if err := p.writeWorkDir(files, o); err != nil {
 		return err
 	}
 	return os.WriteFile(p.path("bin/postconf"), []byte(p.postconfScript(rootDir)), 0o755)
 }
 
-func recipients(o Options, format string) string {
+func formatRecipients(o Options, format string) string {
 	var b strings.Builder
 	for i := range o.Recipients {
 		fmt.Fprintf(&b, format, userAddress(i+1))
@@ -234,13 +231,13 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		"mydomain":              "example.org",
 		"myorigin":              "example.org",
 		"mydestination":         "",
-		"mynetworks":            o.networks(),
+		"mynetworks":            o.myNetworksValue(),
 		"inet_interfaces":       "all",
 		"inet_protocols":        "all",
 		"maillog_file":          map[bool]string{true: "/var/log/mail.log"}[o.Syslog == ""],
 		"maillog_file_prefixes": "/var",
-		// `postfix logrotate` compresses at once; an agent that still reads
-		// the old file is better served by logrotate's delaycompress.
+		// `postfix logrotate` would compress the old log immediately, while the agent may still be reading it.
+		// Disabling compression resembles logrotate's delaycompress.
 		"maillog_file_compressor": "/bin/true",
 		"default_process_limit":   fmt.Sprint(o.ProcessLimit),
 
@@ -273,7 +270,7 @@ func (p *Postfix) mainCf(info rootInfo, o Options) string {
 		"postscreen_greet_wait":   "2s",
 		"postscreen_greet_action": "enforce",
 		"postscreen_access_list":  "permit_mynetworks",
-		"postscreen_cache_map":    cacheMap(info) + ":$data_directory/postscreen_cache",
+		"postscreen_cache_map":    cacheMapType(info) + ":$data_directory/postscreen_cache",
 	}
 	if o.TLS {
 		set["smtpd_tls_security_level"] = "may"
@@ -294,8 +291,9 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// cacheMap: Berkeley DB is on its way out of the distributions.
-func cacheMap(info rootInfo) string {
+// cacheMapType returns the table type for the postscreen cache. It prefers LMDB, because distributions are phasing out
+// Berkeley DB.
+func cacheMapType(info rootInfo) string {
 	if slices.Contains(info.Maps, "lmdb") {
 		return "lmdb"
 	}
@@ -341,10 +339,9 @@ postlog    unix-dgram n  -  n  -    1  postlogd
 `
 }
 
-// dovecotConf is an authentication server and nothing else, without the usual
-// two seconds per failed login and without Dovecot's own penalty per address:
-// whether an attacker is slowed down is what the lab is there to measure.
-// Dovecot still answers failures only twice a second.
+// dovecotConf returns a Dovecot configuration that serves only authentication, unless o.Mailboxes is set. It disables
+// the usual two-second delay after a failed login and Dovecot's per-address penalty, because the lab measures whether
+// mxshield slows an attacker down. Dovecot still sends failure replies only twice per second.
 func dovecotConf(version string, o Options) string {
 	head := `auth_failure_delay = 0
 disable_plaintext_auth = no
@@ -409,16 +406,16 @@ service auth {
 `
 }
 
-// postconfScript runs the real postconf over the server's configuration. It needs no right and no running server. The log has another path
-// inside the server's root than on the machine; where postconf says /var/log/mail.log, the script says LogPath. All other paths
-// (queue_directory, ...) are those inside the root.
+// postconfScript returns a script that runs the real postconf on the server's configuration. It needs neither
+// privileges nor a running server. The script replaces /var/log/mail.log in the output with LogPath, the log's path
+// outside the private root. All other paths, such as queue_directory, remain relative to that root.
 func (p *Postfix) postconfScript(rootDir string) string {
 	return fmt.Sprintf(`#!/bin/sh
 out=$(%s -c %s "$@")
 rc=$?
 [ -z "$out" ] || printf '%%s\n' "$out" | sed 's#/var/log/mail\.log#%s#g'
 exit $rc
-`, foreignCommand(rootDir, "/usr/sbin/postconf"), p.path("conf"), p.LogPath())
+`, loaderCommand(rootDir, "/usr/sbin/postconf"), p.path("conf"), p.LogPath())
 }
 
 func postfixScript(o Options) string {
@@ -450,23 +447,22 @@ func postfixScript(o Options) string {
 `
 }
 
-// Name says which Postfix it is.
+// Name returns "Postfix" followed by the version.
 func (p *Postfix) Name() string { return "Postfix " + p.version }
 
-// LogPath is the mail log as a path of the machine, "WORKDIR/log/mail.log"; to
-// Postfix it is /var/log/mail.log. Dovecot's own log stands beside it.
+// LogPath returns the path of the mail log outside the private root, WORKDIR/log/mail.log. Postfix sees it as
+// /var/log/mail.log. Dovecot's log is in the same directory.
 func (p *Postfix) LogPath() string { return p.path("log/mail.log") }
 
-// Bin is a folder with a postconf (see postconfScript), for the front of PATH.
+// Bin returns a directory with a postconf wrapper (see postconfScript), to be prepended to PATH.
 func (p *Postfix) Bin() string { return p.path("bin") }
 
-// Conf is the folder that is /etc/postfix to the server.
+// Conf returns the directory that the server sees as /etc/postfix.
 func (p *Postfix) Conf() string { return p.path("conf") }
 
-// Rotate (which takes over a second) runs Postfix's own `postfix logrotate`: the log is renamed to
-// mail.log.YYYYMMDD-hhmmss, all services are told to start afresh, and until
-// the logger has done so (a second or so) lines still go into the old file.
-// It returns when the new file is there.
+// Rotate runs `postfix logrotate`, which renames the log to mail.log.YYYYMMDD-hhmmss and restarts all services. Lines
+// still go to the old file until the logger has restarted, which takes about a second. Rotate returns once the new file
+// exists.
 func (p *Postfix) Rotate() error {
 	if p.syslog != "" {
 		return p.rotateSyslog(p.LogPath())
@@ -480,8 +476,7 @@ func (p *Postfix) Rotate() error {
 		if _, err := os.Stat(p.LogPath()); err == nil {
 			return nil
 		}
-		// The new file comes with the first line for it, and an idle server
-		// may have none.
+		// The new file is only created when a line is logged, which an idle server may never do.
 		if _, err := p.Run("postlog", "-t", "postfix/lab", "the log was rotated"); err != nil {
 			return err
 		}

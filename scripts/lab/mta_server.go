@@ -19,25 +19,25 @@ import (
 	"time"
 )
 
-// server is a program of a private root at work on a host, in pid, mount, uts
-// and ipc namespaces of its own.
+// server is a program from a private root file system that runs on a Host, in its own PID, mount, UTS and IPC
+// namespaces.
 type server struct {
-	host *Host
-	work string   // the working folder: root, upper, work (for the overlay) and dirs
-	name string   // for errors
-	dirs []string // DIR:TARGET, see mta_start.sh
-	last []string // files in work whose last words explain a failure
+	host           *Host
+	workDir        string   // working directory; holds root, upper and work (the overlay) and the bind mounts
+	name           string   // server name for error messages
+	bindMounts     []string // bind mounts as DIR:TARGET, see mta_start.sh
+	diagnosticLogs []string // files in workDir whose last lines are included in errors
 
-	mu   sync.Mutex // one Stop or Rotate at a time
+	mu   sync.Mutex // serializes Stop and Rotate
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process is reaped
+	done chan struct{} // closed when the process has been reaped
 }
 
 //go:embed mta_start.sh
 var startScript string
 
-// startSyslog, followed by a configuration file, starts rsyslogd in the root
-// and waits for its socket. Without systemd it makes /dev/log itself.
+// startSyslog is a shell fragment that starts rsyslogd in the private root and waits for its socket. The caller appends
+// the path of the configuration file. Without systemd, rsyslogd creates /dev/log itself.
 const startSyslog = `
 	waitlog() {
 		tries=0
@@ -50,8 +50,8 @@ const startSyslog = `
 	syslog() { rsyslogd -i /run/rsyslogd.pid -f "$1"; waitlog; }
 	syslog`
 
-// rsyslogConf writes mail and logins to /var/log/mail.log, as Debian's does,
-// but for the logins, which PAM writes to auth.log there.
+// rsyslogConf returns an rsyslog configuration that writes mail messages to /var/log/mail.log, as Debian's does.
+// Authentication messages from PAM go to the same file, whereas Debian writes them to auth.log.
 func rsyslogConf(o Options) string {
 	template := "RSYSLOG_FileFormat"
 	if o.Syslog == "traditional" {
@@ -64,12 +64,12 @@ mail.*;authpriv.*;auth.* action(type="omfile" file="/var/log/mail.log" fileCreat
 `
 }
 
-func (p *server) path(name string) string { return filepath.Join(p.work, name) }
+func (s *server) path(name string) string { return filepath.Join(s.workDir, name) }
 
-// write makes the folders and files of work. Names end in .key if only root may read them.
-func (p *server) write(files map[string]string, o Options) error {
-	// RFC 3164 stamps have no zone: the log must be in the zone of whoever
-	// reads it on this machine.
+// writeWorkDir creates the working directory with the given files. Files whose names end in .key are readable only by
+// root.
+func (s *server) writeWorkDir(files map[string]string, o Options) error {
+	// RFC 3164 timestamps have no time zone, so the server must log in the zone of the process that reads the log.
 	zone := "/etc/localtime"
 	if tz := os.Getenv("TZ"); tz != "" {
 		zone = filepath.Join("/usr/share/zoneinfo", strings.TrimPrefix(tz, ":"))
@@ -79,13 +79,13 @@ func (p *server) write(files map[string]string, o Options) error {
 	}
 	files["resolv.conf"] = "nameserver " + o.Resolver + "\noptions timeout:1 attempts:1\n"
 	dirs := []string{"root", "upper", "work", "log", "bin"}
-	for _, d := range p.dirs {
-		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // such a folder is somebody else's
+	for _, d := range s.bindMounts {
+		if d, _, _ = strings.Cut(d, ":"); !filepath.IsAbs(d) { // an absolute directory is managed by the caller
 			dirs = append(dirs, d)
 		}
 	}
 	for _, dir := range dirs {
-		if err := os.MkdirAll(p.path(dir), 0o755); err != nil {
+		if err := os.MkdirAll(s.path(dir), 0o755); err != nil {
 			return err
 		}
 	}
@@ -94,22 +94,21 @@ func (p *server) write(files map[string]string, o Options) error {
 		if strings.HasSuffix(name, ".key") {
 			mode = 0o600
 		}
-		if err := os.WriteFile(p.path(name), []byte(text), mode); err != nil {
+		if err := os.WriteFile(s.path(name), []byte(text), mode); err != nil {
 			return err
 		}
-		// Postfix waits 1.5 s for a file that was written a moment ago "to
-		// cool down".
+		// Backdate the file, because Postfix waits 1.5 s for a recently modified file "to cool down".
 		old := time.Now().Add(-time.Minute)
-		if err := os.Chtimes(p.path(name), old, old); err != nil {
+		if err := os.Chtimes(s.path(name), old, old); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// start runs script, which becomes the server, as pid 1 of the root.
-func (p *server) start(rootDir, script string, o Options) error {
-	console, err := os.Create(p.path("console.log"))
+// start runs script as PID 1 in the private root. The script is expected to start the server.
+func (s *server) start(rootDir, script string, o Options) error {
+	console, err := os.Create(s.path("console.log"))
 	if err != nil {
 		return err
 	}
@@ -118,132 +117,130 @@ func (p *server) start(rootDir, script string, o Options) error {
 	if o.copyRoot {
 		mode = "copy"
 	}
-	p.cmd = exec.Command("sh", append([]string{"-c", startScript, "sh", rootDir, p.work, o.Hostname, mode, script}, p.dirs...)...)
-	p.cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
-	p.cmd.Stdout, p.cmd.Stderr = console, console
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{
+	s.cmd = exec.Command("sh", append([]string{"-c", startScript, "sh", rootDir, s.workDir, o.Hostname, mode, script}, s.bindMounts...)...)
+	s.cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
+	s.cmd.Stdout, s.cmd.Stderr = console, console
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC,
-		Setsid:     true, // a Ctrl-C is for the program that owns the lab
+		Setsid:     true, // only the program that owns the lab should receive Ctrl-C
 		Pdeathsig:  syscall.SIGKILL,
 	}
-	p.done = make(chan struct{})
+	s.done = make(chan struct{})
 	started := make(chan error)
 	go func() {
-		// Pdeathsig follows the thread that forked, so that thread must live
-		// as long as the child.
+		// Pdeathsig fires when the forking thread exits, so that thread must live as long as the child.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
-		err := p.host.Do(p.cmd.Start)
+		err := s.host.Do(s.cmd.Start)
 		started <- err
 		if err == nil {
-			_ = p.cmd.Wait() // "signal: killed" is the usual end
+			_ = s.cmd.Wait() // usually returns "signal: killed"
 		}
-		close(p.done)
+		close(s.done)
 	}()
 	return <-started
 }
 
-// awaitGreeting waits until a port greets as SMTP (220), POP3, IMAP or ManageSieve do.
-func (p *server) awaitGreeting(ctx context.Context, port uint16) error {
+// awaitGreeting waits until the port sends an SMTP (220), POP3, IMAP or ManageSieve greeting.
+func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	to := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)
 	for {
-		s, err := open(ctx, p.host, netip.Addr{}, to, 5*time.Second)
+		sess, err := dialSession(ctx, s.host, netip.Addr{}, to, 5*time.Second)
 		if err == nil {
 			var line string
-			line, err = s.line()
+			line, err = sess.readLine()
 			switch {
 			case strings.HasPrefix(line, "220"):
-				s.quit()
+				sess.quit()
 				return nil
 			case strings.HasPrefix(line, "+OK"), strings.HasPrefix(line, "* OK"), strings.HasPrefix(line, `"IMPLEMENTATION"`):
-				s.close()
+				sess.close()
 				return nil
 			}
-			s.close()
+			sess.close()
 			err = errors.Join(fmt.Errorf("greeted with %q", line), err)
 		}
 		select {
-		case <-p.done:
-			return fmt.Errorf("it ended: %s", p.complaints())
+		case <-s.done:
+			return fmt.Errorf("it ended: %s", s.logTails())
 		case <-ctx.Done():
-			return fmt.Errorf("no greeting on port %d: %w: %s", port, err, p.complaints())
+			return fmt.Errorf("no greeting on port %d: %w: %s", port, err, s.logTails())
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
 
-// complaints are the last words of console and log.
-func (p *server) complaints() string {
+// logTails returns the last lines of the server's console output and logs, for use in error messages.
+func (s *server) logTails() string {
 	var out []byte
-	for _, name := range p.last {
-		text, _ := os.ReadFile(p.path(name))
+	for _, name := range s.diagnosticLogs {
+		text, _ := os.ReadFile(s.path(name))
 		if len(text) > 0 {
-			out = fmt.Appendf(out, "\n%s: %s", name, tailOf(text, 600))
+			out = fmt.Appendf(out, "\n%s: %s", name, lastBytes(text, 600))
 		}
 	}
 	return string(bytes.TrimSpace(out))
 }
 
-// Run runs a program of the root beside the server, such as "postfix", "reload".
-func (p *server) Run(args ...string) ([]byte, error) {
+// Run runs a command, such as "postfix", "reload", in the server's namespaces and returns its output.
+func (s *server) Run(args ...string) ([]byte, error) {
 	select {
-	case <-p.done:
-		return nil, fmt.Errorf("%s is not running", p.name)
+	case <-s.done:
+		return nil, fmt.Errorf("%s is not running", s.name)
 	default:
 	}
-	in := []string{fmt.Sprintf("--target=%d", p.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--"}
+	in := []string{fmt.Sprintf("--target=%d", s.cmd.Process.Pid), "--mount", "--pid", "--net", "--uts", "--ipc", "--"}
 	cmd := exec.Command("nsenter", append(in, args...)...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		return out, fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, tailOf(out, 300))
+		return out, fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, lastBytes(out, 300))
 	}
 	return out, nil
 }
 
-// rotateSyslog does what Debian's logrotate does for rsyslog: it renames the
-// file and sends SIGHUP.
-func (p *server) rotateSyslog(path string) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// rotateSyslog renames the log and sends SIGHUP to rsyslogd, as Debian's logrotate configuration does.
+func (s *server) rotateSyslog(path string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if err := os.Rename(path, path+".1"); err != nil {
 		return err
 	}
-	if _, err := p.Run("/bin/sh", "-c", "kill -HUP $(cat /run/rsyslogd.pid)"); err != nil {
+	if _, err := s.Run("/bin/sh", "-c", "kill -HUP $(cat /run/rsyslogd.pid)"); err != nil {
 		return err
 	}
 	for range 100 {
 		if _, err := os.Stat(path); err == nil {
 			return nil
 		}
-		// The new file comes with the first line for it.
-		if c, err := p.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 25)); err == nil {
-			c.Close() // most servers log a connection
+		// rsyslogd only creates the new file when a line is logged.
+		if c, err := s.host.Dial(context.Background(), netip.Addr{}, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 25)); err == nil {
+			c.Close() // most servers log every connection
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 	return fmt.Errorf("no new %s five seconds after the rotation", path)
 }
 
-// Stop ends the server and all its children. It may be called again.
-func (p *server) Stop() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	// The master of Postfix stops its children on SIGTERM. Before it runs, pid
-	// 1 is a shell, which as pid 1 gets only signals it asked for.
-	_ = p.cmd.Process.Signal(syscall.SIGTERM)
+// Stop terminates the server and all its children. It is safe to call more than once.
+func (s *server) Stop() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// The Postfix master stops its children on SIGTERM. Until the master runs, PID 1 is a shell, and PID 1 only
+	// receives signals for which it has a handler.
+	_ = s.cmd.Process.Signal(syscall.SIGTERM)
 	select {
-	case <-p.done:
+	case <-s.done:
 	case <-time.After(2 * time.Second):
-		// The death of pid 1 is the death of its namespace.
-		_ = p.cmd.Process.Kill()
-		<-p.done
+		// Killing PID 1 kills all processes in its namespace.
+		_ = s.cmd.Process.Kill()
+		<-s.done
 	}
 	var errs []error
 	for _, dir := range []string{"root", "upper", "work"} {
-		errs = append(errs, os.RemoveAll(p.path(dir)))
+		errs = append(errs, os.RemoveAll(s.path(dir)))
 	}
 	return errors.Join(errs...)
 }

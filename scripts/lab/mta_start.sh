@@ -1,12 +1,14 @@
 # shellcheck shell=sh disable=SC2016
-# Runs as pid 1 of the mail server's own pid, mount and uts namespaces, in the
-# network namespace of its host. Everything below is mounted in here only, so
-# it is gone when this process is, however it ends.
+# Starts a mail server in a private root file system. This script runs as PID 1 of new PID, mount and UTS namespaces, in
+# the network namespace of the lab host. All mounts are private, so they disappear when the process exits for any reason.
 #
-# $1 the root nobody writes to, $2 the working folder (root, upper, work and
-# what follows), $3 host name, $4 "copy" to do without an overlay, $5 a script
-# that becomes the server; then DIR:TARGET, folders of $2 and where in the root
-# they are seen
+# Arguments:
+#   $1  the cached root file system, which is never modified
+#   $2  the working directory, which contains root, upper, work and the directories to bind-mount
+#   $3  the host name
+#   $4  "copy" to copy the root instead of using an overlay
+#   $5  the shell script that starts the server
+#   ... DIR:TARGET pairs, each of which bind-mounts the directory DIR of $2 at TARGET in the root
 set -e
 mount --make-rprivate /
 cd "$2"
@@ -15,22 +17,21 @@ name=$3
 mode=$4
 server=$5
 shift 5
-# An overlay cannot stand on another overlay (a container's disk): copy then.
+# Fall back to a copy if the mount fails. An overlay cannot be stacked on another one, such as a container's disk.
 if [ "$mode" = copy ] ||
 	! mount -t overlay -o "lowerdir=$lower,upperdir=upper,workdir=work" overlay root 2>/dev/null
 then
 	cp -a "$lower/." root/
 	mount --bind root root
 fi
-# Plain folders of the host: the log can be read, and the configuration be
-# looked at, from outside.
+# Use bind mounts, so that the log and the configuration are accessible from outside the namespace.
 for dir; do
 	mkdir -p "root/${dir#*:}"
 	mount --bind "${dir%%:*}" "root/${dir#*:}"
 done
 cp localtime root/etc/localtime 2>/dev/null || true
 cp resolv.conf root/etc/resolv.conf
-[ -e root/var/run ] || ln -s /run root/var/run # base-files is no dependency of most
+[ -e root/var/run ] || ln -s /run root/var/run # most packages do not depend on base-files
 mount -t tmpfs -o mode=755 tmpfs root/dev
 for node in null zero full random urandom; do
 	: >root/dev/$node
@@ -39,8 +40,8 @@ done
 mount -t proc proc root/proc
 echo "$name" >/proc/sys/kernel/hostname
 
-# Leave the host's mounts behind: otherwise this namespace would keep copies
-# of them busy, other labs' network namespaces among them.
+# Detach the machine's mounts. Otherwise this namespace would keep them busy, including the network namespaces of
+# other labs.
 cd root
 pivot_root . old-root
 exec chroot . /bin/sh -ec '

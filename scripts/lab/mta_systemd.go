@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// MailHost returns what makes the machine of StartSystemd a mail host: the units of Postfix and Dovecot out of the private root
-// (KindDovecot or KindDovecot24), which log as Debian's do, to the journal, and IMAP and POP3 beside SMTP. postconf and doveconf are
-// there, and the users. The units are named as in the release that the root is of.
+// MailHost returns the options that make StartSystemd boot a mail host. They add units for the Postfix and Dovecot from
+// rootDir (KindDovecot or KindDovecot24), which serve SMTP, IMAP and POP3 and log to the journal as on Debian. They
+// also add postconf, doveconf and the mail users. The unit names match the Debian release of rootDir.
 func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
@@ -22,13 +22,13 @@ func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 	files := map[string]string{
 		"/etc/postfix/main.cf":      new(Postfix).mainCf(info, o),
 		"/etc/postfix/master.cf":    masterCf(o),
-		"/etc/postfix/recipients":   recipients(o, "%[1]s %[1]s/Maildir/\n"),
+		"/etc/postfix/recipients":   formatRecipients(o, "%[1]s %[1]s/Maildir/\n"),
 		"/etc/dovecot/dovecot.conf": dovecotConf(info.Dovecot, o),
-		"/etc/dovecot/accounts":     recipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
-		"/usr/sbin/postconf":        foreignProgram(rootDir, "/usr/sbin/postconf"),
-		"/usr/bin/doveconf":         foreignProgram(rootDir, "/usr/bin/doveconf"),
+		"/etc/dovecot/accounts":     formatRecipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
+		"/usr/sbin/postconf":        wrapperScript(rootDir, "/usr/sbin/postconf"),
+		"/usr/bin/doveconf":         wrapperScript(rootDir, "/usr/bin/doveconf"),
 	}
-	// The agent's unit hides /etc/dovecot/users.
+	// The agent's systemd unit makes /etc/dovecot/users inaccessible, so use another name.
 	files["/etc/dovecot/dovecot.conf"] = strings.ReplaceAll(files["/etc/dovecot/dovecot.conf"], "/etc/dovecot/users", "/etc/dovecot/accounts")
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
@@ -40,10 +40,10 @@ func MailHost(rootDir string, o Options) (SystemdOptions, error) {
 		if err != nil {
 			return SystemdOptions{}, err
 		}
-		files[name] = string(here) + mailUsers(rootFiles[name[1:]])
+		files[name] = string(here) + filterMailUsers(rootFiles[name[1:]])
 	}
 	postfix := "postfix@-.service"
-	if !strings.HasPrefix(info.Dovecot, "2.3") { // Debian 13
+	if !strings.HasPrefix(info.Dovecot, "2.3") { // Debian 13 or later
 		postfix = "postfix.service"
 	}
 	const inRoot = `[Service]
@@ -65,8 +65,8 @@ ExecStart=%s
 	}, nil
 }
 
-// mailUsers are the lines of Postfix's and Dovecot's users and groups.
-func mailUsers(text string) string {
+// filterMailUsers returns the lines of a passwd or group file that define the Postfix and Dovecot accounts.
+func filterMailUsers(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		switch name, _, _ := strings.Cut(line, ":"); name {
@@ -77,11 +77,12 @@ func mailUsers(text string) string {
 	return b.String()
 }
 
-// foreignProgram is a script that runs a program of a root where it lies, with the libraries that lie there, over the files of whoever calls it.
-func foreignProgram(rootDir, program string) string {
-	return "#!/bin/sh\nexec " + foreignCommand(rootDir, program) + ` "$@"` + "\n"
+// wrapperScript returns a script that runs a program from rootDir with that root's libraries, but without chroot, so
+// the program sees the caller's files.
+func wrapperScript(rootDir, program string) string {
+	return "#!/bin/sh\nexec " + loaderCommand(rootDir, program) + ` "$@"` + "\n"
 }
 
-func foreignCommand(rootDir, program string) string {
+func loaderCommand(rootDir, program string) string {
 	return fmt.Sprintf(`%[1]s/usr/lib/*-linux-gnu/ld-linux*.so.? --library-path "$(echo %[1]s/usr/lib/*-linux-gnu):%[1]s/usr/lib/postfix:%[1]s/usr/lib/dovecot" %[1]s%[2]s`, rootDir, program)
 }

@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// Usage is what a mail server takes of its host.
+// Usage describes the resource usage of a mail server.
 type Usage struct {
-	CPU   time.Duration // of all its processes since it started, those that have ended included
-	SMTPD int           // processes that serve a client, or wait for one
+	CPU   time.Duration // CPU time of all its processes since startup, including terminated ones
+	SMTPD int           // number of smtpd processes, busy or idle
 }
 
-// Usage of Postfix, with its Dovecot.
+// Usage returns the combined resource usage of Postfix and its Dovecot.
 func (p *Postfix) Usage() (u Usage, err error) {
 	space, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", p.cmd.Process.Pid))
 	if err != nil {
@@ -31,7 +31,7 @@ func (p *Postfix) Usage() (u Usage, err error) {
 		if s, err := os.Readlink("/proc/" + name + "/ns/pid"); err != nil || s != space {
 			continue
 		}
-		// What has ended since is in its parent's account.
+		// The CPU time of a process that has exited is included in that of its parent.
 		if cpu, err := ProcessCPU(pid); err == nil {
 			u.CPU += cpu
 		}
@@ -42,14 +42,14 @@ func (p *Postfix) Usage() (u Usage, err error) {
 	return u, nil
 }
 
-// MachineCPU is what all processes of the machine have used, the kernel's work for the network aside.
+// MachineCPU returns the CPU time used by all processes on the machine, excluding the kernel's network processing.
 func MachineCPU() (sum time.Duration, err error) {
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err
 	}
 	line, _, _ := strings.Cut(string(stat), "\n")
-	fields := strings.Fields(line) // cpu user nice system ..., in ticks as ProcessCPU's
+	fields := strings.Fields(line) // "cpu user nice system ...", in 10 ms ticks
 	if len(fields) < 4 {
 		return 0, fmt.Errorf("short first line in /proc/stat: %q", line)
 	}

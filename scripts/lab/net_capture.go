@@ -13,33 +13,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Segment is one UDP datagram or TCP segment as it was on the wire.
+// Segment is a captured UDP datagram or TCP segment.
 type Segment struct {
 	Proto    uint8 // unix.IPPROTO_UDP or IPPROTO_TCP
 	From, To netip.AddrPort
-	Seq      uint32 // TCP: of the first byte of Payload, or of the SYN
+	Seq      uint32 // TCP sequence number of the first payload byte or of the SYN
 	SYN      bool
 	Payload  []byte
 }
 
-// Capture copies what crosses a host.
+// Capture records the packets that arrive at a host.
 type Capture struct {
 	fd       int
 	port     uint16
 	stopping atomic.Bool
 	done     chan struct{}
 
-	mu   sync.Mutex
-	all  []Segment
-	size int
-	err  error
+	mu       sync.Mutex
+	segments []Segment
+	size     int
+	err      error
 }
 
-// maxCapture bounds what a capture holds, in bytes.
-const maxCapture = 512 << 20
+// maxCaptureBytes limits the memory that a Capture uses.
+const maxCaptureBytes = 512 << 20
 
-// Capture begins to copy every datagram and segment from or to a port that comes in on any interface of the host. On Net
-// that is what the mail hosts send, to each other too. Stop it.
+// Capture starts recording every UDP datagram and TCP segment from or to port that arrives on any interface of the
+// host. On Topology.Net, this includes everything that the mail hosts send, even to each other. The caller must call
+// Stop.
 func (h *Host) Capture(port uint16) (*Capture, error) {
 	c := &Capture{port: port, done: make(chan struct{})}
 	err := h.Do(func() (err error) {
@@ -56,28 +57,28 @@ func (h *Host) Capture(port uint16) (*Capture, error) {
 		unix.Close(c.fd)
 		return nil, fmt.Errorf("set up a packet socket: %w", err)
 	}
-	go c.read()
+	go c.readPackets()
 	return c, nil
 }
 
-// SoFar returns what was copied until now.
+// Snapshot returns the segments that have been captured so far.
 func (c *Capture) SoFar() []Segment {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.all[:len(c.all):len(c.all)]
+	return c.segments[:len(c.segments):len(c.segments)]
 }
 
-// Stop ends the capture and returns all of it, or an error if something is missing.
+// Stop ends the capture and returns all segments. It returns an error if any packets were lost.
 func (c *Capture) Stop() ([]Segment, error) {
 	c.stopping.Store(true)
 	<-c.done
-	return c.all, c.err
+	return c.segments, c.err
 }
 
-func (c *Capture) read() {
+func (c *Capture) readPackets() {
 	defer close(c.done)
 	defer unix.Close(c.fd)
-	buf := make([]byte, 128<<10) // a segment may be as long as 64 kB before it is cut for the wire
+	buf := make([]byte, 128<<10) // a segment can be up to 64 kB before segmentation offload
 	for {
 		n, from, err := unix.Recvfrom(c.fd, buf, 0)
 		switch {
@@ -87,7 +88,7 @@ func (c *Capture) read() {
 			if !c.stopping.Load() {
 				continue
 			}
-			// Nothing more waits.
+			// The receive queue is empty, so check for drops and finish.
 			st, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
 			if err == nil && st.Drops > 0 {
 				err = fmt.Errorf("%d packets were not captured", st.Drops)
@@ -98,7 +99,7 @@ func (c *Capture) read() {
 			c.err = fmt.Errorf("read packets: %w", err)
 			return
 		}
-		// What goes out had come in before.
+		// Skip outgoing packets, which were already recorded when they arrived.
 		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Pkttype == unix.PACKET_OUTGOING {
 			continue
 		}
@@ -108,16 +109,16 @@ func (c *Capture) read() {
 		}
 		s.Payload = append([]byte(nil), s.Payload...)
 		c.mu.Lock()
-		if c.size += len(s.Payload) + 100; c.size <= maxCapture {
-			c.all = append(c.all, s)
+		if c.size += len(s.Payload) + 100; c.size <= maxCaptureBytes {
+			c.segments = append(c.segments, s)
 		} else if c.err == nil {
-			c.err = fmt.Errorf("more than %d MB: the rest was not kept", maxCapture>>20)
+			c.err = fmt.Errorf("more than %d MB: the rest was not kept", maxCaptureBytes>>20)
 		}
 		c.mu.Unlock()
 	}
 }
 
-// parseSegment reads an IP packet. Those of the lab have no extension headers and are no fragments.
+// parseSegment parses an IP packet. It does not handle extension headers or fragments, which do not occur in the lab.
 func parseSegment(b []byte) (s Segment, ok bool) {
 	var src, dst netip.Addr
 	switch {

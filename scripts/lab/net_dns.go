@@ -14,24 +14,22 @@ import (
 	"time"
 )
 
-// DNSRoot is PostfixRoot for a resolver and a list server as they are used for
-// mail: unbound and rbldnsd. Their programs are run by the root's own loader,
-// see DNSServer.
+// DNSRoot is like PostfixRoot, but the root contains the resolver unbound and the DNSBL server rbldnsd. They are run
+// with the root's own dynamic loader; see DNSServer.
 func DNSRoot(ctx context.Context, cacheDir string, log func(string)) (string, error) {
 	return Root(ctx, cacheDir, KindDNS, log)
 }
 
-// A DNSServer is a program of a DNSRoot that runs in a host's namespace. The
-// lab's Close ends it.
+// A DNSServer is a program from a DNSRoot that runs in a host's network namespace. Lab.Close stops it.
 type DNSServer struct {
-	cmd  *exec.Cmd
-	log  string
-	done chan struct{}
+	cmd     *exec.Cmd
+	logPath string
+	done    chan struct{}
 }
 
-// inRoot is a program of the root run by the root's own loader, with the
-// host's files: nothing is mounted, and its C library need not be the host's.
-func inRoot(host *Host, root, program string, args ...string) (*exec.Cmd, error) {
+// commandFromRoot returns a command that runs a program from root with that root's dynamic loader and C library.
+// Nothing is mounted, so the program sees the machine's files.
+func commandFromRoot(host *Host, root, program string, args ...string) (*exec.Cmd, error) {
 	loaders, _ := filepath.Glob(filepath.Join(root, "usr/lib/*/ld-linux-*.so.*"))
 	if len(loaders) == 0 {
 		return nil, fmt.Errorf("%s has no loader", root)
@@ -39,9 +37,9 @@ func inRoot(host *Host, root, program string, args ...string) (*exec.Cmd, error)
 	return host.Command(loaders[0], append([]string{"--library-path", filepath.Dir(loaders[0]), filepath.Join(root, program)}, args...)...), nil
 }
 
-// Dig asks with dig(1) of a DNSRoot and returns what it prints.
+// Dig runs dig(1) from a DNSRoot and returns its output.
 func Dig(host *Host, root string, args ...string) (string, error) {
-	cmd, err := inRoot(host, root, "usr/bin/dig", args...)
+	cmd, err := commandFromRoot(host, root, "usr/bin/dig", args...)
 	if err != nil {
 		return "", err
 	}
@@ -49,14 +47,14 @@ func Dig(host *Host, root string, args ...string) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// startDNS starts a server of the root.
-func startDNS(host *Host, root, dir, program string, args ...string) (*DNSServer, error) {
-	cmd, err := inRoot(host, root, program, args...)
+// startProgram starts a server program from root and writes its output to a log file in dir.
+func startProgram(host *Host, root, dir, program string, args ...string) (*DNSServer, error) {
+	cmd, err := commandFromRoot(host, root, program, args...)
 	if err != nil {
 		return nil, err
 	}
-	s := &DNSServer{cmd: cmd, log: filepath.Join(dir, filepath.Base(program)+".log"), done: make(chan struct{})}
-	out, err := os.Create(s.log)
+	s := &DNSServer{cmd: cmd, logPath: filepath.Join(dir, filepath.Base(program)+".log"), done: make(chan struct{})}
+	out, err := os.Create(s.logPath)
 	if err != nil {
 		return nil, err
 	}
@@ -69,26 +67,26 @@ func startDNS(host *Host, root, dir, program string, args ...string) (*DNSServer
 	return s, nil
 }
 
-// await waits until ready says so, or the server is gone.
-func (s *DNSServer) await(ctx context.Context, ready func() bool) error {
+// waitReady waits until ready returns true. It fails if the server exits or is not ready within 30 seconds.
+func (s *DNSServer) waitReady(ctx context.Context, ready func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for !ready() {
 		select {
 		case <-s.done:
-			b, _ := os.ReadFile(s.log)
-			return fmt.Errorf("%s ended: %s", s.cmd.Path, tailOf(b, 500))
+			b, _ := os.ReadFile(s.logPath)
+			return fmt.Errorf("%s ended: %s", s.cmd.Path, lastBytes(b, 500))
 		case <-ctx.Done():
-			b, _ := os.ReadFile(s.log)
-			return fmt.Errorf("%s does not answer: %s", s.cmd.Path, tailOf(b, 500))
+			b, _ := os.ReadFile(s.logPath)
+			return fmt.Errorf("%s does not answer: %s", s.cmd.Path, lastBytes(b, 500))
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 	return nil
 }
 
-// StartRBLDNSD serves lists on an address of the host. zones is by zone name
-// and data set type ("ip4set", "ip6trie", "ip4tset", ...), see rbldnsd(8).
+// StartRBLDNSD serves DNSBL zones on an address of host. zones maps each zone name and dataset type ("ip4set",
+// "ip6trie", "ip4tset", ...) to its data; see rbldnsd(8).
 func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.AddrPort, zones map[string]map[string]string) (*DNSServer, error) {
 	args := []string{"-n", "-q", "-u", "nobody:nogroup", "-b", fmt.Sprintf("%s/%d", at.Addr(), at.Port()), "-w", dir}
 	for zone, sets := range zones {
@@ -100,15 +98,15 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 			args = append(args, zone+":"+kind+":"+file)
 		}
 	}
-	s, err := startDNS(host, root, dir, "usr/sbin/rbldnsd", args...)
+	s, err := startProgram(host, root, dir, "usr/sbin/rbldnsd", args...)
 	if err != nil {
 		return nil, err
 	}
-	return s, s.await(ctx, func() bool { return host.udpBound(at.Port()) })
+	return s, s.waitReady(ctx, func() bool { return host.udpBound(at.Port()) })
 }
 
-// StartUnbound runs a resolver on port 53 of an address of the host. It asks
-// the servers in stubs for their zones, and rest for everything else.
+// StartUnbound starts a resolver on port 53 of an address of host. It sends queries for the zones in stubs to their
+// servers, and forwards all other queries to rest.
 func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr, stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `server:
@@ -141,14 +139,14 @@ remote-control:
 	if err := os.WriteFile(conf, []byte(b.String()), 0o644); err != nil {
 		return nil, err
 	}
-	s, err := startDNS(host, root, dir, "usr/sbin/unbound", "-d", "-c", conf)
+	s, err := startProgram(host, root, dir, "usr/sbin/unbound", "-d", "-c", conf)
 	if err != nil {
 		return nil, err
 	}
-	return s, s.await(ctx, func() bool { return host.udpBound(53) })
+	return s, s.waitReady(ctx, func() bool { return host.udpBound(53) })
 }
 
-// udpBound says whether somebody has a UDP port of the host.
+// udpBound reports whether a socket on the host is bound to the UDP port.
 func (h *Host) udpBound(port uint16) bool {
 	bound := false
 	_ = h.Do(func() error {
@@ -159,7 +157,7 @@ func (h *Host) udpBound(port uint16) bool {
 	return bound
 }
 
-// ListenPacket opens a UDP socket.
+// ListenPacket opens a UDP socket in the host's namespace.
 func (h *Host) ListenPacket(ctx context.Context, addr string) (net.PacketConn, error) {
 	var pc net.PacketConn
 	err := h.Do(func() (err error) {
@@ -169,7 +167,7 @@ func (h *Host) ListenPacket(ctx context.Context, addr string) (net.PacketConn, e
 	return pc, err
 }
 
-// DialDNS connects a udp or tcp socket; it fits resolve.Options.Dial.
+// DialDNS opens a UDP or TCP connection from the host's namespace. Its signature matches resolve.Options.Dial.
 func (h *Host) DialDNS(ctx context.Context, network, addr string) (net.Conn, error) {
 	var c net.Conn
 	err := h.Do(func() (err error) {

@@ -22,37 +22,37 @@ import (
 
 const netnsDir = "/run/netns"
 
-// The addresses of the standard topology. All of them are documentation or
-// benchmark ranges: mxshield never blocks private ones.
+// These are the addresses of the standard topology. They are in documentation and benchmark ranges, because mxshield
+// never blocks private addresses.
 var (
-	MX4     = netip.MustParseAddr("192.0.2.25")        // the (first) mail host
-	MX6     = netip.MustParseAddr("2001:db8:25::25")   //
-	Router4 = netip.MustParseAddr("192.0.2.1")         // the internet's end of the link
-	Router6 = netip.MustParseAddr("2001:db8:25::1")    //
-	Honest4 = netip.MustParseAddr("203.0.113.10")      // an honest sender
-	Honest6 = netip.MustParseAddr("2001:db8:600d::10") //
+	MX4     = netip.MustParseAddr("192.0.2.25")        // IPv4 address of the first mail host
+	MX6     = netip.MustParseAddr("2001:db8:25::25")   // IPv6 address of the first mail host
+	Router4 = netip.MustParseAddr("192.0.2.1")         // IPv4 default gateway of the mail hosts
+	Router6 = netip.MustParseAddr("2001:db8:25::1")    // IPv6 default gateway of the mail hosts
+	Honest4 = netip.MustParseAddr("203.0.113.10")      // IPv4 address of a legitimate sender
+	Honest6 = netip.MustParseAddr("2001:db8:600d::10") // IPv6 address of a legitimate sender
 
-	// Every address of these can be used as a local address in Net.
+	// Clients in Topology.Net can bind to any address in these prefixes.
 	Attack4  = netip.MustParsePrefix("198.18.0.0/16")
 	Attack6  = netip.MustParsePrefix("2001:db8:bad::/48")
-	Waited4  = netip.MustParsePrefix("198.18.77.0/24") // part of Attack4; Exim and Sendmail let them wait for the greeting
+	Waited4  = netip.MustParsePrefix("198.18.77.0/24") // part of Attack4 for which Exim and Sendmail delay the greeting
 	Senders4 = netip.MustParsePrefix("203.0.113.0/24")
 	Senders6 = netip.MustParsePrefix("2001:db8:600d::/48")
 )
 
-// Host is a network namespace. It has a loopback that is up, no reverse-path
-// filter and no duplicate address detection (an IPv6 address is usable at once).
+// Host is a network namespace. Its loopback interface is up. Reverse-path filtering and duplicate address detection are
+// disabled, so a new IPv6 address is usable immediately.
 type Host struct {
 	lab  *Lab
 	name string
 	path string
 
-	// Set-up and Close may meet when a signal arrives.
+	// mu guards nl, because a signal can trigger Close while the host is being set up.
 	mu sync.Mutex
-	nl *netlink.Handle // nil when closed
+	nl *netlink.Handle // nil after close
 }
 
-// NewHost makes an empty host. Names are short words, unique in the lab.
+// NewHost creates a host that has only a loopback interface. name must be short and unique within the lab.
 func (l *Lab) NewHost(name string) (*Host, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,7 +72,7 @@ func (h *Host) create(full string) error {
 	if _, err := os.Lstat(h.path); err == nil {
 		return errors.New("it exists")
 	}
-	err := onThread(func() error {
+	err := withLockedThread(func() error {
 		ns, err := netns.NewNamed(full)
 		if err != nil {
 			return err
@@ -84,7 +84,7 @@ func (h *Host) create(full string) error {
 	if err != nil {
 		return err
 	}
-	// `default` is what interfaces that come later inherit, so this is first.
+	// Set these first, because interfaces that are added later inherit the `default` values.
 	for _, s := range [][2]string{
 		{"net/ipv4/conf/all/rp_filter", "0"},
 		{"net/ipv4/conf/default/rp_filter", "0"},
@@ -96,10 +96,10 @@ func (h *Host) create(full string) error {
 			return err
 		}
 	}
-	return h.up("lo")
+	return h.setLinkUp("lo")
 }
 
-// close may meet a half-made host.
+// close removes the namespace. It also works on a partly created host.
 func (h *Host) close() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -110,8 +110,8 @@ func (h *Host) close() error {
 	return removeNetns(h.path)
 }
 
-// onLink hands fn the host's netlink handle and one of its interfaces.
-func (h *Host) onLink(ifname string, fn func(*netlink.Handle, netlink.Link) error) error {
+// withLink calls fn with the host's netlink handle and the interface named ifname.
+func (h *Host) withLink(ifname string, fn func(*netlink.Handle, netlink.Link) error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.nl == nil {
@@ -128,13 +128,13 @@ func (h *Host) onLink(ifname string, fn func(*netlink.Handle, netlink.Link) erro
 }
 
 func removeNetns(path string) error {
-	// EINVAL: the file is there but nothing is mounted on it.
+	// EINVAL means that the file exists but nothing is mounted on it.
 	if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && err != unix.EINVAL && err != unix.ENOENT {
 		return fmt.Errorf("unmount %s: %w", path, err)
 	}
 	err := os.Remove(path)
 	if errors.Is(err, unix.EBUSY) {
-		err = removeCovered(path)
+		err = removeShadowedNetns(path)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -142,15 +142,16 @@ func removeNetns(path string) error {
 	return nil
 }
 
-// removeCovered removes a namespace whose mount is out of reach. The first `ip netns add` after boot mounts /run/netns on
-// itself (create_netns_dir in iproute2's ipnetns.c); what was mounted there before is copied, and stays underneath, where
-// no path leads. The kernel refuses to remove a file on which something is mounted in the caller's own mount namespace,
-// and takes off what others have mounted there (vfs_unlink and detach_mounts in fs/namei.c). So a thread in a mount
-// namespace of its own lays the file bare and removes it, and the mounts of everybody go with it.
-func removeCovered(path string) error {
+// removeShadowedNetns removes a namespace file whose mount is hidden by another mount. The first `ip netns add` after
+// boot bind-mounts /run/netns on itself (create_netns_dir in iproute2's ipnetns.c). Existing mounts are copied, and the
+// originals stay underneath, unreachable by any path. The kernel refuses to unlink a file that is a mount point in the
+// caller's mount namespace, but detaches mounts in other namespaces (vfs_unlink and detach_mounts in fs/namei.c). So a
+// thread in a private mount namespace unmounts everything on the file and unlinks it, which removes the mounts in all
+// namespaces.
+func removeShadowedNetns(path string) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked: the thread and its mount namespace end with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread and its mount namespace end with the goroutine
 		if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
 			done <- fmt.Errorf("make a mount namespace: %w", err)
 			return
@@ -168,17 +169,16 @@ func removeCovered(path string) error {
 	return <-done
 }
 
-// Name is the short name, "mx".
+// Name returns the host's short name, such as "mx".
 func (h *Host) Name() string { return h.name }
 
-// Netns is the path of the namespace, for `nsenter --net=` and setns.
+// Netns returns the path of the network namespace, for use with `nsenter --net=` and setns.
 func (h *Host) Netns() string { return h.path }
 
-// onThread runs fn on the calling goroutine, locked to its thread, and then
-// brings the thread back to the namespace it was in. A thread that cannot be
-// brought back stays locked, so that the runtime throws it away with the
-// goroutine instead of letting others run in the wrong namespace.
-func onThread(fn func() error) error {
+// withLockedThread runs fn with the calling goroutine locked to its thread, and then restores the thread's network
+// namespace. If that fails, the thread stays locked, so the runtime discards it when the goroutine exits instead of
+// running other goroutines in the wrong namespace.
+func withLockedThread(fn func() error) error {
 	runtime.LockOSThread()
 	before, err := netns.Get()
 	if err != nil {
@@ -194,11 +194,10 @@ func onThread(fn func() error) error {
 	return fn()
 }
 
-// Do runs fn inside the namespace, on the calling goroutine. Sockets and child
-// processes that fn makes itself belong to the namespace for ever; goroutines
-// that it starts do not run inside.
+// Do runs fn on the calling goroutine inside the host's namespace. Sockets and child processes that fn creates stay in
+// that namespace. Goroutines that fn starts run outside it.
 func (h *Host) Do(fn func() error) error {
-	return onThread(func() error {
+	return withLockedThread(func() error {
 		ns, err := netns.GetFromPath(h.path)
 		if err != nil {
 			return fmt.Errorf("open %s: %w", h.path, err)
@@ -212,7 +211,7 @@ func (h *Host) Do(fn func() error) error {
 	})
 }
 
-// Dial connects by TCP from local (the zero Addr: the kernel chooses).
+// Dial opens a TCP connection from local to remote. If local is the zero Addr, the kernel chooses the source address.
 func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort) (net.Conn, error) {
 	d := net.Dialer{KeepAlive: -1}
 	if local.IsValid() {
@@ -220,15 +219,15 @@ func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort
 	}
 	var c net.Conn
 	err := h.Do(func() (err error) {
-		// The address is literal and single: the dialer makes its socket on
-		// this goroutine, and thus on this thread.
+		// With a single literal address, the dialer creates its socket on this goroutine, and therefore in the host's
+		// namespace.
 		c, err = d.DialContext(ctx, "tcp", remote.String())
 		return err
 	})
 	return c, err
 }
 
-// Listen opens a TCP listener.
+// Listen opens a TCP listener in the host's namespace.
 func (h *Host) Listen(ctx context.Context, addr string) (net.Listener, error) {
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)
@@ -240,29 +239,29 @@ func (h *Host) Listen(ctx context.Context, addr string) (net.Listener, error) {
 	return ln, err
 }
 
-// Command is a child process in the namespace, with the host's mounts: unlike
-// `ip netns exec`, nsenter does not remount /sys, so pins under /sys/fs/bpf
-// stay visible. nsenter execs the program, so the child's pid is the program's.
+// Command returns a command that runs in the host's network namespace with the machine's mounts. Unlike `ip netns
+// exec`, nsenter does not remount /sys, so pins under /sys/fs/bpf stay visible. nsenter execs the program, so the
+// child's PID is that of the program.
 func (h *Host) Command(name string, args ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"--net=" + h.path, "--", name}, args...)...)
 }
 
-// Sysctl writes one key ("net/ipv4/...") of the namespace.
+// Sysctl sets a kernel parameter, such as "net/ipv4/tcp_tw_reuse", in the host's namespace.
 func (h *Host) Sysctl(key, value string) error {
 	return h.Do(func() error {
 		return os.WriteFile("/proc/sys/"+key, []byte(value), 0)
 	})
 }
 
-// Link joins two hosts by a veth pair; both ends are up.
+// Link connects two hosts with a veth pair and brings both ends up.
 func (l *Lab) Link(a *Host, aIf string, b *Host, bIf string) error {
 	peer, err := netns.GetFromPath(b.path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", b.path, err)
 	}
 	defer peer.Close()
-	// The pair is made from inside: it never shows on the machine itself.
-	err = a.onLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
+	// Create the pair inside the namespace, so that it never appears among the machine's own interfaces.
+	err = a.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name = aIf
 		veth := netlink.NewVeth(attrs)
@@ -273,24 +272,24 @@ func (l *Lab) Link(a *Host, aIf string, b *Host, bIf string) error {
 	if err != nil {
 		return fmt.Errorf("join %s %s with %s %s: %w", a.name, aIf, b.name, bIf, err)
 	}
-	return errors.Join(a.up(aIf), b.up(bIf))
+	return errors.Join(a.setLinkUp(aIf), b.setLinkUp(bIf))
 }
 
-func (h *Host) up(ifname string) error {
-	return h.onLink(ifname, (*netlink.Handle).LinkSetUp)
+func (h *Host) setLinkUp(ifname string) error {
+	return h.withLink(ifname, (*netlink.Handle).LinkSetUp)
 }
 
 // SetUp brings an interface up or down.
 func (h *Host) SetUp(ifname string, up bool) error {
 	if up {
-		return h.up(ifname)
+		return h.setLinkUp(ifname)
 	}
-	return h.onLink(ifname, (*netlink.Handle).LinkSetDown)
+	return h.withLink(ifname, (*netlink.Handle).LinkSetDown)
 }
 
-// AddAddr gives an interface an address, which is usable at once.
+// AddAddr adds an address to an interface. The address is usable immediately.
 func (h *Host) AddAddr(ifname string, p netip.Prefix) error {
-	return h.onLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
+	return h.withLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
 		addr := &netlink.Addr{IPNet: ipNet(p)}
 		if p.Addr().Is6() {
 			addr.Flags = unix.IFA_F_NODAD
@@ -302,9 +301,9 @@ func (h *Host) AddAddr(ifname string, p netip.Prefix) error {
 	})
 }
 
-// AddRoute routes dst (0.0.0.0/0 and ::/0 included) to a neighbour on ifname.
+// AddRoute adds a route to dst, which may be 0.0.0.0/0 or ::/0, through the gateway via on ifname.
 func (h *Host) AddRoute(ifname string, dst netip.Prefix, via netip.Addr) error {
-	return h.onLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
+	return h.withLink(ifname, func(nl *netlink.Handle, link netlink.Link) error {
 		r := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: ipNet(dst), Gw: via.AsSlice()}
 		if err := nl.RouteAdd(r); err != nil {
 			return fmt.Errorf("route %s via %s: %w", dst, via, err)
@@ -313,10 +312,9 @@ func (h *Host) AddRoute(ifname string, dst netip.Prefix, via netip.Addr) error {
 	})
 }
 
-// AddLocal makes every address of p one of the host's own, without an address
-// each: `ip route add local P dev lo`.
+// AddLocal makes every address in p local to the host with a single route, like `ip route add local P dev lo`.
 func (h *Host) AddLocal(p netip.Prefix) error {
-	return h.onLink("lo", func(nl *netlink.Handle, lo netlink.Link) error {
+	return h.withLink("lo", func(nl *netlink.Handle, lo netlink.Link) error {
 		r := &netlink.Route{
 			LinkIndex: lo.Attrs().Index,
 			Dst:       ipNet(p),
@@ -335,48 +333,48 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// Topology is the standard lab: mail hosts on one segment, and everybody else
-// in the world behind its router.
+// Topology is the standard lab network. The mail hosts share one segment, and a single namespace acts as their router
+// and as all clients.
 type Topology struct {
-	MX  []*Host // "mx", or "mx1", "mx2", ...: MX4, MX6 and the following addresses on eth0
-	Net *Host   // "net": router, honest senders and attackers
+	MX  []*Host // mail hosts, named "mx" or "mx1", "mx2", ..., with addresses from MX4 and MX6 upward on eth0
+	Net *Host   // the host "net", which is the router, the legitimate senders and the attackers
 }
 
-// Standard is Cluster of one mail host.
+// Standard creates a topology with a single mail host.
 func (l *Lab) Standard() (*Topology, error) { return l.Cluster(1) }
 
-// Cluster makes n mail hosts (1 to 100), the i-th (from 0) with the addresses
-// MXAddr4(i) and MXAddr6(i) on its eth0 and its default routes to Net. One mail
-// host has a plain veth pair to Net, several share a bridge in Net.
+// Cluster creates a topology with n mail hosts (1 to 100). Host i, counted from 0, has the addresses MXAddr4(i) and
+// MXAddr6(i) on eth0 and default routes through Net. A single mail host is connected to Net by a veth pair, and several
+// share a bridge in Net.
 func (l *Lab) Cluster(n int) (*Topology, error) {
 	if n < 1 || n > 100 {
 		return nil, fmt.Errorf("a cluster of %d hosts: want 1 to 100", n)
 	}
-	world, err := l.NewHost("net")
+	netHost, err := l.NewHost("net")
 	if err != nil {
 		return nil, err
 	}
-	t := &Topology{Net: world}
+	t := &Topology{Net: netHost}
 	for _, s := range [][2]string{
-		// An AnyIP route is enough to bind for IPv4; IPv6 wants this as well.
+		// IPv4 can bind to any address of an AnyIP route, but IPv6 also needs this setting.
 		{"net/ipv6/ip_nonlocal_bind", "1"},
-		// Thousands of short sessions per second from here.
+		// The clients open thousands of short connections per second.
 		{"net/ipv4/ip_local_port_range", "1024 65535"},
 		{"net/ipv4/tcp_tw_reuse", "1"},
 	} {
-		if err := world.Sysctl(s[0], s[1]); err != nil {
+		if err := netHost.Sysctl(s[0], s[1]); err != nil {
 			return nil, err
 		}
 	}
 	for _, p := range []netip.Prefix{Attack4, Attack6, Senders4, Senders6} {
-		if err := world.AddLocal(p); err != nil {
+		if err := netHost.AddLocal(p); err != nil {
 			return nil, err
 		}
 	}
 	segment := "eth0"
 	if n > 1 {
 		segment = "br0"
-		err := world.onLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
+		err := netHost.withLink("lo", func(nl *netlink.Handle, _ netlink.Link) error {
 			attrs := netlink.NewLinkAttrs()
 			attrs.Name = segment
 			return nl.LinkAdd(&netlink.Bridge{LinkAttrs: attrs})
@@ -384,7 +382,7 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 		if err != nil {
 			return nil, fmt.Errorf("make the bridge: %w", err)
 		}
-		if err := world.up(segment); err != nil {
+		if err := netHost.setLinkUp(segment); err != nil {
 			return nil, err
 		}
 	}
@@ -394,8 +392,8 @@ func (l *Lab) Cluster(n int) (*Topology, error) {
 		}
 	}
 	return t, errors.Join(
-		world.AddAddr(segment, netip.PrefixFrom(Router4, 24)),
-		world.AddAddr(segment, netip.PrefixFrom(Router6, 64)))
+		netHost.AddAddr(segment, netip.PrefixFrom(Router4, 24)),
+		netHost.AddAddr(segment, netip.PrefixFrom(Router6, 64)))
 }
 
 func (l *Lab) addMX(t *Topology, i, n int) error {
@@ -412,7 +410,7 @@ func (l *Lab) addMX(t *Topology, i, n int) error {
 		return err
 	}
 	if n > 1 {
-		err := t.Net.onLink(port, func(nl *netlink.Handle, link netlink.Link) error {
+		err := t.Net.withLink(port, func(nl *netlink.Handle, link netlink.Link) error {
 			bridge, err := nl.LinkByName("br0")
 			if err != nil {
 				return err
@@ -433,21 +431,21 @@ func (l *Lab) addMX(t *Topology, i, n int) error {
 		mx.AddRoute("eth0", netip.MustParsePrefix("::/0"), Router6))
 }
 
-// MXAddr4 is the IPv4 address of the i-th mail host, from 0: MX4 and upwards.
-func MXAddr4(i int) netip.Addr { return nth(MX4, i) }
+// MXAddr4 returns the IPv4 address of mail host i, counted from 0. The addresses start at MX4.
+func MXAddr4(i int) netip.Addr { return addrAtOffset(MX4, i) }
 
-// MXAddr6 is the same for IPv6.
-func MXAddr6(i int) netip.Addr { return nth(MX6, i) }
+// MXAddr6 returns the IPv6 address of mail host i, counted from 0. The addresses start at MX6.
+func MXAddr6(i int) netip.Addr { return addrAtOffset(MX6, i) }
 
-func nth(a netip.Addr, i int) netip.Addr {
+func addrAtOffset(a netip.Addr, i int) netip.Addr {
 	for range i {
 		a = a.Next()
 	}
 	return a
 }
 
-// Sources are n attacking addresses of p that have nothing to do with each other: one of each /24 of an IPv4 prefix, then a second one of
-// each, and so on; and ::1 of consecutive /64s of an IPv6 one.
+// Sources returns up to n attacker addresses from p, spread over as many networks as possible. For IPv4, it takes one
+// address from each /24, then a second one from each, and so on. For IPv6, it takes ::1 of consecutive /64s.
 func Sources(p netip.Prefix, n int) []netip.Addr {
 	p = p.Masked()
 	out := make([]netip.Addr, 0, n)
@@ -466,7 +464,7 @@ func Sources(p netip.Prefix, n int) []netip.Addr {
 	}
 	b := p.Addr().As16()
 	for i := range n {
-		// The /64s of a /48 are numbered by bytes 6 and 7.
+		// Bytes 6 and 7 select the /64 within a /48.
 		b[6], b[7], b[15] = byte(i>>8), byte(i), 1
 		if a := netip.AddrFrom16(b); i < 1<<16 && p.Contains(a) {
 			out = append(out, a)

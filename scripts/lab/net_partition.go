@@ -11,21 +11,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// nowhere is a hardware address that nobody on the segment has.
-var nowhere = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
+// unusedMAC is a hardware address that no host on the segment has.
+var unusedMAC = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
 
-// Cut parts mail hosts, given by their numbers in MX: whatever a host of one side sends to one of the other vanishes,
-// without an error, in both directions and families. All still reach Net, and Net reaches them. Mend undoes it.
+// Partition separates two groups of mail hosts, given as indexes into MX. Packets between the groups are dropped
+// silently, in both directions and for IPv4 and IPv6. Traffic to and from Net is not affected. Heal undoes the
+// partition.
 func (t *Topology) Cut(one, other []int) error {
-	return t.neighbours(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
-		n.HardwareAddr, n.State = nowhere, netlink.NUD_PERMANENT
+	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
+		n.HardwareAddr, n.State = unusedMAC, netlink.NUD_PERMANENT
 		return nl.NeighSet(n)
 	})
 }
 
-// Mend undoes Cut.
+// Heal removes a partition that was created by Partition.
 func (t *Topology) Mend(one, other []int) error {
-	return t.neighbours(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
+	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		if err := nl.NeighDel(n); err != nil && !errors.Is(err, unix.ENOENT) {
 			return err
 		}
@@ -33,11 +34,11 @@ func (t *Topology) Mend(one, other []int) error {
 	})
 }
 
-// neighbours does something to what each host of a side knows of each of the other's.
-func (t *Topology) neighbours(one, other []int, do func(*netlink.Handle, *netlink.Neigh) error) error {
+// forEachNeighbor calls do for the neighbor table entries that each host in one group has for the hosts in the other.
+func (t *Topology) forEachNeighbor(one, other []int, do func(*netlink.Handle, *netlink.Neigh) error) error {
 	half := func(from, to []int) error {
 		for _, i := range from {
-			err := t.MX[i].onLink("eth0", func(nl *netlink.Handle, link netlink.Link) error {
+			err := t.MX[i].withLink("eth0", func(nl *netlink.Handle, link netlink.Link) error {
 				for _, j := range to {
 					for family, ip := range map[int]net.IP{unix.AF_INET: MXAddr4(j).AsSlice(), unix.AF_INET6: MXAddr6(j).AsSlice()} {
 						if err := do(nl, &netlink.Neigh{LinkIndex: link.Attrs().Index, Family: family, IP: ip}); err != nil {

@@ -17,13 +17,14 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// Promtool returns the path of Prometheus' checker of metrics, rules and queries.
+// Promtool returns the path of promtool, which checks Prometheus metrics, rules and queries.
 func Promtool(ctx context.Context, log func(string)) (string, error) {
 	root, err := Root(ctx, CacheDir(), KindPromtool, log)
 	return filepath.Join(root, "usr/bin/promtool"), err
 }
 
-// A PromTest is a test group of `promtool test rules`, whose format is in Prometheus' manual under "Unit testing for rules".
+// A PromTest is a test group for `promtool test rules`. The Prometheus manual describes the format under "Unit testing
+// for rules".
 type PromTest struct {
 	Name     string       `json:"name"`
 	Interval string       `json:"interval"`
@@ -31,26 +32,27 @@ type PromTest struct {
 	Queries  []PromQuery  `json:"promql_expr_test"`
 }
 
-// PromSeries are the values of a series, one for each interval.
+// PromSeries is an input time series with one value per interval.
 type PromSeries struct {
 	Series string `json:"series"`
 	Values string `json:"values"`
 }
 
-// PromQuery is a query, and what it must return.
+// PromQuery is a PromQL query and its expected result.
 type PromQuery struct {
 	Expr    string       `json:"expr"`
 	At      string       `json:"eval_time"`
 	Samples []PromSample `json:"exp_samples"`
 }
 
-// PromSample is a value with its labels.
+// PromSample is an expected sample value with its labels.
 type PromSample struct {
 	Labels string  `json:"labels"`
 	Value  float64 `json:"value"`
 }
 
-// ScrapedFor returns the series of a page of metrics, as if a host had served it once a minute. Gauges stay as they are, and counters grow.
+// SimulateScrapes returns the time series that would result from scraping the metrics page from host once per minute.
+// Gauges stay constant, and counters increase.
 func ScrapedFor(minutes int, host string, page []byte) (list []PromSeries, err error) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(page))
@@ -70,7 +72,7 @@ func ScrapedFor(minutes int, host string, page []byte) (list []PromSeries, err e
 	return list, err
 }
 
-// TestRules runs tests on a file with rules.
+// TestRules runs `promtool test rules` with the given tests on the rule file rules.
 func TestRules(ctx context.Context, promtool, rules string, tests []PromTest) error {
 	dir, err := os.MkdirTemp("", "promtool")
 	if err != nil {
@@ -80,7 +82,7 @@ func TestRules(ctx context.Context, promtool, rules string, tests []PromTest) er
 	if rules, err = filepath.Abs(rules); err != nil {
 		return err
 	}
-	text, err := json.Marshal(map[string]any{"rule_files": []string{rules}, "evaluation_interval": "1m", "tests": tests}) // JSON is YAML
+	text, err := json.Marshal(map[string]any{"rule_files": []string{rules}, "evaluation_interval": "1m", "tests": tests}) // JSON is valid YAML
 	if err != nil {
 		return err
 	}

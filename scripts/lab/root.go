@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// recipe is part of the cache key: raise it when what goes into a root changes.
-const recipe = "r3"
+// recipeVersion is part of the cache key of a root. Increment it whenever the contents of a root change.
+const recipeVersion = "r3"
 
-// rootInfo is lab.json at the top of a root.
+// rootInfo is the content of lab.json in the top directory of a root.
 type rootInfo struct {
-	Packages []string // file names: NAME_VERSION_ARCH.deb
-	Dovecot  string   // version
-	Maps     []string // postconf -m
+	Packages []string // package file names, as NAME_VERSION_ARCH.deb
+	Dovecot  string   // Dovecot version
+	Maps     []string // lookup table types, from postconf -m
 }
 
-// CacheDir is $MXSHIELD_LAB_CACHE, or /var/cache/mxshield-lab.
+// CacheDir returns $MXSHIELD_LAB_CACHE, or /var/cache/mxshield-lab if that is not set.
 func CacheDir() string {
 	if dir := os.Getenv("MXSHIELD_LAB_CACHE"); dir != "" {
 		return dir
@@ -34,23 +34,21 @@ func CacheDir() string {
 	return "/var/cache/mxshield-lab"
 }
 
-// PostfixRoot returns a folder that holds this distribution's Postfix, Dovecot
-// and what they need, for StartPostfix. The first call downloads the packages
-// (about 50 MB, from the machine's own apt sources) and unpacks them; the host
-// gets no package, runs no maintainer script and keeps its apt state. Later
-// calls return what is in cacheDir under
+// PostfixRoot returns a root file system for StartPostfix, with this distribution's Postfix, Dovecot and their
+// dependencies. The first call downloads the packages (about 50 MB) from the machine's apt sources and unpacks them. It
+// installs nothing on the machine, runs no maintainer scripts and does not change the apt state. Later calls return the
+// directory in cacheDir that is named
 //
 //	DISTRIBUTION-VERSION-ARCH-RECIPE-postfix_VERSION-HASH OF ALL PACKAGE VERSIONS
 //
-// and look for nothing newer; remove the folder for that. Nobody writes to a
-// root once it is there. Concurrent callers, in other processes too, wait for
-// one download. log, which may be nil, is told what takes long.
+// and do not check for updates; remove the directory to get newer packages. A finished root is never modified.
+// Concurrent callers, including other processes, wait for a single download. If log is not nil, it receives progress
+// messages.
 func PostfixRoot(ctx context.Context, cacheDir string, log func(string)) (string, error) {
 	return Root(ctx, cacheDir, KindPostfix, log)
 }
 
-// Root is PostfixRoot for any kind of root. The names of the others begin with
-// their kind.
+// Root is like PostfixRoot, but for any kind of root. The directory names of the other kinds begin with the kind.
 func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (string, error) {
 	if rootPackages[kind] == nil {
 		return "", fmt.Errorf("no kind of root is called %q", kind)
@@ -77,9 +75,9 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	}
 	defer unlock()
 	if dir := newestRoot(cacheDir, kind, rel); dir != "" {
-		return dir, nil // somebody else made it while we waited
+		return dir, nil // another process built the root while this one waited for the lock
 	}
-	// The lock is ours, so a temporary folder here is a dead run's.
+	// This process holds the lock, so any temporary directory here was left by a dead run.
 	for _, name := range dirNames(cacheDir) {
 		if strings.HasPrefix(name, "tmp-") {
 			if err := removeTree(filepath.Join(cacheDir, name)); err != nil {
@@ -92,13 +90,13 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 		return "", err
 	}
 	defer os.RemoveAll(tmp)
-	suite := otherSuites[kind]
+	suite := suiteByKind[kind]
 	if suite != "" && rel.id != "debian" {
 		return "", fmt.Errorf("the root for %s is made from Debian %s, and this is %s", kind, suite, rel.id)
 	}
-	b := builder{
-		kind: kind, suite: suite, tmp: tmp, root: filepath.Join(tmp, "root"), rel: rel, log: log,
-		lists: filepath.Join(cacheDir, "apt-"+rel.key()+cmp.Or(suite, rel.codename)),
+	b := rootBuilder{
+		kind: kind, suite: suite, tmp: tmp, root: filepath.Join(tmp, "root"), release: rel, log: log,
+		listsDir: filepath.Join(cacheDir, "apt-"+rel.cacheKey()+cmp.Or(suite, rel.codename)),
 	}
 	name, err := b.build(ctx)
 	if err != nil {
@@ -111,10 +109,10 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	return dir, nil
 }
 
-// newestRoot returns the most recently made finished root, or "". A root gets
-// its name by rename, so one that has its name is finished.
-func newestRoot(cacheDir string, kind Kind, rel release) string {
-	key := rootName(kind, rel)
+// newestRoot returns the most recently built root of the given kind, or "" if there is none. A root is renamed into
+// place when it is complete, so partial roots never match.
+func newestRoot(cacheDir string, kind Kind, rel osRelease) string {
+	key := rootNamePrefix(kind, rel)
 	var best string
 	var bestTime time.Time
 	for _, name := range dirNames(cacheDir) {
@@ -127,13 +125,13 @@ func newestRoot(cacheDir string, kind Kind, rel release) string {
 	return best
 }
 
-// lockFile waits for an exclusive flock, which the kernel drops with its owner.
+// lockFile waits for an exclusive flock on path. The kernel releases the lock if its owner dies.
 func lockFile(ctx context.Context, path string, log func(string)) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err
 	}
-	for said := false; ; said = true {
+	for logged := false; ; logged = true {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			return func() { f.Close() }, nil
@@ -142,7 +140,7 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 			f.Close()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
-		if !said {
+		if !logged {
 			log("another process is making the root; waiting for it")
 		}
 		select {
@@ -154,16 +152,16 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 	}
 }
 
-type release struct{ id, version, codename, arch string }
+type osRelease struct{ id, version, codename, arch string }
 
-func (r release) key() string {
-	return fmt.Sprintf("%s-%s-%s-%s-", r.id, r.version, r.arch, recipe)
+func (r osRelease) cacheKey() string {
+	return fmt.Sprintf("%s-%s-%s-%s-", r.id, r.version, r.arch, recipeVersion)
 }
 
-func hostRelease() (release, error) {
+func hostRelease() (osRelease, error) {
 	text, err := os.ReadFile("/etc/os-release")
 	if err != nil {
-		return release{}, err
+		return osRelease{}, err
 	}
 	field := map[string]string{}
 	for line := range strings.Lines(string(text)) {
@@ -173,31 +171,32 @@ func hostRelease() (release, error) {
 	}
 	for _, tool := range []string{"apt-get", "apt-config", "dpkg", "dpkg-deb", "tar"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			return release{}, fmt.Errorf("no %s here: private roots are made from Debian or Ubuntu packages", tool)
+			return osRelease{}, fmt.Errorf("no %s here: private roots are made from Debian or Ubuntu packages", tool)
 		}
 	}
 	arch, err := exec.Command("dpkg", "--print-architecture").Output()
 	if err != nil {
-		return release{}, fmt.Errorf("dpkg --print-architecture: %w", err)
+		return osRelease{}, fmt.Errorf("dpkg --print-architecture: %w", err)
 	}
-	r := release{field["ID"], field["VERSION_ID"], field["VERSION_CODENAME"], strings.TrimSpace(string(arch))}
+	r := osRelease{field["ID"], field["VERSION_ID"], field["VERSION_CODENAME"], strings.TrimSpace(string(arch))}
 	if r.version == "" {
-		r.version = r.codename // testing has no number
+		r.version = r.codename // Debian testing has no version number
 	}
 	return r, nil
 }
 
-// rootName is how the name of a root begins. That of Postfix is the oldest and
-// has no kind in front.
-func rootName(kind Kind, rel release) string {
-	name := rel.key() + rootPackages[kind][0] + "_"
+// rootNamePrefix returns the beginning of a root's directory name. For compatibility with existing caches, the names of
+// Postfix roots do not begin with the kind.
+func rootNamePrefix(kind Kind, rel osRelease) string {
+	name := rel.cacheKey() + rootPackages[kind][0] + "_"
 	if kind != KindPostfix {
 		name = string(kind) + "-" + name
 	}
 	return name
 }
 
-// version of a package, without epoch and Debian's revision; "" if it is not there.
+// version returns the upstream version of a package, without the epoch and Debian revision, or "" if the root does not
+// contain the package.
 func (info *rootInfo) version(name string) string {
 	for _, p := range info.Packages {
 		if v, ok := strings.CutPrefix(p, name+"_"); ok {

@@ -20,24 +20,23 @@ import (
 	"time"
 )
 
-type builder struct {
+type rootBuilder struct {
 	kind      Kind
 	tmp, root string
-	suite     string // another than the machine's
-	lists     string // package lists, shared by the kinds of root
-	rel       release
+	suite     string // Debian suite to use instead of the machine's, if not empty
+	listsDir  string // directory of the apt package lists, shared by all kinds of root
+	release   osRelease
 	log       func(string)
 }
 
-// freshLists is how old package lists may be before they are read again.
-const freshLists = time.Hour
+// packageListTTL is the age after which the apt package lists are downloaded again.
+const packageListTTL = time.Hour
 
-// download gets the packages into tmp. A mirror in the middle of an update
-// answers 404 for what its lists name, and a network fails now and then: the
-// lists are read anew and all is tried again, three times in all.
-func (b *builder) download(ctx context.Context) error {
-	want := append(slices.Clone(rootPackages[b.kind]), anyRoot...)
-	stamp := filepath.Join(b.lists, "read")
+// download downloads the packages into tmp. It makes up to three attempts and refreshes the package lists before each
+// retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
+func (b *rootBuilder) download(ctx context.Context) error {
+	want := append(slices.Clone(rootPackages[b.kind]), basePackages...)
+	updatedFile := filepath.Join(b.listsDir, "read")
 	var err error
 	for try := range 3 {
 		if try > 0 {
@@ -48,17 +47,18 @@ func (b *builder) download(ctx context.Context) error {
 			case <-time.After(time.Duration(try) * 3 * time.Second):
 			}
 		}
-		if st, serr := os.Stat(stamp); try > 0 || serr != nil || time.Since(st.ModTime()) > freshLists {
+		if st, serr := os.Stat(updatedFile); try > 0 || serr != nil || time.Since(st.ModTime()) > packageListTTL {
 			b.log("reading the package lists of this distribution")
 			if err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update"); err != nil {
 				continue
 			}
-			if err := os.WriteFile(stamp, nil, 0o644); err != nil {
+			if err := os.WriteFile(updatedFile, nil, 0o644); err != nil {
 				return err
 			}
 		}
-		if rootPackages[b.kind][0] == linuxMeta {
-			// A mirror may keep the kernel of a release that gets no more updates, and lose this package, which is empty.
+		if rootPackages[b.kind][0] == linuxMetapackage {
+			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
+			// kernel but drop the empty metapackage.
 			if want[0], err = b.linuxImage(ctx); err != nil {
 				return err
 			}
@@ -68,26 +68,26 @@ func (b *builder) download(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w\nhint: apt must reach the mirrors in /etc/apt (apt-config dump Acquire shows its proxies); packages are kept in %s once they are there", err, filepath.Dir(b.lists))
+	return fmt.Errorf("%w\nhint: apt must reach the mirrors in /etc/apt (apt-config dump Acquire shows its proxies); packages are kept in %s once they are there", err, filepath.Dir(b.listsDir))
 }
 
-// linuxImage is the package of the newest kernel.
-func (b *builder) linuxImage(ctx context.Context) (string, error) {
-	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMeta)
+// linuxImage returns the name of the newest kernel package.
+func (b *rootBuilder) linuxImage(ctx context.Context) (string, error) {
+	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMetapackage)
 	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tmp, "apt.conf"), "LC_ALL=C")
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMeta, err)
+		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMetapackage, err)
 	}
 	m := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
 	if m == nil {
-		return "", fmt.Errorf("%s depends on no kernel: %.200q", linuxMeta, out)
+		return "", fmt.Errorf("%s depends on no kernel: %.200q", linuxMetapackage, out)
 	}
 	return string(m[1]), nil
 }
 
-// build fills b.root and returns the name it deserves in the cache.
-func (b *builder) build(ctx context.Context) (string, error) {
+// build populates b.root and returns the directory name that it should have in the cache.
+func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	if err := b.writeAptConf(ctx); err != nil {
 		return "", err
 	}
@@ -99,13 +99,13 @@ func (b *builder) build(ctx context.Context) (string, error) {
 		return "", errors.Join(errors.New("apt-get downloaded nothing"), err)
 	}
 	b.log(fmt.Sprintf("unpacking %d packages", len(debs)))
-	if err := b.unpack(ctx, debs); err != nil {
+	if err := b.extractPackages(ctx, debs); err != nil {
 		return "", err
 	}
-	if b.kind.installed() {
+	if b.kind.isFullInstall() {
 		err = b.install(ctx)
 	} else {
-		err = b.finish()
+		err = b.postInstall()
 	}
 	if err != nil {
 		return "", err
@@ -113,16 +113,16 @@ func (b *builder) build(ctx context.Context) (string, error) {
 	info := rootInfo{}
 	version := ""
 	for _, deb := range debs {
-		name := strings.ReplaceAll(filepath.Base(deb), "%3a", ":") // apt's escape
+		name := strings.ReplaceAll(filepath.Base(deb), "%3a", ":") // apt escapes colons in file names
 		info.Packages = append(info.Packages, name)
 		f := strings.Split(name, "_")
-		if len(f) == 3 && (f[0] == rootPackages[b.kind][0] || otherSuites[b.kind] != "" && strings.HasPrefix(f[0], "linux-image-")) {
+		if len(f) == 3 && (f[0] == rootPackages[b.kind][0] || suiteByKind[b.kind] != "" && strings.HasPrefix(f[0], "linux-image-")) {
 			version = f[1]
 		}
 	}
 	slices.Sort(info.Packages)
-	if !b.kind.installed() {
-		if err := b.ask(ctx, &info); err != nil {
+	if !b.kind.isFullInstall() {
+		if err := b.fillServerInfo(ctx, &info); err != nil {
 			return "", err
 		}
 	}
@@ -134,21 +134,20 @@ func (b *builder) build(ctx context.Context) (string, error) {
 		return "", err
 	}
 	sum := sha256.Sum256([]byte(strings.Join(info.Packages, "\n")))
-	return rootName(b.kind, b.rel) + strings.NewReplacer(":", "-", "/", "-", "~", "-", "+", "-").Replace(version) +
+	return rootNamePrefix(b.kind, b.release) + strings.NewReplacer(":", "-", "/", "-", "~", "-", "+", "-").Replace(version) +
 		"-" + hex.EncodeToString(sum[:6]), nil
 }
 
-// writeAptConf makes an apt that knows the host's sources, keys and way to the
-// network, and nothing else of it: no state, no cache, no list of installed
-// packages, and above all none of the hooks in apt.conf.d, some of which empty
-// the host's own cache.
-func (b *builder) writeAptConf(ctx context.Context) error {
+// writeAptConf writes an apt configuration that takes only the sources, keys and network settings from the machine. It
+// does not share the machine's state, cache or list of installed packages. Most importantly, it omits the hooks in
+// apt.conf.d, some of which would empty the machine's own cache.
+func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 	for _, dir := range []string{"state", "cache/archives/partial", "sources", "log"} {
 		if err := os.MkdirAll(filepath.Join(b.tmp, dir), 0o755); err != nil {
 			return err
 		}
 	}
-	if err := os.MkdirAll(filepath.Join(b.lists, "partial"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(b.listsDir, "partial"), 0o755); err != nil {
 		return err
 	}
 	if err := os.WriteFile(filepath.Join(b.tmp, "status"), nil, 0o644); err != nil {
@@ -157,7 +156,7 @@ func (b *builder) writeAptConf(ctx context.Context) error {
 	if err := b.copySources(); err != nil {
 		return err
 	}
-	// Proxies and certificates of the host, from its own configuration.
+	// Copy the proxy and certificate settings from the machine's apt configuration.
 	acquire, err := exec.CommandContext(ctx, "apt-config", "dump", "Acquire").Output()
 	if err != nil {
 		return fmt.Errorf("apt-config dump: %w", err)
@@ -179,17 +178,17 @@ APT::Install-Suggests "0";
 APT::Sandbox::User "root";
 Acquire::Languages "none";
 Acquire::Retries "3";
-`, b.tmp, acquire, b.rel.arch, b.lists)
+`, b.tmp, acquire, b.release.arch, b.listsDir)
 	return os.WriteFile(filepath.Join(b.tmp, "apt.conf"), []byte(conf), 0o644)
 }
 
-// copySources takes the source files that speak of this release, so that a
-// dozen third-party archives are not read as well; all files if none does.
-func (b *builder) copySources() error {
+// copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
+// none mentions it, all files are copied.
+func (b *rootBuilder) copySources() error {
 	all, _ := filepath.Glob("/etc/apt/sources.list.d/*")
 	all = append(all, "/etc/apt/sources.list")
-	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.rel.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
-	texts, ours := map[string][]byte{}, false
+	suite := regexp.MustCompile(`(?m)^[^#\n]*[\s/]` + regexp.QuoteMeta(b.release.codename) + `(-[a-z-]+|/updates)?(\s|$)`)
+	texts, matches := map[string][]byte{}, false
 	for _, path := range all {
 		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
 			continue
@@ -199,17 +198,17 @@ func (b *builder) copySources() error {
 			continue
 		}
 		texts[path] = text
-		ours = ours || b.rel.codename != "" && suite.Match(text)
+		matches = matches || b.release.codename != "" && suite.Match(text)
 	}
 	if len(texts) == 0 {
 		return errors.New("this machine has no apt sources")
 	}
 	for path, text := range texts {
-		if (ours || b.suite != "") && !suite.Match(text) {
+		if (matches || b.suite != "") && !suite.Match(text) {
 			continue
 		}
 		if b.suite != "" {
-			text = bytes.ReplaceAll(text, []byte(b.rel.codename), []byte(b.suite))
+			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))
 		}
 		if err := os.WriteFile(filepath.Join(b.tmp, "sources", filepath.Base(path)), text, 0o644); err != nil {
 			return err
@@ -218,9 +217,8 @@ func (b *builder) copySources() error {
 	return nil
 }
 
-// run runs a tool in a process group of its own, so that a cancelled apt-get
-// takes its download helpers along.
-func (b *builder) run(ctx context.Context, name string, args ...string) error {
+// run runs a command in its own process group, so that canceling apt-get also kills its download helpers.
+func (b *rootBuilder) run(ctx context.Context, name string, args ...string) error {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tmp, "apt.conf"), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -228,12 +226,12 @@ func (b *builder) run(ctx context.Context, name string, args ...string) error {
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, tailOf(out, 600))
+		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, lastBytes(out, 600))
 	}
 	return nil
 }
 
-func tailOf(b []byte, n int) string {
+func lastBytes(b []byte, n int) string {
 	b = bytes.TrimSpace(b)
 	if len(b) > n {
 		b = b[len(b)-n:]
@@ -241,9 +239,9 @@ func tailOf(b []byte, n int) string {
 	return string(b)
 }
 
-func (b *builder) unpack(ctx context.Context, debs []string) error {
-	// The merged /usr of today's packages; tar must then not replace these
-	// links by the folders of packages that still ship /bin.
+func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error {
+	// Create the merged-/usr symlinks that current packages expect. tar must not replace them with directories when it
+	// extracts a package that still ships /bin.
 	for _, d := range []string{"bin", "sbin", "lib", "lib64"} {
 		if err := os.MkdirAll(filepath.Join(b.root, "usr", d), 0o755); err != nil {
 			return err
@@ -252,7 +250,7 @@ func (b *builder) unpack(ctx context.Context, debs []string) error {
 			return err
 		}
 	}
-	// tar fails on a stream that ends early, so dpkg-deb's failure shows too.
+	// tar fails on a truncated stream, so a failure of dpkg-deb is detected too.
 	const script = `dpkg-deb --fsys-tarfile "$1" | tar -x --keep-directory-symlink -C "$2" \
 		--exclude=./usr/share/doc --exclude=./usr/share/man --exclude=./usr/share/locale`
 	for _, deb := range debs {
@@ -263,8 +261,8 @@ func (b *builder) unpack(ctx context.Context, debs []string) error {
 	return nil
 }
 
-// finish does what maintainer scripts would have done, as far as it matters.
-func (b *builder) finish() error {
+// postInstall performs the steps of the packages' maintainer scripts that the lab depends on.
+func (b *rootBuilder) postInstall() error {
 	for _, dir := range []string{"dev", "proc", "tmp", "run", "root", "old-root", "var/log", "var/lib", "var/spool/rsyslog", "etc"} {
 		if err := os.MkdirAll(filepath.Join(b.root, dir), 0o755); err != nil {
 			return err
@@ -278,7 +276,7 @@ func (b *builder) finish() error {
 	if err := os.Chmod(filepath.Join(b.root, "tmp"), 0o777|os.ModeSticky); err != nil {
 		return err
 	}
-	for _, step := range rootSteps[b.kind] {
+	for _, step := range postInstallSteps[b.kind] {
 		if err := step(b.root); err != nil {
 			return err
 		}
@@ -286,8 +284,8 @@ func (b *builder) finish() error {
 	return nil
 }
 
-// ask fills in what the binaries say of themselves.
-func (b *builder) ask(ctx context.Context, info *rootInfo) error {
+// fillServerInfo adds the Dovecot version and Postfix's lookup table types to info.
+func (b *rootBuilder) fillServerInfo(ctx context.Context, info *rootInfo) error {
 	info.Dovecot = info.version("dovecot-core")
 	if info.version("postfix") == "" {
 		return nil
@@ -298,7 +296,7 @@ func (b *builder) ask(ctx context.Context, info *rootInfo) error {
 	}
 	out, err := exec.CommandContext(ctx, "chroot", b.root, "/usr/sbin/postconf", "-m").CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("postconf -m: %w: %s", err, tailOf(out, 300))
+		return fmt.Errorf("postconf -m: %w: %s", err, lastBytes(out, 300))
 	}
 	info.Maps = strings.Fields(string(out))
 	return os.Remove(conf)

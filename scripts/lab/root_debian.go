@@ -9,23 +9,25 @@ import (
 	"path/filepath"
 )
 
-// A whole Debian is installed as its installer would do it, maintainer scripts included: it has a package database, systemd and
-// Postfix with Debian's own settings. StartSystemd boots it.
+// These kinds are complete Debian installations, for which the maintainer scripts are run. They have a package
+// database, systemd, and Postfix with Debian's default settings. StartSystemd boots them.
 const (
 	KindDebian12 Kind = "debian12"
 	KindDebian13 Kind = "debian13"
 )
 
-// debianPackages: apt knows by itself what is essential. rpm is there to install our own package of that kind.
+// debianPackages lists the packages of a complete Debian root. apt expands the pattern ?essential. rpm is needed to
+// test the installation of mxshield's RPM package.
 var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute2", "systemd", "rpm"}
 
-func (k Kind) installed() bool { return k == KindDebian12 || k == KindDebian13 }
+func (k Kind) isFullInstall() bool { return k == KindDebian12 || k == KindDebian13 }
 
 //go:embed root_debian.sh
 var debianScript string
 
-// install runs in namespaces of its own: maintainer scripts see neither the machine's processes nor its network.
-func (b *builder) install(ctx context.Context) error {
+// install installs the packages with dpkg. It uses private namespaces, so maintainer scripts cannot see the machine's
+// processes or network.
+func (b *rootBuilder) install(ctx context.Context) error {
 	b.log("installing them")
 	for _, dir := range []string{"old-root", "debs"} {
 		if err := os.MkdirAll(filepath.Join(b.root, dir), 0o755); err != nil {

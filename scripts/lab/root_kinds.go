@@ -4,51 +4,50 @@ package lab
 
 import "fmt"
 
-// A Kind is what a private root holds.
+// A Kind identifies the set of packages in a private root file system.
 type Kind string
 
-// The kinds of root. Packages that conflict with each other need roots of their
-// own.
+// These are the available kinds of root. Conflicting packages need separate roots.
 const (
-	KindPostfix   Kind = "postfix"      // Postfix, and Dovecot as its SASL server
-	KindDovecot   Kind = "dovecot"      // the same, Dovecot's IMAP and POP3, and rsyslog
-	KindSieve     Kind = "sieve"        // as KindDovecot, with the plugins that run a script when somebody moves a mail
+	KindPostfix   Kind = "postfix"      // Postfix, with Dovecot for SASL
+	KindDovecot   Kind = "dovecot"      // KindPostfix plus Dovecot's IMAP and POP3 servers and rsyslog
+	KindSieve     Kind = "sieve"        // KindDovecot plus the plugins that run a script when a user moves a message
 	KindExim      Kind = "exim+php"     // Exim, PHP and rsyslog
 	KindOpenSMTPD Kind = "opensmtpd"    // OpenSMTPD and rsyslog
 	KindSendmail  Kind = "sendmail"     // Sendmail, Cyrus SASL and rsyslog
 	KindCourier   Kind = "courier"      // Courier with IMAP and POP3, and rsyslog
 	KindCyrus     Kind = "cyrus"        // Cyrus IMAP with POP3 and ManageSieve, and rsyslog
-	KindFail2ban  Kind = "fail2ban+nft" // fail2ban, its Python, and nft
+	KindFail2ban  Kind = "fail2ban+nft" // fail2ban, Python and nft
 	KindDNS       Kind = "dns"          // unbound, rbldnsd and dig
 	KindFilters   Kind = "filters"      // nft, ipset, iptables and xdp-filter
 	KindLogrotate Kind = "logrotate"
-	KindPromtool  Kind = "promtool" // checks metrics, rules and queries of Prometheus
+	KindPromtool  Kind = "promtool" // promtool, which checks Prometheus metrics, rules and queries
 	KindCrowdSec  Kind = "crowdsec"
-	KindHooks     Kind = "hooks"   // nft and sqlite3
-	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to check what is written for them
+	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
+	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
-	// The same from a newer release, on Debian only; see otherSuites.
-	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, whose configuration and log are others
-	KindSieve24    Kind = "sieve24"    // the same with KindSieve's plugins
-	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7; 6.8 has no TLS under OpenSSL 3, and so no logins
+	// The following kinds come from a newer release and are only available on Debian; see suiteByKind.
+	KindDovecot24  Kind = "dovecot24"  // Dovecot 2.4, which has different config and log formats
+	KindSieve24    Kind = "sieve24"    // KindDovecot24 plus the plugins of KindSieve
+	KindOpenSMTPD7 Kind = "opensmtpd7" // OpenSMTPD 7; with OpenSSL 3, version 6.8 has no TLS and thus no logins
 
-	// Kernels, for an emulated machine, each from its release of Debian.
+	// The following kinds contain a kernel for an emulated machine, each from the Debian release that ships it.
 	KindLinux510 Kind = "linux5.10"
 	KindLinux61  Kind = "linux6.1"
 	KindLinux612 Kind = "linux6.12"
-	KindLinux7   Kind = "linux7" // the newest that a named release has
+	KindLinux7   Kind = "linux7" // newest kernel in a named Debian release
 )
 
-// otherSuites are the kinds of root that are made from a certain release, not
-// the machine's: a root has its own C library.
-var otherSuites = map[Kind]string{
+// suiteByKind gives the Debian suite for the kinds that are not built from the machine's own release. This works
+// because each root has its own C library.
+var suiteByKind = map[Kind]string{
 	KindDovecot24: "trixie", KindSieve24: "trixie", KindOpenSMTPD7: "trixie", KindDebian12: "bookworm", KindDebian13: "trixie",
 	KindLinux510: "bullseye", KindLinux61: "bookworm", KindLinux612: "trixie", KindLinux7: "forky",
 }
 
-// A root's contents: the package that gives it its name, and the others. What
-// the start-up scripts of the lab and of the servers call is in all of them.
-// mount is for leaving the old root behind (see mta_start.sh).
+// rootPackages lists the packages of each kind of root. The first package determines the root's name. Each root also
+// contains the tools that the startup scripts of the lab and the servers call (see basePackages). mount is needed to
+// detach the old root (see mta_start.sh).
 var rootPackages = map[Kind][]string{
 	KindPostfix: {"postfix", "postfix-lmdb", "dovecot-core", "sed", "grep", "findutils", "gawk", "diffutils"},
 	KindDovecot: {"dovecot-core", "dovecot-imapd", "dovecot-pop3d", "postfix", "postfix-lmdb", "rsyslog",
@@ -64,36 +63,39 @@ var rootPackages = map[Kind][]string{
 	KindOpenSMTPD7: {"opensmtpd", "rsyslog"},
 	KindSendmail:   {"sendmail-bin", "sendmail-cf", "sensible-mda", "m4", "sasl2-bin", "libsasl2-modules", "rsyslog", "sed", "grep"},
 	KindCourier:    {"courier-mta", "courier-imap", "courier-pop", "courier-authlib-userdb", "rsyslog", "sed", "grep", "findutils"},
-	KindCyrus:      {"cyrus-imapd", "cyrus-pop3d", "sasl2-bin", "libsasl2-modules", "dma", "rsyslog"},  // it wants a mail server: dma is small
-	KindFail2ban:   {"fail2ban", "python3", "python3-pyinotify", "nftables", "netbase", "sed", "grep"}, // netbase: the names of ports
-	KindDNS:        {"unbound", "rbldnsd", "bind9-dnsutils"},
-	KindFilters:    {"nftables", "ipset", "iptables", "xdp-tools"},
-	KindLogrotate:  {"logrotate", "gzip"},
-	KindPromtool:   {"prometheus"},
-	KindCrowdSec:   {"crowdsec"},
-	KindHooks:      {"nftables", "sqlite3"},
-	KindConfigs:    {"nginx", "apache2-bin", "syslog-ng-core"},
-	KindLinux510:   linuxPackages,
-	KindLinux61:    linuxPackages,
-	KindLinux612:   linuxPackages,
-	KindLinux7:     linuxPackages,
-	KindDebian12:   debianPackages,
-	KindDebian13:   debianPackages,
+	// Cyrus depends on an MTA, and dma is a small one.
+	KindCyrus: {"cyrus-imapd", "cyrus-pop3d", "sasl2-bin", "libsasl2-modules", "dma", "rsyslog"},
+	// netbase provides the service names of ports.
+	KindFail2ban:  {"fail2ban", "python3", "python3-pyinotify", "nftables", "netbase", "sed", "grep"},
+	KindDNS:       {"unbound", "rbldnsd", "bind9-dnsutils"},
+	KindFilters:   {"nftables", "ipset", "iptables", "xdp-tools"},
+	KindLogrotate: {"logrotate", "gzip"},
+	KindPromtool:  {"prometheus"},
+	KindCrowdSec:  {"crowdsec"},
+	KindHooks:     {"nftables", "sqlite3"},
+	KindConfigs:   {"nginx", "apache2-bin", "syslog-ng-core"},
+	KindLinux510:  linuxPackages,
+	KindLinux61:   linuxPackages,
+	KindLinux612:  linuxPackages,
+	KindLinux7:    linuxPackages,
+	KindDebian12:  debianPackages,
+	KindDebian13:  debianPackages,
 }
 
-// depmod reads compressed modules by a library it does not depend on: without, no module depends on another.
-var linuxPackages = []string{linuxMeta, "busybox-static", "kmod", "liblzma5"}
+// linuxPackages lists the packages of a kernel root. depmod needs liblzma5 to read compressed modules, but does not
+// declare that dependency. Without the library, it finds no dependencies between modules.
+var linuxPackages = []string{linuxMetapackage, "busybox-static", "kmod", "liblzma5"}
 
-// linuxMeta depends on the newest kernel of its release.
-const linuxMeta = "linux-image-cloud-amd64"
+// linuxMetapackage depends on the newest kernel of its release.
+const linuxMetapackage = "linux-image-cloud-amd64"
 
-var anyRoot = []string{"dash", "coreutils", "mount"}
+var basePackages = []string{"dash", "coreutils", "mount"}
 
-// ComplainGroup is the number of the group mxshield-complain in a private root.
+// ComplainGroup is the GID of the group mxshield-complain in a private root.
 const ComplainGroup = 28914
 
-// Users of the private root, by number: maintainer scripts, which would have
-// made them, are not run.
+// These are the user and group IDs in a private root. They are fixed here because the maintainer scripts that would
+// create the accounts are not run.
 const (
 	uidPostfix  = 28901
 	uidDovecot  = 28902
@@ -108,7 +110,7 @@ const (
 	gidSASL     = 28911
 	uidCourier  = 28912
 	uidCyrus    = 28913
-	gidMail     = 8 // as everywhere
+	gidMail     = 8 // standard GID of the mail group
 )
 
 var rootFiles = map[string]string{
@@ -147,6 +149,6 @@ mxshield-complain:x:%d:
 `, uidPostfix, uidDovecot, uidDovenull, gidPostdrop, uidExim, uidSMTPD, uidSMTPQ, uidSendmail, uidSubmit, uidUser, gidSASL, uidCourier, ComplainGroup),
 	"etc/nsswitch.conf": "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\nservices: files\nprotocols: files\n",
 	"etc/hosts":         "127.0.0.1 localhost\n::1 localhost\n",
-	// Nobody answers there: a lookup fails at once instead of leaving the lab.
+	// No resolver listens on this address, so lookups fail immediately and never leave the lab.
 	"etc/resolv.conf": "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n",
 }

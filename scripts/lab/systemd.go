@@ -16,29 +16,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// systemdPath is where distributions have it.
+// systemdPath is the location of the systemd binary in common distributions.
 const systemdPath = "/lib/systemd/systemd"
 
-// SystemdOptions of StartSystemd. Paths are absolute.
+// SystemdOptions configures StartSystemd. All paths are absolute.
 type SystemdOptions struct {
-	Root  string            // of KindDebian12 or KindDebian13, with a systemd of its own; "": the machine's
-	Units map[string]string // name -> text; of the machine's own /etc/systemd/system nothing is seen
-	Wants []string          // what is started, beside the journal
-	Files map[string]string // path in there -> text; scripts can be run
-	Copy  map[string]string // path in there -> file of the machine, as a program
+	Root  string            // a KindDebian12 or KindDebian13 root to boot; empty means the machine's root
+	Units map[string]string // unit contents by name; they replace the machine's /etc/systemd/system
+	Wants []string          // units to start in addition to the journal
+	Files map[string]string // file contents by path; scripts are made executable
+	Copy  map[string]string // maps a destination path to an executable on the machine to copy there
 }
 
-// Systemd is the machine's own systemd with its journal, as pid 1 of namespaces of its own. Its root is the machine's, seen
-// through an overlay, without its units and with empty /run, /tmp, /var/lib and /var/log. The machine's systemd, if it runs one,
-// and its services know nothing of it.
+// Systemd is an instance of systemd and its journal that runs as PID 1 in private namespaces. By default, its root is
+// an overlay of the machine's root, without the machine's units and with empty /run, /tmp, /var/lib and /var/log. It is
+// isolated from the machine's own systemd and services.
 type Systemd struct {
 	server
-	group string // its control group, below the one that the caller is in
+	cgroup string // name of the instance's cgroup, a child of the caller's cgroup
 }
 
-// boot makes what the kernel and an initramfs make for a real one. It is in a control group of its own before it takes that for
-// the root of all, or it would make its slices beside the machine's.
-const boot = `
+// bootScript sets up the mounts that the kernel and an initramfs would provide, and then starts systemd. It moves into
+// a new cgroup before it creates the cgroup namespace. Otherwise systemd would create its slices next to the machine's.
+const bootScript = `
 	mount -t sysfs -o ro sysfs /sys
 	mount -t bpf bpf /sys/fs/bpf
 	for d in $FRESH; do mount -t tmpfs -o mode=755 tmpfs /$d; done
@@ -58,7 +58,8 @@ const boot = `
 		mount -t cgroup2 cgroup2 /sys/fs/cgroup
 		exec env -i container=lab PATH=/usr/sbin:/usr/bin:/sbin:/bin ` + systemdPath + ` --system --unit=lab.target --log-target=journal'`
 
-// StartSystemd starts it on host and returns when it says that it is up. Services that fail are no error.
+// StartSystemd boots systemd on host and returns once it reports that startup has finished. Failed services are not an
+// error.
 func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOptions) (*Systemd, error) {
 	root, fresh := "/", "run tmp var/lib var/log"
 	if o.Root != "" {
@@ -71,21 +72,21 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 	if err != nil {
 		return nil, err
 	}
-	s := &Systemd{group: filepath.Base(host.Netns()), server: server{host: host, work: workDir, name: "systemd", last: []string{"console.log"}}}
+	s := &Systemd{cgroup: filepath.Base(host.Netns()), server: server{host: host, workDir: workDir, name: "systemd", diagnosticLogs: []string{"console.log"}}}
 	if err := os.MkdirAll(workDir, 0o755); err != nil {
 		return nil, err
 	}
-	// The overlay's upper layer must not lie in its lower one, which is all of the machine's root.
+	// The overlay's upper layer must not be inside its lower layer, which is the machine's whole root file system.
 	if err := unix.Mount("tmpfs", workDir, "tmpfs", 0, "mode=755"); err != nil {
 		return nil, fmt.Errorf("mount a tmpfs: %w", err)
 	}
-	if err := host.lab.adopt(s); err != nil {
+	if err := host.lab.stopOnClose(s); err != nil {
 		return nil, errors.Join(err, unix.Unmount(workDir, unix.MNT_DETACH))
 	}
-	if err := s.fill(o); err != nil {
+	if err := s.writeUpperLayer(o); err != nil {
 		return nil, fmt.Errorf("fill the root of systemd: %w", err)
 	}
-	if err := s.start(root, "GROUP="+s.group+"\nFRESH='"+fresh+"'\n"+boot, Options{Hostname: "mx1.example.org"}); err != nil {
+	if err := s.start(root, "GROUP="+s.cgroup+"\nFRESH='"+fresh+"'\n"+bootScript, Options{Hostname: "mx1.example.org"}); err != nil {
 		return nil, fmt.Errorf("start systemd: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -98,17 +99,17 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 		}
 		select {
 		case <-s.done:
-			return nil, fmt.Errorf("systemd ended: %s", s.complaints())
+			return nil, fmt.Errorf("systemd ended: %s", s.logTails())
 		case <-ctx.Done():
-			return nil, fmt.Errorf("systemd does not come up: %s, %w: %s", out, err, s.complaints())
+			return nil, fmt.Errorf("systemd does not come up: %s, %w: %s", out, err, s.logTails())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
 
-// fill writes the upper layer.
-func (s *Systemd) fill(o SystemdOptions) error {
-	if err := s.write(map[string]string{}, Options{Resolver: "127.0.0.1"}); err != nil {
+// writeUpperLayer writes the units and files from o to the overlay's upper layer.
+func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
+	if err := s.writeWorkDir(map[string]string{}, Options{Resolver: "127.0.0.1"}); err != nil {
 		return err
 	}
 	for _, dir := range []string{"old-root", "etc/systemd/system", "etc/mxshield"} {
@@ -116,7 +117,7 @@ func (s *Systemd) fill(o SystemdOptions) error {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}
-		// What the machine has there is not seen.
+		// Mark the directory opaque to hide the machine's files in it.
 		if err := unix.Setxattr(dir, "trusted.overlay.opaque", []byte("y"), 0); err != nil {
 			return fmt.Errorf("make %s opaque: %w", dir, err)
 		}
@@ -155,20 +156,21 @@ func (s *Systemd) fill(o SystemdOptions) error {
 	return nil
 }
 
-// Stop ends it, and with it all that it started.
+// Stop kills systemd and all processes that it started.
 func (s *Systemd) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cmd != nil && s.done != nil {
-		_ = s.cmd.Process.Kill() // to SIGTERM it would start anew; its death is the death of its namespace
+		// SIGTERM would make systemd re-execute itself. Killing PID 1 kills all processes in its namespace.
+		_ = s.cmd.Process.Kill()
 		<-s.done
 	}
-	return errors.Join(s.removeGroup(), removeTree(s.work))
+	return errors.Join(s.removeCgroups(), removeTree(s.workDir))
 }
 
-// removeGroup removes the control groups that it left. Where they are mounted differs among machines, so it looks at a mount of
-// its own.
-func (s *Systemd) removeGroup() error {
+// removeCgroups removes the cgroups that systemd created. It uses a temporary cgroup2 mount, because the mount point
+// differs between machines.
+func (s *Systemd) removeCgroups() error {
 	self, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return err
@@ -179,17 +181,17 @@ func (s *Systemd) removeGroup() error {
 			below = path
 		}
 	}
-	dir, err := os.MkdirTemp("", prefix+"cgroup-")
+	dir, err := os.MkdirTemp("", namePrefix+"cgroup-")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(dir)
 	if err := unix.Mount("cgroup2", dir, "cgroup2", 0, ""); err != nil {
-		return nil // then there were none
+		return nil // without cgroup2, no cgroups were created
 	}
 	defer unix.Unmount(dir, unix.MNT_DETACH)
 	var dirs []string
-	top := filepath.Join(dir, below, s.group)
+	top := filepath.Join(dir, below, s.cgroup)
 	_ = filepath.WalkDir(top, func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			dirs = append(dirs, path)

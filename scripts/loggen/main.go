@@ -1,10 +1,11 @@
-// Command loggen writes a Postfix log of one day, made up from a seed, and the truth about who in it is who:
+// Command loggen writes a synthetic Postfix log, generated from a seed, and the ground truth about which hosts in it
+// are attackers. By default, the log covers one day:
 //
 //	go run ./scripts/loggen -seed 1 -lines 100000 -o mail.log -truth truth.json
-//	go run ./scripts/loggen -seed 1 -habits 7 -o mail.log -truth truth.json  # a week of hosts with random habits
-//	go run ./scripts/loggen -seed 1 -month -o mail.log -truth truth.json     # a month of 200 users, three of them hacked
+//	go run ./scripts/loggen -seed 1 -habits 7 -o mail.log -truth truth.json  # a week of randomized hosts
+//	go run ./scripts/loggen -seed 1 -month -o mail.log -truth truth.json     # a month of 200 users, 3 compromised
 //
-// Packages traffic and month say what is in it.
+// The packages traffic and month describe the contents of the logs.
 package main
 
 import (
@@ -30,7 +31,7 @@ func run() error {
 	flag.Uint64Var(&o.Seed, "seed", 1, "the same seed and number of lines give the same log")
 	flag.IntVar(&o.Lines, "lines", 100_000, "about how many lines, at least 20000")
 	flag.BoolVar(&o.Balancer, "balancer", false, "everything comes through one load balancer")
-	habits := flag.Int("habits", 0, "so many days of hosts with random habits, in place of the day that -lines and -balancer choose")
+	randomizedDays := flag.Int("habits", 0, "so many days of hosts with random habits, in place of the day that -lines and -balancer choose")
 	users := flag.Bool("month", false, "a month of 200 users who send, in place of the day")
 	out := flag.String("o", "", "where the log goes (default: standard output)")
 	truth := flag.String("truth", "", "where the truth goes, as JSON")
@@ -38,7 +39,7 @@ func run() error {
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flag.Arg(0))
 	}
-	lines, told, err := generate(o, *habits, *users)
+	lines, groundTruth, err := generate(o, *randomizedDays, *users)
 	if err != nil {
 		return err
 	}
@@ -62,22 +63,22 @@ func run() error {
 	if *truth == "" {
 		return nil
 	}
-	b, err := json.MarshalIndent(told, "", "  ")
+	b, err := json.MarshalIndent(groundTruth, "", "  ")
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(*truth, append(b, '\n'), 0o644)
 }
 
-// generate returns the lines and the truth about them.
-func generate(o traffic.Options, habits int, users bool) (lines []string, truth any, err error) {
+// generate returns the log lines and their ground truth.
+func generate(o traffic.Options, randomizedDays int, users bool) (lines []string, truth any, err error) {
 	if users {
 		m := month.New(month.Options{Seed: o.Seed})
 		return m.Lines, m.Hacked, nil
 	}
 	var l *traffic.Log
-	if habits > 0 {
-		l, err = traffic.Habits(traffic.HabitOptions{Seed: o.Seed, Days: habits})
+	if randomizedDays > 0 {
+		l, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: o.Seed, Days: randomizedDays})
 	} else {
 		l, err = traffic.New(o)
 	}

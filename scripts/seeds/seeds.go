@@ -1,4 +1,4 @@
-// Package seeds says where tests begin to draw their random numbers.
+// Package seeds provides the seeds for randomized tests.
 package seeds
 
 import (
@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// Of is t's seed: the same in each run, so that a change is judged by what it changes, and another one in each long run
-// (MXSHIELD_TEST_LONG=1), which is there to find what nobody thought of. MXSHIELD_TEST_SEED=N repeats one.
+// ForTest returns the random seed for t. The seed is normally fixed, so that test results only depend on the code. Long
+// runs (MXSHIELD_TEST_LONG=1) use a new seed each time to find unexpected failures. Set MXSHIELD_TEST_SEED=N to
+// reproduce a run.
 func Of(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(1)

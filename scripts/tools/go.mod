@@ -1,5 +1,5 @@
-// The programs that test, check and pack mxshield. They have a module of their own, so that the go.mod of mxshield names only what
-// mxshield is made of. In the top folder `go tool -modfile=scripts/tools/go.mod NAME` runs one.
+// This module contains the tools that test, lint and package mxshield. It is separate so that the main go.mod lists only
+// mxshield's own dependencies. To run a tool, use `go tool -modfile=scripts/tools/go.mod NAME` in the repository root.
 module github.com/mxshield/mxshield/scripts/tools
 
 go 1.26.0

@@ -1,13 +1,14 @@
 //go:build linux
 
-// Command fail2ban compares the agent with fail2ban, both at work on the same Postfix log on the same machine at the
-// same time of day, and prints a table of ratios:
+// Command fail2ban benchmarks the agent against fail2ban. Both process the same Postfix log on the same machine at the
+// same time, and the command prints a table of ratios:
 //
 //	go run ./scripts/bench/fail2ban [-lines 500000] [-sources 1000]
 //
-// fail2ban is the distribution's, in a private root and a namespace (see package lab), with the distribution's Postfix
-// filter in mode aggressive; its action appends to a file. Nothing of the host is touched. It needs root; where it or the
-// packages cannot be had, it says so and ends with 0, since it stands in `make bench`.
+// The distribution's fail2ban runs in a private root file system and network namespace (see package lab), with the
+// distribution's Postfix filter in aggressive mode. Its ban action appends to a file, so the host is not modified. The
+// command needs root. If it is not run as root or the packages are unavailable, it prints a note and exits with status
+// 0, because it is part of `make bench`.
 package main
 
 import (
@@ -42,15 +43,15 @@ func main() {
 	}
 }
 
-// bound is how long all of it may take, downloads aside.
-const bound = 170 * time.Second
+// benchmarkTimeout limits the whole benchmark, excluding downloads.
+const benchmarkTimeout = 170 * time.Second
 
 type bench struct {
 	lines, sources int
-	agent          string
+	agentPath      string
 	lab            *lab.Lab
 	host           *lab.Host
-	f2b            *lab.Fail2ban
+	fail2ban       *lab.Fail2ban
 	table          *tabwriter.Writer
 }
 
@@ -74,7 +75,7 @@ func run() error {
 		fmt.Printf("note: no comparison with fail2ban: %v\n", err)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, benchmarkTimeout)
 	defer cancel()
 	if b.lab, err = lab.New(); err != nil {
 		return err
@@ -85,45 +86,45 @@ func run() error {
 		return err
 	}
 	b.host = top.MX[0]
-	b.agent = filepath.Join(b.lab.Dir(), "mxshield-agent")
-	build := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-trimpath", "-o", b.agent, "github.com/mxshield/mxshield/agent")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // as make build does it
+	b.agentPath = filepath.Join(b.lab.Dir(), "mxshield-agent")
+	build := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-trimpath", "-o", b.agentPath, "github.com/mxshield/mxshield/agent")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // same setting as in make build
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the agent: %w: %s", err, out)
 	}
-	if b.f2b, err = lab.StartFail2ban(ctx, b.host, root, filepath.Join(b.lab.Dir(), "fail2ban")); err != nil {
+	if b.fail2ban, err = lab.StartFail2ban(ctx, b.host, root, filepath.Join(b.lab.Dir(), "fail2ban")); err != nil {
 		return err
 	}
-	fmt.Fprintf(b.table, "| what\t| mxshield\t| %s\t| ratio\t|\n|---\t|--:\t|--:\t|--:\t|\n", b.f2b.Name())
-	if err := b.replay(ctx); err != nil {
+	fmt.Fprintf(b.table, "| what\t| mxshield\t| %s\t| ratio\t|\n|---\t|--:\t|--:\t|--:\t|\n", b.fail2ban.Name())
+	if err := b.compareReplay(ctx); err != nil {
 		return fmt.Errorf("replay: %w", err)
 	}
-	if err := b.live(ctx); err != nil {
+	if err := b.compareLive(ctx); err != nil {
 		return fmt.Errorf("live: %w", err)
 	}
 	return b.table.Flush()
 }
 
-// replay reads logs from end to end with both: lines per second, and per CPU second, start-up included. fail2ban-regex has one
-// thread, replay two.
-func (b *bench) replay(ctx context.Context) error {
+// compareReplay has both programs read complete log files, and reports lines per second and per CPU second, including
+// startup time. fail2ban-regex uses one thread, and the agent's replay command uses two.
+func (b *bench) compareReplay(ctx context.Context) error {
 	l, err := traffic.New(traffic.Options{Seed: 1, Lines: b.lines})
 	if err != nil {
 		return err
 	}
 	day := []byte(strings.Join(l.Lines, "\n") + "\n")
-	var storm bytes.Buffer
-	if err := attack(ctx, &storm, b.lines/12); err != nil {
+	var attackLog bytes.Buffer
+	if err := writeAttack(ctx, &attackLog, b.lines/12); err != nil {
 		return err
 	}
-	dir := b.f2b.LogDir()
-	for name, text := range map[string][]byte{"small.log": day[:len(l.Lines[0])+1], "day.log": day, "storm.log": storm.Bytes()} {
+	dir := b.fail2ban.LogDir()
+	for name, text := range map[string][]byte{"small.log": day[:len(l.Lines[0])+1], "day.log": day, "storm.log": attackLog.Bytes()} {
 		if err := os.WriteFile(filepath.Join(dir, name), text, 0o644); err != nil {
 			return err
 		}
 	}
-	// Once for nothing: Python compiles its modules, the kernel reads the files.
-	if _, _, err := b.f2b.Regex(ctx, "small.log"); err != nil {
+	// Do a warm-up run, so that Python compiles its modules and the kernel caches the files.
+	if _, _, err := b.fail2ban.RunRegex(ctx, "small.log"); err != nil {
 		return err
 	}
 	for _, c := range []struct {
@@ -131,53 +132,54 @@ func (b *bench) replay(ctx context.Context) error {
 		lines      int
 	}{
 		{"a day of a mail host", "day.log", len(l.Lines)},
-		{"an attack and nothing else", "storm.log", bytes.Count(storm.Bytes(), []byte("\n"))},
+		{"an attack and nothing else", "storm.log", bytes.Count(attackLog.Bytes(), []byte("\n"))},
 	} {
-		began := time.Now()
-		theirs, out, err := b.f2b.Regex(ctx, c.file)
-		theirWait := time.Since(began)
+		start := time.Now()
+		fail2banTime, out, err := b.fail2ban.RunRegex(ctx, c.file)
+		fail2banWall := time.Since(start)
 		if err != nil {
 			return err
 		}
 		if !bytes.Contains(out, fmt.Appendf(nil, "Lines: %d lines", c.lines)) {
 			return fmt.Errorf("fail2ban-regex did not read %d lines: %s", c.lines, out[max(0, len(out)-300):])
 		}
-		ours, ourWait, err := b.replayed(ctx, filepath.Join(dir, c.file))
+		agentTime, agentWall, err := b.timeAgentReplay(ctx, filepath.Join(dir, c.file))
 		if err != nil {
 			return err
 		}
 		n := float64(c.lines)
-		a, f := n/ours.Seconds(), n/theirs.Seconds()
+		a, f := n/agentTime.Seconds(), n/fail2banTime.Seconds()
 		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per CPU second\t| %.0f\t| %.0f\t| %.0fx\t|\n", c.what, c.lines, a, f, a/f)
-		a, f = n/ourWait.Seconds(), n/theirWait.Seconds()
+		a, f = n/agentWall.Seconds(), n/fail2banWall.Seconds()
 		fmt.Fprintf(b.table, "| the same, lines per second\t| %.0f\t| %.0f\t| %.0fx\t|\n", a, f, a/f)
 	}
 	return nil
 }
 
-// replayed is the CPU time of mxshield-agent replay and how long one waits for it, the least of five: the others were disturbed.
-func (b *bench) replayed(ctx context.Context, path string) (least, wait time.Duration, err error) {
+// timeAgentReplay returns the CPU time and wall-clock time of mxshield-agent replay. It takes the minimum of five runs
+// to exclude interference from other processes.
+func (b *bench) timeAgentReplay(ctx context.Context, path string) (minCPU, minWall time.Duration, err error) {
 	for range 5 {
-		cmd := exec.CommandContext(ctx, b.agent, "replay", "-o", "json", path)
+		cmd := exec.CommandContext(ctx, b.agentPath, "replay", "-o", "json", path)
 		var errs bytes.Buffer
 		cmd.Stderr = &errs
-		began := time.Now()
+		start := time.Now()
 		if err := cmd.Run(); err != nil {
 			return 0, 0, fmt.Errorf("mxshield-agent replay: %w: %s", err, errs.Bytes())
 		}
-		if d := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); least == 0 || d < least {
-			least = d
+		if d := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); minCPU == 0 || d < minCPU {
+			minCPU = d
 		}
-		if d := time.Since(began); wait == 0 || d < wait {
-			wait = d
+		if d := time.Since(start); minWall == 0 || d < minWall {
+			minWall = d
 		}
 	}
-	return least, wait, nil
+	return minCPU, minWall, nil
 }
 
-// live lets both follow the same file while an attack is written into it.
-func (b *bench) live(ctx context.Context) error {
-	path := filepath.Join(b.f2b.LogDir(), "mail.log")
+// compareLive has both programs tail the same log file while an attack is written to it.
+func (b *bench) compareLive(ctx context.Context) error {
+	path := filepath.Join(b.fail2ban.LogDir(), "mail.log")
 	agent, client, stop, err := b.startAgent(ctx, path)
 	if err != nil {
 		return err
@@ -187,7 +189,7 @@ func (b *bench) live(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	banBefore, err := b.f2b.CPU()
+	banBefore, err := b.fail2ban.CPU()
 	if err != nil {
 		return err
 	}
@@ -196,33 +198,33 @@ func (b *bench) live(ctx context.Context) error {
 		return err
 	}
 	defer log.Close()
-	began := time.Now()
-	if err := attack(ctx, log, b.sources); err != nil {
+	start := time.Now()
+	if err := writeAttack(ctx, log, b.sources); err != nil {
 		return err
 	}
-	written := time.Since(began)
+	writeTime := time.Since(start)
 
-	// Both are looked at equally often, until both have blocked everybody.
-	var ours, theirs time.Duration
-	var ourCPU, theirCPU time.Duration
+	// Poll both programs at the same rate until each has blocked all sources.
+	var agentTime, fail2banTime time.Duration
+	var agentCPU, fail2banCPU time.Duration
 	blocked, banned := 0, 0
-	for ours == 0 || theirs == 0 {
-		if ours == 0 {
+	for agentTime == 0 || fail2banTime == 0 {
+		if agentTime == 0 {
 			var s control.Status
 			if err := client.Get(ctx, "/v1/status", nil, &s); err != nil && ctx.Err() == nil {
 				return err
 			}
 			if blocked = s.Blocks.Blocks; blocked >= b.sources {
-				ours = time.Since(began)
-				if ourCPU, err = lab.ProcessCPU(agent); err != nil {
+				agentTime = time.Since(start)
+				if agentCPU, err = lab.ProcessCPU(agent); err != nil {
 					return err
 				}
 			}
 		}
-		if theirs == 0 {
-			if banned = b.f2b.Bans(); banned >= b.sources {
-				theirs = time.Since(began)
-				if theirCPU, err = b.f2b.CPU(); err != nil {
+		if fail2banTime == 0 {
+			if banned = b.fail2ban.Bans(); banned >= b.sources {
+				fail2banTime = time.Since(start)
+				if fail2banCPU, err = b.fail2ban.CPU(); err != nil {
 					return err
 				}
 			}
@@ -232,29 +234,29 @@ func (b *bench) live(ctx context.Context) error {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	if ours == 0 {
+	if agentTime == 0 {
 		return fmt.Errorf("the agent blocked %d of %d sources", blocked, b.sources)
 	}
-	more := ""
-	if theirs == 0 { // out of time: what it took so far is a lower bound
-		theirs, more = time.Since(began), fmt.Sprintf(" and more (%d of %d banned)", banned, b.sources)
-		if theirCPU, err = b.f2b.CPU(); err != nil {
+	suffix := ""
+	if fail2banTime == 0 { // timed out: the time so far is a lower bound
+		fail2banTime, suffix = time.Since(start), fmt.Sprintf(" and more (%d of %d banned)", banned, b.sources)
+		if fail2banCPU, err = b.fail2ban.CPU(); err != nil {
 			return err
 		}
 	}
-	ourCPU, theirCPU = max(ourCPU-agentBefore, 10*time.Millisecond), theirCPU-banBefore
+	agentCPU, fail2banCPU = max(agentCPU-agentBefore, 10*time.Millisecond), fail2banCPU-banBefore
 	fmt.Fprintf(b.table, "| %d sources, %d lines written in %.1f s: last block after\t| %.2f s\t| %.2f s%s\t| %.1fx\t|\n",
-		b.sources, 12*b.sources, written.Seconds(), ours.Seconds(), theirs.Seconds(), more, theirs.Seconds()/ours.Seconds())
-	fmt.Fprintf(b.table, "| CPU seconds for it\t| %.2f\t| %.2f\t| %.1fx\t|\n", ourCPU.Seconds(), theirCPU.Seconds(), theirCPU.Seconds()/ourCPU.Seconds())
+		b.sources, 12*b.sources, writeTime.Seconds(), agentTime.Seconds(), fail2banTime.Seconds(), suffix, fail2banTime.Seconds()/agentTime.Seconds())
+	fmt.Fprintf(b.table, "| CPU seconds for it\t| %.2f\t| %.2f\t| %.1fx\t|\n", agentCPU.Seconds(), fail2banCPU.Seconds(), fail2banCPU.Seconds()/agentCPU.Seconds())
 	return nil
 }
 
-// attack writes twelve lines of each source, ten refused recipients among them, with stamps of now, as fast as log takes
-// them.
-func attack(ctx context.Context, log io.Writer, sources int) error {
+// writeAttack writes twelve log lines per source, ten of them rejected recipients. It uses current timestamps and
+// writes as fast as log accepts the data.
+func writeAttack(ctx context.Context, log io.Writer, sources int) error {
 	w := bufio.NewWriter(log)
 	for i := range sources {
-		// Spread over 198.18.0.0/15: the agent would block a /24 with many of them at once.
+		// Spread the sources over 198.18.0.0/15, because the agent would block a /24 with many attackers as a whole.
 		ip := fmt.Sprintf("198.%d.%d.%d", 18+i&1, i>>1&255, 1+i>>9&127)
 		line := func(format string, args ...any) {
 			fmt.Fprintf(w, "%s mx1 postfix/smtpd[%d]: "+format+"\n", append([]any{time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"), 1000 + i%100}, args...)...)
@@ -275,7 +277,7 @@ func attack(ctx context.Context, log io.Writer, sources int) error {
 	return nil
 }
 
-// startAgent runs the agent in the namespace and returns its pid and a client.
+// startAgent starts the agent in the network namespace and returns its PID and a control API client.
 func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *control.Client, stop func(), err error) {
 	dir := filepath.Join(b.lab.Dir(), "agent")
 	fs := filepath.Join(dir, "bpf")
@@ -296,15 +298,15 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 		return 0, nil, nil, err
 	}
 	defer out.Close()
-	cmd := b.host.Command(b.agent, "--config", conf, "--log-level", "warn")
+	cmd := b.host.Command(b.agentPath, "--config", conf, "--log-level", "warn")
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
 		return 0, nil, nil, err
 	}
 	stop = func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait() // it says "killed"
-		// The program goes with the interfaces of the namespace, and the pins with their file system.
+		_ = cmd.Wait() // always returns "signal: killed"
+		// The BPF program is removed with the namespace's interfaces, and its pins are removed with this file system.
 		_ = unix.Unmount(fs, unix.MNT_DETACH)
 	}
 	client = control.NewClient(filepath.Join(dir, "sock"), 10*time.Second)

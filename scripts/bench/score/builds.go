@@ -14,48 +14,48 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// builds are the programs of a comparison.
+// builds holds the two agent binaries that are compared, and their settings.
 type builds struct {
-	dir    string      // for logs
-	agents [2]string   // old, new
-	config [2]string   // files
-	text   [2]string   // what stands in them for every log
-	quiet  [2][]string // flags that keep replay from asking the DNS about made-up hosts
+	dir         string      // directory for the generated logs
+	agents      [2]string   // paths of the old and the new binary
+	configPaths [2]string   // paths of the config files
+	baseConfigs [2]string   // config text that is the same for every log
+	noDNSFlags  [2][]string // flags that stop replay from querying DNS for synthetic hosts
 }
 
-func build(ctx context.Context, dir string, o options) (*builds, error) {
+func prepareBuilds(ctx context.Context, dir string, o options) (*builds, error) {
 	b := &builds{dir: dir}
-	for i, what := range []string{o.old, o.new} {
+	for i, spec := range []string{o.old, o.new} {
 		var err error
-		if b.agents[i], err = agent(ctx, dir, what); err != nil {
+		if b.agents[i], err = resolveAgent(ctx, dir, spec); err != nil {
 			return nil, err
 		}
 		text := "traps: [honeypot@example.org, \"@old.example.org\"]\n"
 		if i == 1 {
-			text += o.with + "\n"
+			text += o.extraConfig + "\n"
 		}
-		b.config[i], b.text[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i)), text
+		b.configPaths[i], b.baseConfigs[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i)), text
 		if help, _ := exec.CommandContext(ctx, b.agents[i], "replay", "--help").Output(); strings.Contains(string(help), "--no-dns") {
-			b.quiet[i] = []string{"--no-dns"}
+			b.noDNSFlags[i] = []string{"--no-dns"}
 		}
 	}
 	return b, nil
 }
 
-// ownMX is the kind of host that is an MX of our own domains. The agent knows these from the DNS and never blocks them, whatever the score
-// says; here the config names them.
-const ownMX = "backup MX or filtering service"
+// roleBackupMX is the role of hosts that are an MX for the site's own domains. A running agent finds them in DNS and
+// never blocks them, whatever their score. The benchmark adds them to the allowlist instead.
+const roleBackupMX = "backup MX or filtering service"
 
-// configure writes the configs for a log.
-func (b *builds) configure(hosts []traffic.Host) error {
+// writeConfigs writes the config files of both builds for a log with the given hosts.
+func (b *builds) writeConfigs(hosts []traffic.Host) error {
 	var allow []string
 	for _, h := range hosts {
-		if h.Role == ownMX {
+		if h.Role == roleBackupMX {
 			allow = append(allow, fmt.Sprintf("%q", h.Prefix))
 		}
 	}
-	for i, path := range b.config {
-		text := b.text[i] + "allow: [" + strings.Join(allow, ", ") + "]\n"
+	for i, path := range b.configPaths {
+		text := b.baseConfigs[i] + "allow: [" + strings.Join(allow, ", ") + "]\n"
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			return err
 		}
@@ -63,25 +63,26 @@ func (b *builds) configure(hosts []traffic.Host) error {
 	return nil
 }
 
-// agent finds or makes the program of a build: a file as it is, a folder with the sources, or a revision.
-func agent(ctx context.Context, dir, what string) (string, error) {
-	fi, err := os.Stat(what)
+// resolveAgent returns the path of the agent binary for spec, building it if necessary. spec is a binary, a source
+// directory or a git revision.
+func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
+	fi, err := os.Stat(spec)
 	if err == nil && !fi.IsDir() {
-		return filepath.Abs(what)
+		return filepath.Abs(spec)
 	}
 	if err == nil {
 		path := filepath.Join(dir, "agent")
-		return path, goBuild(ctx, what, path, "./agent")
+		return path, goBuild(ctx, spec, path, "./agent")
 	}
-	id, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", what+"^{commit}").Output()
+	id, err := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", spec+"^{commit}").Output()
 	if err != nil {
-		return "", fmt.Errorf("%q is neither a file nor a revision of this repository", what)
+		return "", fmt.Errorf("%q is neither a file nor a revision of this repository", spec)
 	}
-	return revision(ctx, dir, strings.TrimSpace(string(id)))
+	return buildRevision(ctx, dir, strings.TrimSpace(string(id)))
 }
 
-// revision builds the agent of a commit once and keeps it.
-func revision(ctx context.Context, dir, id string) (string, error) {
+// buildRevision builds the agent at the given commit and caches the binary.
+func buildRevision(ctx context.Context, dir, id string) (string, error) {
 	path, err := filepath.Abs(filepath.Join("bin", "judge", "agent-"+id))
 	if err != nil {
 		return "", err
@@ -90,7 +91,7 @@ func revision(ctx context.Context, dir, id string) (string, error) {
 		return path, nil
 	}
 	src := filepath.Join(dir, id)
-	if err := export(ctx, id, src); err != nil {
+	if err := exportCommit(ctx, id, src); err != nil {
 		return "", fmt.Errorf("take commit %s from git: %w", id, err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -99,8 +100,8 @@ func revision(ctx context.Context, dir, id string) (string, error) {
 	return path, goBuild(ctx, src, path, "./agent")
 }
 
-// export writes the files of a commit into a folder. The checkout and git's list of worktrees stay as they are.
-func export(ctx context.Context, id, dir string) error {
+// exportCommit writes the files of a commit to dir without changing the checkout or git's list of worktrees.
+func exportCommit(ctx context.Context, id, dir string) error {
 	cmd := exec.CommandContext(ctx, "git", "archive", "--format=tar", id)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -109,12 +110,12 @@ func export(ctx context.Context, id, dir string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	err = unpack(out, dir)
-	_, _ = io.Copy(io.Discard, out) // git shall not wait for a reader
+	err = extractTar(out, dir)
+	_, _ = io.Copy(io.Discard, out) // drain the pipe so that git does not block
 	return errors.Join(err, cmd.Wait())
 }
 
-func unpack(from io.Reader, dir string) error {
+func extractTar(from io.Reader, dir string) error {
 	for t := tar.NewReader(from); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
@@ -140,7 +141,7 @@ func unpack(from io.Reader, dir string) error {
 	}
 }
 
-// goBuild builds a package of the module in dir.
+// goBuild builds the package pkg of the module in dir.
 func goBuild(ctx context.Context, dir, out, pkg string) error {
 	tool := os.Getenv("GO")
 	if tool == "" {

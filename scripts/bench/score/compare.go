@@ -9,27 +9,27 @@ import (
 	"text/tabwriter"
 )
 
-// comparison has, for the old and the new build, what they did to each kind of host in each log.
+// comparison holds the statistics of the old and the new build, for each log and each host role.
 type comparison struct {
-	logs   [2][]map[string]figures
-	harmed []string // honest hosts that the new build blocked, and why
+	statsByLog     [2][]map[string]stats
+	falsePositives []string // legitimate hosts that the new build blocked, with the reasons
 }
 
 func (b *builds) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
 	var c comparison
-	for i := range o.seeds {
-		l, err := b.log(o, o.seed+uint64(i))
+	for i := range o.seedCount {
+		l, err := b.generateLog(o, o.seed+uint64(i))
 		if err != nil {
 			return nil, err
 		}
-		outs, err := b.both(ctx, l, o.personas)
+		outs, err := b.simulateBoth(ctx, l, o.personas)
 		if err != nil {
 			return nil, err
 		}
 		for j, out := range outs {
-			c.logs[j] = append(c.logs[j], measure(l.Truth.Hosts, out, o.from))
+			c.statsByLog[j] = append(c.statsByLog[j], measure(l.Truth.Hosts, out, o.firstDay))
 			if j == 1 {
-				c.harmed = append(c.harmed, harmed(o.seed+uint64(i), l.Truth.Hosts, since(out.blocks, o.from))...)
+				c.falsePositives = append(c.falsePositives, falsePositives(o.seed+uint64(i), l.Truth.Hosts, blocksSince(out.blocks, o.firstDay))...)
 			}
 		}
 		fmt.Fprint(progress, ".")
@@ -38,56 +38,56 @@ func (b *builds) compare(ctx context.Context, o options, progress io.Writer) (*c
 	return &c, nil
 }
 
-// measures are the rows of the report. Less is better in all of them.
-var measures = []struct {
-	name   string
-	fails  bool // a new build that is worse in it is not to be had
-	timed  bool // needs to know when who did what, which nobody says of the personas
-	figure func(figures) float64
+// metrics defines the rows of the report. Lower values are better in all of them.
+var metrics = []struct {
+	name       string
+	gating     bool // a regression in this metric fails the comparison
+	needsTimes bool // needs event times, which logs of scripted hosts do not have
+	value      func(stats) float64
 }{
-	{"honest messages later by 4 h or more", true, true, func(f figures) float64 { return float64(f.late[1]) }},
-	{"... by a day or more, or returned", true, true, func(f figures) float64 { return float64(f.late[2]) }},
-	{"... later at all", true, true, func(f figures) float64 { return float64(f.late[0]) }},
-	{"honest hosts blocked", true, false, func(f figures) float64 { return float64(f.blocked) }},
-	{"honest logins lost", true, true, func(f figures) float64 { return float64(f.logins) }},
-	{"attackers missed", true, false, func(f figures) float64 { return float64(f.missed) }},
-	{"offences that came through", false, true, func(f figures) float64 { return float64(f.came) }},
-	{"median offences before the block", false, true, figures.through},
+	{"honest messages later by 4 h or more", true, true, func(f stats) float64 { return float64(f.delayed[1]) }},
+	{"... by a day or more, or returned", true, true, func(f stats) float64 { return float64(f.delayed[2]) }},
+	{"... later at all", true, true, func(f stats) float64 { return float64(f.delayed[0]) }},
+	{"honest hosts blocked", true, false, func(f stats) float64 { return float64(f.falsePositives) }},
+	{"honest logins lost", true, true, func(f stats) float64 { return float64(f.lostLogins) }},
+	{"attackers missed", true, false, func(f stats) float64 { return float64(f.missedAttackers) }},
+	{"offences that came through", false, true, func(f stats) float64 { return float64(f.offences) }},
+	{"median offences before the block", false, true, stats.medianOffencesBeforeBlock},
 }
 
-// report prints the means over all logs, and returns in what the new build is worse.
+// report prints the means over all logs and returns the metrics in which the new build is worse.
 func (c *comparison) report(out io.Writer, personas bool) (worse []string) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "mean of a log\told\tnew\tdifference\tstandard error\t\t")
-	for _, m := range measures {
-		if m.timed && personas {
+	for _, m := range metrics {
+		if m.needsTimes && personas {
 			continue
 		}
-		var of [2][]float64
-		for i, logs := range c.logs {
-			for _, kinds := range logs {
-				of[i] = append(of[i], m.figure(sum(kinds)))
+		var values [2][]float64
+		for i, logs := range c.statsByLog {
+			for _, byRole := range logs {
+				values[i] = append(values[i], m.value(sumRoles(byRole)))
 			}
 		}
-		d := differenceOf(of[0], of[1])
-		word := [...]string{"better", "none", "WORSE"}[d.sign()+1]
-		if m.fails && d.sign() > 0 {
+		d := pairedDifference(values[0], values[1])
+		verdict := [...]string{"better", "none", "WORSE"}[d.sign()+1]
+		if m.gating && d.sign() > 0 {
 			worse = append(worse, m.name)
 		}
-		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n", m.name, mean(of[0]), mean(of[1]), d.mean, d.err, word)
+		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n", m.name, mean(values[0]), mean(values[1]), d.mean, d.err, verdict)
 	}
 	w.Flush()
-	var all figures
-	for _, kinds := range c.logs[0] {
-		all.add(sum(kinds))
+	var all stats
+	for _, byRole := range c.statsByLog[0] {
+		all.add(sumRoles(byRole))
 	}
-	fmt.Fprintf(out, "%d honest hosts and %d attackers in %d logs. A difference below two standard errors is none.\n", all.honest, all.attackers, len(c.logs[0]))
+	fmt.Fprintf(out, "%d honest hosts and %d attackers in %d logs. A difference below two standard errors is none.\n", all.legitimate, all.attackers, len(c.statsByLog[0]))
 	return worse
 }
 
-func sum(kinds map[string]figures) figures {
-	var all figures
-	for _, f := range kinds {
+func sumRoles(byRole map[string]stats) stats {
+	var all stats
+	for _, f := range byRole {
 		all.add(f)
 	}
 	return all
@@ -101,13 +101,13 @@ func mean(x []float64) float64 {
 	return sum / float64(len(x))
 }
 
-// kinds prints the sums over all logs for each kind of host, old and new side by side.
-func (c *comparison) kinds(out io.Writer) {
-	var all [2]map[string]figures
-	for i, logs := range c.logs {
-		all[i] = map[string]figures{}
-		for _, kinds := range logs {
-			for kind, f := range kinds {
+// printByRole prints the totals over all logs for each host role, with the old and the new build side by side.
+func (c *comparison) printByRole(out io.Writer) {
+	var all [2]map[string]stats
+	for i, logs := range c.statsByLog {
+		all[i] = map[string]stats{}
+		for _, byRole := range logs {
+			for kind, f := range byRole {
 				s := all[i][kind]
 				s.add(f)
 				all[i][kind] = s
@@ -117,23 +117,23 @@ func (c *comparison) kinds(out io.Writer) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "HONEST\tHOSTS\tBLOCKED\tMESSAGES 4 H LATE\tLOGINS LOST")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
-		if o, n := all[0][kind], all[1][kind]; o.honest > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.honest, o.blocked, n.blocked, o.late[1], n.late[1], o.logins, n.logins)
+		if o, n := all[0][kind], all[1][kind]; o.legitimate > 0 {
+			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%d -> %d\n", kind, o.legitimate, o.falsePositives, n.falsePositives, o.delayed[1], n.delayed[1], o.lostLogins, n.lostLogins)
 		}
 	}
 	fmt.Fprintln(w, "\nATTACKERS\tHOSTS\tMISSED\tOFFENCES\tMEDIAN BEFORE THE BLOCK")
 	for _, kind := range slices.Sorted(maps.Keys(all[0])) {
 		if o, n := all[0][kind], all[1][kind]; o.attackers > 0 {
-			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%g -> %g\n", kind, o.attackers, o.missed, n.missed, o.came, n.came, o.through(), n.through())
+			fmt.Fprintf(w, "%s\t%d\t%d -> %d\t%d -> %d\t%g -> %g\n", kind, o.attackers, o.missedAttackers, n.missedAttackers, o.offences, n.offences, o.medianOffencesBeforeBlock(), n.medianOffencesBeforeBlock())
 		}
 	}
 	w.Flush()
 	fmt.Fprintln(out, "\nHONEST HOSTS THAT THE NEW BUILD BLOCKS (-seed and -host show their lines)")
-	const most = 50
-	for _, h := range c.harmed[:min(most, len(c.harmed))] {
+	const maxListed = 50
+	for _, h := range c.falsePositives[:min(maxListed, len(c.falsePositives))] {
 		fmt.Fprintln(out, h)
 	}
-	if more := len(c.harmed) - most; more > 0 {
+	if more := len(c.falsePositives) - maxListed; more > 0 {
 		fmt.Fprintf(out, "and %d more\n", more)
 	}
 	fmt.Fprintln(out)

@@ -8,110 +8,116 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// figures are what a build did to the hosts of one kind, or to all, in one log.
-type figures struct {
-	honest, attackers int    // hosts
-	blocked           int    // honest hosts
-	late              [3]int // honest messages that came later at all, by lateHours[1] or more, by lateHours[2] or more
-	logins            int    // of honest hosts, that were shut out
-	missed            int    // attackers
-	came              int    // offences
-	let               []int  // for each attacker, offences before its first block
+// stats describes the effect of a build on the hosts of one role, or on all hosts, in one log.
+type stats struct {
+	legitimate, attackers int // numbers of legitimate hosts and of attackers
+	falsePositives        int // number of legitimate hosts that were blocked
+	// delayed counts the legitimate messages that were delayed by at least the corresponding value of delayHours.
+	delayed             [3]int
+	lostLogins          int   // number of legitimate logins that a block prevented
+	missedAttackers     int   // number of attackers that were never blocked
+	offences            int   // number of offences that reached the MTA
+	offencesBeforeBlock []int // for each attacker, the number of offences before its first block
 }
 
-var lateHours = [3]int{0, 4, 24}
+var delayHours = [3]int{0, 4, 24}
 
-func (f *figures) add(o figures) {
-	f.honest, f.attackers, f.blocked, f.missed = f.honest+o.honest, f.attackers+o.attackers, f.blocked+o.blocked, f.missed+o.missed
-	f.logins, f.came, f.let = f.logins+o.logins, f.came+o.came, append(f.let, o.let...)
-	for i, n := range o.late {
-		f.late[i] += n
+func (s *stats) add(o stats) {
+	s.legitimate, s.attackers, s.falsePositives, s.missedAttackers = s.legitimate+o.legitimate, s.attackers+o.attackers, s.falsePositives+o.falsePositives, s.missedAttackers+o.missedAttackers
+	s.lostLogins, s.offences, s.offencesBeforeBlock = s.lostLogins+o.lostLogins, s.offences+o.offences, append(s.offencesBeforeBlock, o.offencesBeforeBlock...)
+	for i, n := range o.delayed {
+		s.delayed[i] += n
 	}
 }
 
-// through is the median of the offences that attackers could commit before they were blocked. Who never was has committed all.
-func (f figures) through() float64 {
-	if len(f.let) == 0 {
+// medianOffencesBeforeBlock returns the median number of offences that attackers committed before their first block.
+// For an attacker that was never blocked, all offences count.
+func (f stats) medianOffencesBeforeBlock() float64 {
+	if len(f.offencesBeforeBlock) == 0 {
 		return 0
 	}
-	s := slices.Sorted(slices.Values(f.let))
+	s := slices.Sorted(slices.Values(f.offencesBeforeBlock))
 	return float64(s[(len(s)-1)/2]+s[len(s)/2]) / 2
 }
 
-// measure compares what a build did with the truth, for each kind of host, from some day on.
-func measure(hosts []traffic.Host, out *outcome, from int) map[string]figures {
+// measure compares the outcome of a build with the ground truth and returns statistics by host role. from is the first
+// day that counts.
+func measure(hosts []traffic.Host, out *outcome, from int) map[string]stats {
 	after := map[netip.Prefix]traffic.Host{}
 	for _, h := range out.log.Truth.Hosts {
 		after[h.Prefix] = h
 	}
-	kinds := map[string]figures{}
+	byRole := map[string]stats{}
 	for _, h := range hosts {
-		f := kinds[h.Role]
-		f.add(judge(h, after[h.Prefix], out.blocks, from))
-		kinds[h.Role] = f
+		f := byRole[h.Role]
+		f.add(evaluateHost(h, after[h.Prefix], out.blocks, from))
+		byRole[h.Role] = f
 	}
-	return kinds
+	return byRole
 }
 
-// judge is what became of one host, which did what after says behind these blocks.
-func judge(h, after traffic.Host, blocks []blocked, from int) figures {
-	own, begin := blocksOf(h, blocks), from*86400
-	counts := func(at int) bool { return at >= begin }
+// evaluateHost returns the statistics for one host. h is its activity without blocks, and after is its activity with
+// the blocks in force.
+func evaluateHost(h, after traffic.Host, blocks []replayBlock, from int) stats {
+	hostBlocks, begin := blocksAffecting(h, blocks), from*86400
+	include := func(at int) bool { return at >= begin }
 	if h.Attacker {
-		return figures{attackers: 1, missed: 1 - min(1, len(own)), came: count(after.Offences, func(o traffic.Offence) bool { return counts(o.At) }), let: []int{before(after.Offences, own)}}
+		return stats{attackers: 1, missedAttackers: 1 - min(1, len(hostBlocks)), offences: countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }), offencesBeforeBlock: []int{countBeforeBlock(after.Offences, hostBlocks)}}
 	}
-	f := figures{honest: 1, blocked: min(1, len(since(own, from))), logins: count(h.Logins, counts) - count(after.Logins, counts)}
-	for _, m := range after.Late {
-		for i, hours := range lateHours {
-			if m.By >= hours*3600 && counts(m.At) {
-				f.late[i]++
+	f := stats{legitimate: 1, falsePositives: min(1, len(blocksSince(hostBlocks, from))), lostLogins: countFunc(h.Logins, include) - countFunc(after.Logins, include)}
+	for _, m := range after.Delays {
+		for i, hours := range delayHours {
+			if m.Seconds >= hours*3600 && include(m.At) {
+				f.delayed[i]++
 			}
 		}
 	}
 	return f
 }
 
-func count[T any](list []T, counts func(T) bool) (n int) {
+func countFunc[T any](list []T, include func(T) bool) (n int) {
 	for _, x := range list {
-		if counts(x) {
+		if include(x) {
 			n++
 		}
 	}
 	return n
 }
 
-// since are the blocks made from some day on.
-func since(blocks []blocked, day int) []blocked {
-	return slices.DeleteFunc(slices.Clone(blocks), func(b blocked) bool { return b.At.Before(moment(day * 86400)) })
+// blocksSince returns the blocks that were made on or after the given day.
+func blocksSince(blocks []replayBlock, day int) []replayBlock {
+	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool { return b.At.Before(logTime(day * 86400)) })
 }
 
-// blocksOf are the blocks that close a port which the host uses: who only logs in does not notice that port 25 is closed.
-func blocksOf(h traffic.Host, blocks []blocked) []blocked {
-	var own []blocked
+// blocksAffecting returns the blocks that close a port that h uses. A block of port 25 does not affect a host that only
+// logs in.
+func blocksAffecting(h traffic.Host, blocks []replayBlock) []replayBlock {
+	var hostBlocks []replayBlock
 	for _, b := range blocks {
 		if b.Prefix.Overlaps(h.Prefix) && (b.Scope == "all" || !onlyLogsIn(h)) {
-			own = append(own, b)
+			hostBlocks = append(hostBlocks, b)
 		}
 	}
-	return own
+	return hostBlocks
 }
 
 func onlyLogsIn(h traffic.Host) bool {
 	if h.Attacker {
 		return len(h.Offences) > 0 && !h.UsesMX
 	}
-	return len(h.Logins) > 0 && len(h.Messages) == 0 // an infected PC in an office may be blocked on port 25
+	// An office with an infected PC may be blocked on port 25 without harm.
+	return len(h.Logins) > 0 && len(h.Messages) == 0
 }
 
-// before is how many of the offences came before the first block.
-func before(offences []traffic.Offence, blocks []blocked) int {
+// countBeforeBlock returns the number of offences that precede the first block.
+func countBeforeBlock(offences []traffic.Offence, blocks []replayBlock) int {
 	n := 0
 	for _, o := range offences {
-		if !slices.ContainsFunc(blocks, func(b blocked) bool { return b.At.Before(moment(o.At)) }) {
+		if !slices.ContainsFunc(blocks, func(b replayBlock) bool { return b.At.Before(logTime(o.At)) }) {
 			n++
 		}
 	}
 	return n
 }
 
-func moment(seconds int) time.Time { return traffic.Start.Add(time.Duration(seconds) * time.Second) }
+func logTime(seconds int) time.Time { return traffic.Start.Add(time.Duration(seconds) * time.Second) }

@@ -18,8 +18,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// blocked is a block as replay prints it. Replay goes on reading what a blocked host would have said, so a host may have several.
-type blocked struct {
+// replayBlock is a block in the JSON output of the replay command. Replay keeps reading the lines of a blocked host, so
+// one host may have several blocks.
+type replayBlock struct {
 	Prefix   netip.Prefix `json:"prefix"`
 	Cause    string       `json:"cause"`
 	Scope    string       `json:"scope"`
@@ -28,42 +29,42 @@ type blocked struct {
 	Evidence string       `json:"evidence"`
 }
 
-// log makes a log and configures the builds for it.
-func (b *builds) log(o options, seed uint64) (l *traffic.Log, err error) {
+// generateLog generates a synthetic log and writes the matching config files for both builds.
+func (b *builds) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
 	if o.personas {
 		l, err = traffic.New(traffic.Options{Seed: seed, Lines: 100_000})
 	} else {
-		l, err = traffic.Habits(traffic.HabitOptions{Seed: seed, Days: o.days})
+		l, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: seed, Days: o.days})
 	}
 	if err != nil {
 		return nil, err
 	}
-	return l, b.configure(l.Truth.Hosts)
+	return l, b.writeConfigs(l.Truth.Hosts)
 }
 
-// write puts a log into a file for one of the builds.
-func (b *builds) write(l *traffic.Log, which int) (path string, err error) {
+// writeLog writes l to the log file of the build with index which, and returns the path.
+func (b *builds) writeLog(l *traffic.Log, which int) (path string, err error) {
 	path = filepath.Join(b.dir, fmt.Sprintf("mail%d.log", which))
 	return path, os.WriteFile(path, []byte(strings.Join(l.Lines, "\n")+"\n"), 0o600)
 }
 
-// replay asks the old (0) or the new (1) agent whom it would have blocked.
-func (b *builds) replay(ctx context.Context, which int, log string) ([]blocked, error) {
+// replay runs the replay command of the old (0) or the new (1) agent and returns the blocks that it would have made.
+func (b *builds) replay(ctx context.Context, which int, log string) ([]replayBlock, error) {
 	var out, errs bytes.Buffer
-	args := slices.Concat([]string{"--config", b.config[which], "replay", "-o", "json"}, b.quiet[which], []string{log})
+	args := slices.Concat([]string{"--config", b.configPaths[which], "replay", "-o", "json"}, b.noDNSFlags[which], []string{log})
 	cmd := exec.CommandContext(ctx, b.agents[which], args...)
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("%s replay: %w\n%s", b.agents[which], err, errs.Bytes())
 	}
-	return parse(&out)
+	return parseReplayOutput(&out)
 }
 
-// parse reads replay's output: an object for each block, and a last one with sums.
-func parse(r io.Reader) ([]blocked, error) {
-	var all []blocked
+// parseReplayOutput parses the output of the replay command: one JSON object per block, followed by one with totals.
+func parseReplayOutput(r io.Reader) ([]replayBlock, error) {
+	var all []replayBlock
 	for d := json.NewDecoder(r); ; {
-		var b blocked
+		var b replayBlock
 		err := d.Decode(&b)
 		switch {
 		case errors.Is(err, io.EOF):

@@ -2,17 +2,18 @@ package main
 
 import "math"
 
-// difference is what the new build has more than the old one, as a mean over logs that both have read.
+// difference is the mean paired difference (new build minus old build) of a metric over all logs.
 type difference struct {
-	mean, err float64 // err: standard error of the mean
+	mean, err float64 // err is the standard error of the mean
 }
 
-func differenceOf(old, new []float64) difference {
+func pairedDifference(old, new []float64) difference {
 	n, sum, squares := float64(len(old)), 0.0, 0.0
 	for i := range old {
 		sum += new[i] - old[i]
 	}
-	d := difference{mean: sum / n, err: math.Inf(1)} // one log says nothing about the next one
+	// A single log gives no estimate of the variance.
+	d := difference{mean: sum / n, err: math.Inf(1)}
 	if n < 2 {
 		return d
 	}
@@ -23,7 +24,7 @@ func differenceOf(old, new []float64) difference {
 	return d
 }
 
-// sign is -1 or 1 if there is a difference, and 0 if chance may have made it: below two standard errors.
+// sign returns the sign of the difference, or 0 if it is not significant (less than two standard errors).
 func (d difference) sign() int {
 	switch {
 	case d.mean == 0 || math.Abs(d.mean) < 2*d.err:

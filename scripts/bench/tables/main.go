@@ -1,10 +1,12 @@
-// Bench reads the output of `go test -bench` and writes Markdown tables of its ratios, for the manual and for people.
+// Command tables reads the output of `go test -bench` and writes Markdown tables of the results and their ratios, for
+// use in the manual or for reading directly.
 //
 //	go test -run '^$' -bench . ./bpf | go run ./scripts/bench/tables
 //
-// The input is passed on to standard error as it comes; the tables, under a line that names the machine, go to standard
-// output. Benchmarks are to be named Name/key=value/key=value, one cell each. What is made of them stands in tables.go:
-// a new benchmark needs an entry there. If a benchmark failed, or none that is known was run, the exit code is 1.
+// The input is copied to standard error as it arrives. The tables go to standard output, after a line that describes
+// the machine. Each benchmark must be named Name/key=value/key=value and provides one table cell. The tables are
+// defined in tables.go, so a new benchmark needs an entry there. The exit status is 1 if a benchmark failed or if no
+// known benchmark was run.
 package main
 
 import (
@@ -48,17 +50,17 @@ func run(in io.Reader, out, progress io.Writer) error {
 	}
 	text := ""
 	for _, t := range tables {
-		text += t.markdown(cells)
+		text += t.renderMarkdown(cells)
 	}
 	if text == "" {
 		return fmt.Errorf("none of the %d benchmarks read belongs to a table", len(cells))
 	}
-	_, err := fmt.Fprintf(out, "Measured on %s.\n%s", machine(), text)
+	_, err := fmt.Fprintf(out, "Measured on %s.\n%s", describeMachine(), text)
 	return err
 }
 
-// machine names what the figures are of.
-func machine() string {
+// describeMachine returns the CPU model, core count, kernel and Go version of this machine.
+func describeMachine() string {
 	model := "an unknown processor"
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		for line := range strings.Lines(string(info)) {

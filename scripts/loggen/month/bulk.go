@@ -5,95 +5,96 @@ import (
 	"time"
 )
 
-// bulk is honest mail to many.
-func (m *maker) bulk() {
-	m.newsletter()
-	m.list()
-	m.machines()
-	m.christmas()
+// addBulkMail generates legitimate mail to many recipients.
+func (g *generator) addBulkMail() {
+	g.addNewsletter()
+	g.addMailingList()
+	g.addAutomatedMail()
+	g.addChristmasMail()
 }
 
-// newsletter goes out each Thursday at ten, one message for each of 1,200 readers.
-func (m *maker) newsletter() {
+// addNewsletter sends a newsletter every Thursday at 10:00, as a separate message to each of 1,200 subscribers.
+func (g *generator) addNewsletter() {
 	const login = "news@example.org"
-	m.month.Logins = append(m.month.Logins, login)
-	readers := make([]string, 1200)
-	for i := range readers {
-		readers[i] = m.stranger()
+	g.month.Logins = append(g.month.Logins, login)
+	subscribers := make([]string, 1200)
+	for i := range subscribers {
+		subscribers[i] = g.newExternalAddress()
 	}
-	for d := 3; d < days; d += 7 {
-		at := day(d).Add(10*time.Hour + m.within(10*time.Minute))
-		for _, r := range readers {
-			at = at.Add(m.within(2 * time.Second))
-			m.server.mail(&mail{at: at, login: login, from: login, client: client{"office.example.org", "192.0.2.130"}, to: m.fates([]string{r}, 40, 25)})
+	for d := 3; d < dayCount; d += 7 {
+		at := dayStart(d).Add(10*time.Hour + g.randomDuration(10*time.Minute))
+		for _, r := range subscribers {
+			at = at.Add(g.randomDuration(2 * time.Second))
+			g.mta.logMessage(&message{at: at, login: login, from: login, client: client{"office.example.org", "192.0.2.130"}, to: g.assignOutcomes([]string{r}, 40, 25)})
 		}
 	}
 }
 
-// list is a mailing list of 90 members. Its program sends what they write.
-func (m *maker) list() {
+// addMailingList generates a mailing list with 90 members, whose posts are submitted locally by the list software.
+func (g *generator) addMailingList() {
 	members := make([]string, 90)
 	for i := range members {
-		members[i] = m.contact()
+		members[i] = g.randomContact()
 	}
-	for d := range days {
-		for range m.around(5) {
-			m.server.mail(&mail{at: day(d).Add(8*time.Hour + m.within(12*time.Hour)), program: 38, from: "club-bounces@example.org", to: m.fates(members, 80, 40)})
+	for d := range dayCount {
+		for range g.randomCount(5) {
+			g.mta.logMessage(&message{at: dayStart(d).Add(8*time.Hour + g.randomDuration(12*time.Hour)), localUID: 38, from: "club-bounces@example.org", to: g.assignOutcomes(members, 80, 40)})
 		}
 	}
 }
 
-// machines are a web shop in a container, and cron.
-func (m *maker) machines() {
-	for d := range days {
-		for range m.around(60) {
-			m.server.mail(&mail{at: day(d).Add(m.within(24 * time.Hour)), from: "shop@example.org", client: client{"shop", "10.0.0.7"}, to: m.fates([]string{m.stranger()}, 30, 40)})
+// addAutomatedMail generates mail from cron and from a web shop in a container.
+func (g *generator) addAutomatedMail() {
+	for d := range dayCount {
+		for range g.randomCount(60) {
+			g.mta.logMessage(&message{at: dayStart(d).Add(g.randomDuration(24 * time.Hour)), from: "shop@example.org", client: client{"shop", "10.0.0.7"}, to: g.assignOutcomes([]string{g.newExternalAddress()}, 30, 40)})
 		}
-		m.server.mail(&mail{at: day(d).Add(6*time.Hour + 25*time.Minute), program: 0, from: "root@mx1.example.org", to: []recipient{{"u000@example.org", sent}}})
+		g.mta.logMessage(&message{at: dayStart(d).Add(6*time.Hour + 25*time.Minute), localUID: 0, from: "root@mx1.example.org", to: []recipient{{"u000@example.org", outcomeSent}}})
 	}
 }
 
-// christmas: 40 people wish all their contacts well, and the office all customers, of whom some have moved.
-func (m *maker) christmas() {
+// addChristmasMail has 40 users send greetings to all their contacts. The office sends them to all customers, some of
+// whose addresses no longer exist.
+func (g *generator) addChristmasMail() {
 	for i := range 40 {
-		p := m.people[i*5]
-		at := day(14 + m.rnd.IntN(8)).Add(9*time.Hour + m.within(8*time.Hour))
-		for _, to := range inParts(p.contacts, 50) {
-			m.write(p, at, to)
-			at = at.Add(time.Minute + m.within(5*time.Minute))
+		p := g.users[i*5]
+		at := dayStart(14 + g.rnd.IntN(8)).Add(9*time.Hour + g.randomDuration(8*time.Hour))
+		for _, to := range splitIntoChunks(p.contacts, 50) {
+			g.sendAsUser(p, at, to)
+			at = at.Add(time.Minute + g.randomDuration(5*time.Minute))
 		}
 	}
 	const login = "office@example.org"
-	m.month.Logins = append(m.month.Logins, login)
+	g.month.Logins = append(g.month.Logins, login)
 	customers := make([]string, 700)
 	for i := range customers {
-		customers[i] = m.stranger()
+		customers[i] = g.newExternalAddress()
 	}
-	desk := client{"office.example.org", "192.0.2.131"}
-	for d := range days {
-		if !working(d) {
+	officeClient := client{"office.example.org", "192.0.2.131"}
+	for d := range dayCount {
+		if !isWorkingDay(d) {
 			continue
 		}
-		for range m.around(20) {
-			at := day(d).Add(8*time.Hour + m.within(9*time.Hour))
-			m.server.mail(&mail{at: at, login: login, from: login, client: desk, to: m.fates([]string{customers[m.rnd.IntN(len(customers))]}, 60, 50)})
+		for range g.randomCount(20) {
+			at := dayStart(d).Add(8*time.Hour + g.randomDuration(9*time.Hour))
+			g.mta.logMessage(&message{at: at, login: login, from: login, client: officeClient, to: g.assignOutcomes([]string{customers[g.rnd.IntN(len(customers))]}, 60, 50)})
 		}
 	}
-	at := day(16).Add(11 * time.Hour)
-	for _, to := range inParts(customers, 50) {
-		m.server.mail(&mail{at: at, login: login, from: login, client: desk, to: m.fates(to, 25, 40)})
-		at = at.Add(2*time.Minute + m.within(3*time.Minute))
+	at := dayStart(16).Add(11 * time.Hour)
+	for _, to := range splitIntoChunks(customers, 50) {
+		g.mta.logMessage(&message{at: at, login: login, from: login, client: officeClient, to: g.assignOutcomes(to, 25, 40)})
+		at = at.Add(2*time.Minute + g.randomDuration(3*time.Minute))
 	}
 }
 
-func inParts(list []string, size int) (parts [][]string) {
+func splitIntoChunks(list []string, size int) (parts [][]string) {
 	for len(list) > size {
 		parts, list = append(parts, list[:size]), list[size:]
 	}
 	return append(parts, list)
 }
 
-func recipients(n int, each func() string) []string {
+func makeRecipients(n int, each func() string) []string {
 	list := make([]string, n)
 	for i := range list {
 		list[i] = each()
@@ -101,6 +102,6 @@ func recipients(n int, each func() string) []string {
 	return list
 }
 
-func (m *maker) bot(n int) client {
-	return client{"unknown", fmt.Sprintf("198.19.%d.%d", 120+n, 1+m.rnd.IntN(250))}
+func (g *generator) botClient(n int) client {
+	return client{"unknown", fmt.Sprintf("198.19.%d.%d", 120+n, 1+g.rnd.IntN(250))}
 }

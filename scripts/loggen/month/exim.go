@@ -6,88 +6,88 @@ import (
 	"time"
 )
 
-// exim writes the main log of Exim 4.97. Logins to mailboxes are not in it.
-type exim struct{ *maker }
+// exim writes the main log of Exim 4.97, which does not include IMAP logins.
+type exim struct{ *generator }
 
-func (x *exim) line(at time.Time, format string, args ...any) {
-	x.log(at, at.Format("2006-01-02 15:04:05.000 -0700 ")+fmt.Sprintf(format, args...))
+func (e *exim) logf(at time.Time, format string, args ...any) {
+	e.addLine(at, at.Format("2006-01-02 15:04:05.000 -0700 ")+fmt.Sprintf(format, args...))
 }
 
-func (x *exim) mail(m *mail) string {
-	x.ids++
-	id := fmt.Sprintf("1v%04d-%011d-%04d", x.ids%10_000, x.ids, x.ids%10_000)
-	host := hostText(m.client)
+func (e *exim) logMessage(msg *message) string {
+	e.queueIDCount++
+	id := fmt.Sprintf("1v%04d-%011d-%04d", e.queueIDCount%10_000, e.queueIDCount, e.queueIDCount%10_000)
+	host := formatEximHost(msg.client)
 	switch {
-	case m.client.addr == "":
-		user := map[int]string{0: "root", 38: "list"}[m.program]
-		x.line(m.at, "%s <= %s U=%s P=local S=%d", id, m.from, user, 900+x.rnd.IntN(90_000))
-	case m.spam:
-		x.line(m.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam", id, host, m.login, m.from)
+	case msg.client.addr == "":
+		user := map[int]string{0: "root", 38: "list"}[msg.localUID]
+		e.logf(msg.at, "%s <= %s U=%s P=local S=%d", id, msg.from, user, 900+e.rnd.IntN(90_000))
+	case msg.rejectedAsSpam:
+		e.logf(msg.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam", id, host, msg.login, msg.from)
 		return id
 	default:
 		proto := "esmtps X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no"
-		if m.login != "" {
-			proto = "esmtpsa X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:" + m.login
+		if msg.login != "" {
+			proto = "esmtpsa X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:" + msg.login
 		}
-		x.line(m.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org", id, m.from, host, proto, 900+x.rnd.IntN(90_000), x.ids)
+		e.logf(msg.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org", id, msg.from, host, proto, 900+e.rnd.IntN(90_000), e.queueIDCount)
 	}
-	x.deliver(id, m)
+	e.logDeliveries(id, msg)
 	return id
 }
 
-// hostText names a client. Without a name of its own, it has what it called itself.
-func hostText(c client) string {
+// formatEximHost formats a client as Exim logs it. A client without a PTR name is shown with its HELO argument.
+func formatEximHost(c client) string {
 	if c.name == "unknown" {
 		return "([10.1.2.3]) [" + c.addr + "]"
 	}
 	return c.name + " [" + c.addr + "]"
 }
 
-// deliver writes what becomes of each recipient.
-func (x *exim) deliver(id string, m *mail) {
-	at := m.at
-	again := 10 * time.Minute
+// logDeliveries logs the delivery result for each recipient.
+func (e *exim) logDeliveries(id string, msg *message) {
+	at := msg.at
+	retryDelay := 10 * time.Minute
 	end := at
-	for _, r := range m.to {
-		at = at.Add(x.within(200 * time.Millisecond))
-		x.attempt(id, at, r.address, r.fate)
-		end = later(end, at)
-		if r.fate == late {
-			x.attempt(id, at.Add(again), r.address, sent)
-			end = later(end, at.Add(again))
+	for _, r := range msg.to {
+		at = at.Add(e.randomDuration(200 * time.Millisecond))
+		e.logAttempt(id, at, r.address, r.outcome)
+		end = maxTime(end, at)
+		if r.outcome == outcomeDeferred {
+			e.logAttempt(id, at.Add(retryDelay), r.address, outcomeSent)
+			end = maxTime(end, at.Add(retryDelay))
 		}
 	}
-	x.line(end.Add(100*time.Millisecond), "%s Completed", id)
+	e.logf(end.Add(100*time.Millisecond), "%s Completed", id)
 }
 
-func later(a, b time.Time) time.Time {
+func maxTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
 	return b
 }
 
-func (x *exim) attempt(id string, at time.Time, to string, f fate) {
+func (e *exim) logAttempt(id string, at time.Time, to string, f outcome) {
 	local, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
-		x.line(at, "%s => %s <%s> R=local_user T=maildir_home", id, local, to)
+		e.logf(at, "%s => %s <%s> R=local_user T=maildir_home", id, local, to)
 		return
 	}
 	n := 0
 	fmt.Sscanf(domain, "d%d.", &n)
-	host := fmt.Sprintf("R=dnslookup T=remote_smtp H=mx.%s [%s]", domain, exchanger(n))
+	host := fmt.Sprintf("R=dnslookup T=remote_smtp H=mx.%s [%s]", domain, mxAddr(n))
 	switch f {
-	case sent:
-		x.line(at, `%s => %s %s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=yes C="250 OK"`, id, to, host)
-	case late:
-		x.line(at, "%s == %s R=dnslookup T=remote_smtp defer (-44) H=mx.%s [%s]: SMTP error from remote mail server after RCPT TO:<%s>: 451 4.2.0 try again later", id, to, domain, exchanger(n), to)
-	case dead:
-		x.line(at, "%s ** %s %s: SMTP error from remote mail server after RCPT TO:<%s>: 550 5.1.1 no such user", id, to, host, to)
+	case outcomeSent:
+		e.logf(at, `%s => %s %s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=yes C="250 OK"`, id, to, host)
+	case outcomeDeferred:
+		e.logf(at, "%s == %s R=dnslookup T=remote_smtp defer (-44) H=mx.%s [%s]: SMTP error from remote mail server after RCPT TO:<%s>: 451 4.2.0 try again later", id, to, domain, mxAddr(n), to)
+	case outcomeBounced:
+		e.logf(at, "%s ** %s %s: SMTP error from remote mail server after RCPT TO:<%s>: 550 5.1.1 no such user", id, to, host, to)
 	}
 }
 
-func (x *exim) login(at time.Time, login string, from client, ok bool) {
+func (e *exim) logLogin(at time.Time, login string, from client, ok bool) {
 	if !ok {
-		x.line(at, "plain authenticator failed for %s: 535 Incorrect authentication data (set_id=%s)", hostText(from), login)
+		e.logf(at, "plain authenticator failed for %s: 535 Incorrect authentication data (set_id=%s)", formatEximHost(from), login)
 	}
 }

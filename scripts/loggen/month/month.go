@@ -1,12 +1,13 @@
-// Package month makes the mail log of a month, a December with 200 users who send through this server, and tells which
-// accounts were hacked in it. It is for tests that must find those and no others:
+// Package month generates a synthetic mail log for one December in which 200 users send through the server, and records
+// which accounts were compromised. Tests use it to check that exactly those accounts are detected:
 //
 //	m := month.New(month.Options{Seed: 1})
 //	for _, line := range m.Lines { ... }
-//	for _, h := range m.Hacked { ... h.Login, h.Bad[0] ... }
+//	for _, c := range m.Compromised { ... c.Login, c.SpamQueueIDs[0] ... }
 //
-// The same options give the same log. What the honest do that looks bad stands in honest.go and bulk.go, what the hackers
-// do in hacked.go. All addresses and domains are those for documentation and benchmarks (RFC 5737, 3849, 2544, 2606).
+// The same options always produce the same log. Legitimate behavior that looks suspicious is defined in legitimate.go
+// and bulk.go, and the attacks are in compromised.go. All addresses and domains are reserved for documentation and
+// benchmarks (RFC 5737, 3849, 2544, 2606).
 package month
 
 import (
@@ -16,134 +17,138 @@ import (
 	"time"
 )
 
-// Options choose a month. The zero value works.
+// Options selects the log to generate. The zero value is valid.
 type Options struct {
 	Seed uint64
-	Exim bool // the log of Exim, in place of Postfix and Dovecot
+	Exim bool // write an Exim log instead of a Postfix and Dovecot log
 }
 
-// Month is a log and the truth about it.
+// Month is a synthetic log and its ground truth.
 type Month struct {
-	Lines  []string // in the order of their stamps
-	Logins []string // all accounts that send
+	Lines  []string // log lines in timestamp order
+	Logins []string // all accounts that send mail
 	Hacked []Hacked
 }
 
-// Hacked is an account that somebody else sends with.
+// CompromisedAccount describes an account that an attacker uses to send spam.
 type Hacked struct {
 	Login string    `json:"login"`
 	Story string    `json:"story"`
-	First time.Time `json:"first"` // when the first bad message came in
-	Bad   []string  `json:"bad"`   // the queue ids of the bad messages, the first one first
+	First time.Time `json:"first"` // arrival time of the first spam message
+	Bad   []string  `json:"bad"`   // queue IDs of the spam messages, in order
 }
 
-// Start is the midnight that the month begins with, a Monday. It has 31 days.
+// Start is the beginning of the month, midnight on a Monday. The month has 31 days.
 var Start = time.Date(2025, time.December, 1, 0, 0, 0, 0, time.FixedZone("CET", 3600))
 
-const days = 31
+const dayCount = 31
 
-// New makes a month.
+// New generates the log for one month.
 func New(o Options) *Month {
-	m := &maker{rnd: rand.New(rand.NewPCG(o.Seed, 2512)), month: new(Month)}
-	m.server = &postfix{maker: m}
+	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 2512)), month: new(Month)}
+	g.mta = &postfix{generator: g}
 	if o.Exim {
-		m.server = &exim{maker: m}
+		g.mta = &exim{generator: g}
 	}
-	m.hire()
-	m.everyday()
-	m.special()
-	m.bulk()
-	m.hack()
-	m.strangers()
-	slices.SortStableFunc(m.lines, func(a, b line) int { return a.at.Compare(b.at) })
-	m.month.Lines = make([]string, len(m.lines))
-	for i, l := range m.lines {
-		m.month.Lines[i] = l.text
+	g.createUsers()
+	g.addDailyActivity()
+	g.addOneOffEvents()
+	g.addBulkMail()
+	g.addCompromisedAccounts()
+	g.addInboundTraffic()
+	slices.SortStableFunc(g.lines, func(a, b logLine) int { return a.at.Compare(b.at) })
+	g.month.Lines = make([]string, len(g.lines))
+	for i, l := range g.lines {
+		g.month.Lines[i] = l.text
 	}
-	return m.month
+	return g.month
 }
 
-// maker makes one month.
-type maker struct {
-	rnd    *rand.Rand
-	server server
-	people []*person
-	lines  []line
-	month  *Month
-	ids    int // queue ids given so far
+// generator holds the state for generating one Month.
+type generator struct {
+	rnd          *rand.Rand
+	mta          logWriter
+	users        []*user
+	lines        []logLine
+	month        *Month
+	queueIDCount int // number of queue IDs assigned so far
 }
 
-type line struct {
+type logLine struct {
 	at   time.Time
 	text string
 }
 
-// A server writes the log.
-type server interface {
-	// mail writes all lines about a message and returns its queue id.
-	mail(m *mail) string
-	// login writes the lines about a login to a mailbox.
-	login(at time.Time, login string, from client, ok bool)
+// A logWriter writes log lines in the format of one MTA.
+type logWriter interface {
+	// logMessage writes all lines for a message and returns its queue ID.
+	logMessage(msg *message) string
+	// logLogin writes the lines for a login attempt.
+	logLogin(at time.Time, logLogin string, from client, ok bool)
 }
 
-// A mail is a message and what becomes of it.
-type mail struct {
-	at      time.Time
-	login   string // who has logged in; empty for a machine, a program or a stranger
-	program int    // the user id of a program on this host, if there is no client
-	client  client
-	from    string
-	to      []recipient
-	spam    bool // our own filter refuses it
+// A message is an email with the delivery outcome for each recipient.
+type message struct {
+	at             time.Time
+	login          string // SASL user name; empty for unauthenticated mail
+	localUID       int    // UID of the submitting local program, if there is no client
+	client         client
+	from           string
+	to             []recipient
+	rejectedAsSpam bool // the local spam filter rejects the message
 }
 
 type client struct{ name, addr string }
 
 type recipient struct {
 	address string
-	fate    fate
+	outcome outcome
 }
 
-// fate is what becomes of a recipient.
-type fate uint8
+// outcome is the delivery result for one recipient.
+type outcome uint8
 
 const (
-	sent fate = iota
-	late      // deferred, and sent ten minutes later
-	dead      // the other side does not know it, or does not want the message
+	outcomeSent     outcome = iota
+	outcomeDeferred         // deferred, then delivered ten minutes later
+	outcomeBounced          // the remote server rejects the recipient or the message
 )
 
-func (m *maker) log(at time.Time, text string) { m.lines = append(m.lines, line{at, text}) }
+func (g *generator) addLine(at time.Time, text string) { g.lines = append(g.lines, logLine{at, text}) }
 
-func (m *maker) stamp(at time.Time) string { return at.Format("2006-01-02T15:04:05.000000-07:00") }
+func (g *generator) formatTimestamp(at time.Time) string {
+	return at.Format("2006-01-02T15:04:05.000000-07:00")
+}
 
-// chance is true in one of n cases.
-func (m *maker) chance(n int) bool { return m.rnd.IntN(n) == 0 }
+// oneIn returns true with probability 1/n.
+func (g *generator) oneIn(n int) bool { return g.rnd.IntN(n) == 0 }
 
-// within is a random time span shorter than d.
-func (m *maker) within(d time.Duration) time.Duration { return time.Duration(m.rnd.Int64N(int64(d))) }
+// randomDuration returns a random duration shorter than d.
+func (g *generator) randomDuration(d time.Duration) time.Duration {
+	return time.Duration(g.rnd.Int64N(int64(d)))
+}
 
-// around is a number between half of n and one and a half times n.
-func (m *maker) around(n float64) int {
-	x := n * (0.5 + m.rnd.Float64())
+// randomCount returns a random integer between about 0.5*n and 1.5*n.
+func (g *generator) randomCount(n float64) int {
+	x := n * (0.5 + g.rnd.Float64())
 	i := int(x)
-	if m.rnd.Float64() < x-float64(i) {
+	if g.rnd.Float64() < x-float64(i) {
 		i++
 	}
 	return i
 }
 
-func day(n int) time.Time { return Start.AddDate(0, 0, n) }
+func dayStart(n int) time.Time { return Start.AddDate(0, 0, n) }
 
-// stranger is a recipient that nobody here has written to.
-func (m *maker) stranger() string {
-	return fmt.Sprintf("r%d@d%d.example", m.rnd.IntN(1e6), m.domain())
+// newExternalAddress returns a random external email address that no user has written to before.
+func (g *generator) newExternalAddress() string {
+	return fmt.Sprintf("r%d@d%d.example", g.rnd.IntN(1e6), g.randomDomain())
 }
 
-// domain is the number of a domain elsewhere. Some have many mailboxes.
-func (m *maker) domain() int {
-	if m.chance(2) {
-		return m.rnd.IntN(8)
+// randomDomain returns the number of an external domain. Half of the results are one of eight large providers.
+func (g *generator) randomDomain() int {
+	if g.oneIn(2) {
+		return g.rnd.IntN(8)
 	}
-	return 8 + m.rnd.IntN(400)
+	return 8 + g.rnd.IntN(400)
 }

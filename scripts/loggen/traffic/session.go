@@ -6,261 +6,264 @@ import (
 	"time"
 )
 
-// This file has what a site makes of a message or a login, and writes the lines.
+// This file simulates how the site's MTA handles messages and logins, and writes the resulting log lines.
 
-// A message is offered in a session of its own.
+// A message is an email that a client tries to deliver in a separate session.
 type message struct {
-	from  string
-	to    []string
-	spam  bool
-	retry time.Duration // when it comes again if it is refused temporarily (4xx), and later ever more slowly; 0: never
-	tries int
-	pool  []*who // who of them brings it then; nil: the same host
-	queue *queued
+	from       string
+	to         []string
+	spam       bool
+	retryDelay time.Duration // delay before retrying after a 4xx reply, which grows with each retry; 0 disables retries
+	attempts   int
+	pool       []*actor // hosts from which a retry may come; nil means the same host
+	queue      *queuedMessage
 }
 
-// A triplet is what greylisting knows a message by.
-type triplet struct {
+// A greylistKey is the triplet by which greylisting identifies a message.
+type greylistKey struct {
 	net      netip.Prefix
 	from, to string
 }
 
-type minute struct {
-	number   time.Duration
+type connectionRate struct {
+	minute   time.Duration
 	connects int
 }
 
-// refusals in one session after which Postfix hangs up.
-const hardLimit = 20
+// hardErrorLimit is the number of rejections in one session after which Postfix disconnects.
+const hardErrorLimit = 20
 
-// offer is a session in which a message is brought.
-func (s *site) offer(w *who, x message) {
-	if s.over(w.at) {
+// attemptDelivery writes a session in which the actor tries to deliver x.
+func (s *site) attemptDelivery(a *actor, x message) {
+	if s.isAfterEnd(a.now) {
 		return
 	}
-	w.connect()
-	x.queue = w.queues(x.queue)
+	a.connect()
+	x.queue = a.enqueue(x.queue)
 	switch {
-	case s.crowded(w):
-		w.log("smtpd", "disconnect from %s commands=0/0", w.client())
-		s.again(w, x)
+	case s.exceedsRateLimit(a):
+		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
+		s.retryLater(a, x)
 		return
-	case s.postpones(w, x):
-		w.log("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", w.client(), len(x.to), 3+len(x.to))
-		s.again(w, x)
+	case s.applyGreylisting(a, x):
+		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", a.client(), len(x.to), 3+len(x.to))
+		s.retryLater(a, x)
 		return
 	}
-	q, good, bad := s.recipients(w, x)
+	q, good, bad := s.handleRecipients(a, x)
 	if len(good) > 0 {
-		s.take(w, q, good, x)
+		s.handleData(a, q, good, x)
 	}
-	if len(bad) == hardLimit {
-		w.log("smtpd", "too many errors after RCPT from %s", w.client())
+	if len(bad) == hardErrorLimit {
+		a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 	}
 	data := min(1, len(good))
-	w.log("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=%d/%d data=%d quit=1 commands=%d/%d",
-		w.client(), len(good), len(good)+len(bad), data, 3+len(good)+data, 3+len(good)+len(bad)+data)
-	if s.soft && len(bad) > 0 {
+	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=%d/%d data=%d quit=1 commands=%d/%d",
+		a.client(), len(good), len(good)+len(bad), data, 3+len(good)+data, 3+len(good)+len(bad)+data)
+	if s.defersUnknown && len(bad) > 0 {
 		x.to = bad
-		s.again(w, x)
+		s.retryLater(a, x)
 	}
 }
 
-// again lets a message that was refused temporarily come back.
-func (s *site) again(w *who, x message) {
-	const most = 12
-	if x.tries++; x.retry == 0 || x.tries == most {
+// retryLater schedules another delivery attempt for a deferred message.
+func (s *site) retryLater(a *actor, x message) {
+	const maxAttempts = 12
+	if x.attempts++; x.retryDelay == 0 || x.attempts == maxAttempts {
 		return
 	}
-	later := *w
+	later := *a
 	if x.pool != nil {
-		later = *pick(s.rnd, x.pool)
-		later.at = w.at
+		later = *randomElement(s.rnd, x.pool)
+		later.now = a.now
 	}
-	later.about(x.retry)
-	x.retry = x.retry * 3 / 2
-	s.offer(&later, x)
+	later.waitAbout(x.retryDelay)
+	x.retryDelay = x.retryDelay * 3 / 2
+	s.attemptDelivery(&later, x)
 }
 
-// crowded refuses the connection of who makes too many in a minute.
-func (s *site) crowded(w *who) bool {
-	now := minute{number: w.at / time.Minute}
-	if m := s.connects[w.addr]; m.number == now.number {
-		now = m
+// exceedsRateLimit counts a connection from the actor and reports whether it exceeds the per-minute limit. If so, it
+// logs a warning.
+func (s *site) exceedsRateLimit(a *actor) bool {
+	now := connectionRate{minute: a.now / time.Minute}
+	if rate := s.connects[a.addr]; rate.minute == now.minute {
+		now = rate
 	}
 	now.connects++
-	s.connects[w.addr] = now
-	if s.limit == 0 || now.connects <= s.limit {
+	s.connects[a.addr] = now
+	if s.connectionRateLimit == 0 || now.connects <= s.connectionRateLimit {
 		return false
 	}
-	w.log("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp", now.connects, w.client())
+	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp", now.connects, a.client())
 	return true
 }
 
-// postpones greylists a message if no other one of its network has ever come back.
-func (s *site) postpones(w *who, x message) bool {
-	net, _ := w.addr.Prefix(64)
-	if w.addr.Is4() {
-		net, _ = w.addr.Prefix(24)
+// applyGreylisting defers x and returns true, unless a message from the same network has already passed greylisting.
+func (s *site) applyGreylisting(a *actor, x message) bool {
+	net, _ := a.addr.Prefix(64)
+	if a.addr.Is4() {
+		net, _ = a.addr.Prefix(24)
 	}
-	if since, ok := s.passed[net]; s.greylisting == 0 || ok && w.at >= since {
+	if since, ok := s.greylistPassedAt[net]; s.greylistDelay == 0 || ok && a.now >= since {
 		return false
 	}
-	key := triplet{net, x.from, x.to[0]}
-	if first, ok := s.asked[key]; !ok {
-		s.asked[key] = w.at
-	} else if w.at-first >= s.greylisting {
-		s.passed[net] = w.at // hosts are not made in the order of time: others may have been here earlier
+	key := greylistKey{net, x.from, x.to[0]}
+	if first, ok := s.greylistedAt[key]; !ok {
+		s.greylistedAt[key] = a.now
+	} else if a.now-first >= s.greylistDelay {
+		s.greylistPassedAt[net] = a.now // hosts are not generated in time order, so this may replace another time
 		return false
 	}
 	for _, to := range x.to {
 		if isTrap(to) {
-			w.offence("trap")
+			a.recordOffence("trap")
 		}
-		w.refuses("NOQUEUE", "450 4.2.0 <"+to+">: Recipient address rejected: Greylisted, see http://postgrey.example.org/", x.from, to)
+		a.logRejection("NOQUEUE", "450 4.2.0 <"+to+">: Recipient address rejected: Greylisted, see http://postgrey.example.org/", x.from, to)
 	}
 	return true
 }
 
-// recipients answers each RCPT. q is the message's number as soon as it has a good recipient.
-func (s *site) recipients(w *who, x message) (q string, good, bad []string) {
+// handleRecipients processes each RCPT command. q is the queue ID once a recipient has been accepted, and NOQUEUE
+// before that.
+func (s *site) handleRecipients(a *actor, x message) (q string, good, bad []string) {
 	reply := "550"
-	if s.soft {
+	if s.defersUnknown {
 		reply = "450"
 	}
 	q = "NOQUEUE"
 	for _, to := range x.to {
-		if s.late || s.exists(to, w.at) {
+		if s.bouncesUnknown || s.mailboxExists(to, a.now) {
 			if good = append(good, to); len(good) == 1 {
-				q = w.id()
-				w.log("smtpd", "%s: client=%s", q, w.client())
+				q = a.nextQueueID()
+				a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 			}
 			continue
 		}
-		w.offence(offenceOf(to))
-		w.refuses(q, reply+" "+reply[:1]+".1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", x.from, to)
-		if bad = append(bad, to); len(bad) == hardLimit {
+		a.recordOffence(rejectionEvent(to))
+		a.logRejection(q, reply+" "+reply[:1]+".1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", x.from, to)
+		if bad = append(bad, to); len(bad) == hardErrorLimit {
 			break
 		}
 	}
 	return q, good, bad
 }
 
-func (w *who) refuses(q, reply, from, to string) {
-	w.log("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, w.client(), reply, from, to, w.helo())
+func (a *actor) logRejection(q, reply, from, to string) {
+	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>", q, a.client(), reply, from, to, a.heloName())
 }
 
-func (w *who) helo() string {
-	if w.name == "unknown" {
+func (a *actor) heloName() string {
+	if a.name == "unknown" {
 		return "mail.example.com"
 	}
-	return w.name
+	return a.name
 }
 
 func isTrap(to string) bool {
 	return to == "honeypot@example.org" || strings.HasSuffix(to, "@old.example.org")
 }
 
-func offenceOf(to string) string {
+func rejectionEvent(to string) string {
 	if isTrap(to) {
 		return "trap"
 	}
 	return "unknown_recipient"
 }
 
-// take is what happens behind DATA.
-func (s *site) take(w *who, q string, good []string, x message) {
-	w.log("cleanup", "%s: message-id=<%s@%s>", q, q, w.helo())
-	if x.spam && s.odds(s.filter) {
+// handleData writes the lines that follow the DATA command: the content filter's verdict and the deliveries.
+func (s *site) handleData(a *actor, q string, good []string, x message) {
+	a.logPostfix("cleanup", "%s: message-id=<%s@%s>", q, q, a.heloName())
+	if x.spam && s.withProbability(s.spamRejectRate) {
 		what := "spam_reject"
 		if isTrap(good[0]) {
 			what = "trap"
 		}
-		w.offence(what)
-		w.log("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-			q, w.client(), x.from, good[0], w.helo())
+		a.recordOffence(what)
+		a.logPostfix("cleanup", "%s: milter-reject: END-OF-MESSAGE from %s: 5.7.1 Spam message rejected; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+			q, a.client(), x.from, good[0], a.heloName())
 		return
 	}
-	w.log("qmgr", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", q, x.from, s.some(500, 500_000), len(good))
-	there := false
+	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", q, x.from, s.randInt(500, 500_000), len(good))
+	valid := false
 	for _, to := range good {
-		there = s.stores(w, q, to) || there
+		valid = s.deliverToMailbox(a, q, to) || valid
 	}
-	w.log("qmgr", "%s: removed", q)
-	if there {
-		w.delivered(!x.spam)
+	a.logPostfix("qmgr", "%s: removed", q)
+	if valid {
+		a.recordDelivery(!x.spam)
 	}
 }
 
-// stores brings an accepted message to a mailbox, if there is one.
-func (s *site) stores(w *who, q, to string) bool {
-	if !s.exists(to, w.at) {
-		w.offence(offenceOf(to))
-		w.log("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <%s> User doesn't exist: %s (in reply to RCPT TO command))", q, to, to, to)
+// deliverToMailbox delivers an accepted message, or bounces it if the mailbox does not exist. It reports whether the
+// message was delivered.
+func (s *site) deliverToMailbox(a *actor, q, to string) bool {
+	if !s.mailboxExists(to, a.now) {
+		a.recordOffence(rejectionEvent(to))
+		a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <%s> User doesn't exist: %s (in reply to RCPT TO command))", q, to, to, to)
 		return false
 	}
 	if isTrap(to) {
-		w.offence("trap")
+		a.recordOffence("trap")
 	}
-	w.log("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0.1/0/0/0, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, to)
+	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0.1/0/0/0, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, to)
 	return true
 }
 
-// enter is a login at the mailbox server, or at submission to send a message.
-func (s *site) enter(w *who, user string, right, submission bool) {
-	w.arrives(true)
+// attemptLogin writes an IMAP login or, if submission is set, a login on the submission port to send a message.
+func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
+	a.beginConnection(true)
 	switch {
 	case right && submission:
-		w.entered()
-		q := w.id()
-		w.log("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", q, w.client(), user)
-		w.log("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, user, s.some(500, 500_000))
-		w.log("qmgr", "%s: removed", q)
+		a.recordLogin()
+		q := a.nextQueueID()
+		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", q, a.client(), user)
+		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, user, s.randInt(500, 500_000))
+		a.logPostfix("qmgr", "%s: removed", q)
 	case right:
-		w.entered()
-		w.line("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%08x>", user, w.addr, w.pid, s.rnd.Uint32())
+		a.recordLogin()
+		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, session=<%08x>", user, a.addr, a.pid, s.rnd.Uint32())
 	case submission:
-		w.offence("auth_failure")
+		a.recordOffence("auth_failure")
 		name := ", sasl_username=" + user
-		if s.nameless {
+		if s.omitsFailedUser {
 			name = ""
 		}
-		w.log("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", w.client(), name)
+		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", a.client(), name)
 	default:
-		w.offence("auth_failure")
-		w.line("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<%08x>", user, w.addr, s.rnd.Uint32())
+		a.recordOffence("auth_failure")
+		a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, TLS, session=<%08x>", user, a.addr, s.rnd.Uint32())
 	}
 }
 
-// ---- the truth, of which nothing is kept that comes after the log's end
+// The following methods record the ground truth. They ignore events after the end of the log.
 
-// offence remembers what an attacker did, under the name that maillog has for it.
-func (w *who) offence(what string) {
-	if w.m.over(w.at) {
+// recordOffence records an offence of the host. what is the event name that package maillog uses.
+func (a *actor) recordOffence(what string) {
+	if a.gen.isAfterEnd(a.now) {
 		return
 	}
-	w.h.Refused++
-	if w.h.Attacker {
-		w.h.Offences = append(w.h.Offences, Offence{int(w.at / time.Second), what})
-		w.visit.offences = append(w.visit.offences, offence{w.at, what})
+	a.host.Refused++
+	if a.host.Attacker {
+		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), what})
+		a.conn.offences = append(a.conn.offences, offence{a.now, what})
 	}
 }
 
-// delivered remembers a message that somebody got.
-func (w *who) delivered(wanted bool) {
-	if w.m.over(w.at) {
+// recordDelivery records a message that reached a mailbox.
+func (a *actor) recordDelivery(wanted bool) {
+	if a.gen.isAfterEnd(a.now) {
 		return
 	}
-	w.h.Accepted++
-	if wanted && !w.h.Attacker {
-		w.h.Messages = append(w.h.Messages, int(w.at/time.Second))
-		w.visit.messages = append(w.visit.messages, w.at)
+	a.host.Accepted++
+	if wanted && !a.host.Attacker {
+		a.host.Messages = append(a.host.Messages, int(a.now/time.Second))
+		a.conn.messages = append(a.conn.messages, a.now)
 	}
 }
 
-func (w *who) entered() {
-	if !w.m.over(w.at) && !w.h.Attacker {
-		w.h.Logins = append(w.h.Logins, int(w.at/time.Second))
-		w.visit.logins = append(w.visit.logins, w.at)
+func (a *actor) recordLogin() {
+	if !a.gen.isAfterEnd(a.now) && !a.host.Attacker {
+		a.host.Logins = append(a.host.Logins, int(a.now/time.Second))
+		a.conn.logins = append(a.conn.logins, a.now)
 	}
 }

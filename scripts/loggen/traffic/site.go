@@ -7,95 +7,94 @@ import (
 	"time"
 )
 
-// A site is the mail host of a log with random habits, and has some itself.
+// A site is the receiving mail host of a randomized log. Its configuration is also random.
 type site struct {
-	*maker
-	attackers bool // hosts that are made now
+	*generator
+	addingAttackers bool // the hosts that are currently being generated are attackers
 
-	users, gone int                            // accounts, and deleted ones that still get mail
-	greylisting time.Duration                  // how long a stranger has to wait; 0: not at all
-	asked       map[triplet]time.Duration      // when a message was greylisted first
-	passed      map[netip.Prefix]time.Duration // since when nobody of a network has to wait: one has come back
-	limit       int                            // connections a minute from one address; 0: any number
-	connects    map[netip.Addr]minute
-	filter      float64 // share of the spam that is refused
-	postscreen  bool
-	late        bool // unknown recipients are accepted and bounced
-	soft        bool // they are refused temporarily (4xx), as they are while accounts are moved here
-	nameless    bool // the log does not say whose login failed
-	outage      [2]time.Duration
-	taken       map[netip.Prefix]bool
+	userCount, deletedUserCount int                            // number of accounts, and of deleted accounts that still get mail
+	greylistDelay               time.Duration                  // greylisting delay for unknown clients; 0 disables it
+	greylistedAt                map[greylistKey]time.Duration  // time at which each message was first greylisted
+	greylistPassedAt            map[netip.Prefix]time.Duration // time at which each network passed greylisting
+	connectionRateLimit         int                            // connections per minute from one address; 0 means no limit
+	connects                    map[netip.Addr]connectionRate
+	spamRejectRate              float64 // fraction of spam that the content filter rejects
+	postscreen                  bool
+	bouncesUnknown              bool // unknown recipients are accepted and bounced later
+	defersUnknown               bool // unknown recipients are deferred (4xx), as during a migration
+	omitsFailedUser             bool // failed logins are logged without the user name
+	userDBOutage                [2]time.Duration
+	usedPrefixes                map[netip.Prefix]bool
 }
 
-func newSite(o HabitOptions) *site {
-	m := &maker{rnd: rand.New(rand.NewPCG(o.Seed, 0x686162697473)), byKey: map[netip.Prefix]*Host{}}
-	m.o.Seed, m.end = o.Seed, time.Duration(o.Days)*day
-	s := &site{maker: m, taken: map[netip.Prefix]bool{}, asked: map[triplet]time.Duration{}, passed: map[netip.Prefix]time.Duration{}, connects: map[netip.Addr]minute{}}
-	s.users = s.some(30, 2000)
-	s.gone = 1 + int(float64(s.users)*s.between(0.05, 1))
-	if s.odds(0.4) {
-		s.greylisting = s.span(time.Minute, 15*time.Minute)
+func newSite(o RandomizedOptions) *site {
+	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 0x686162697473)), hostByPrefix: map[netip.Prefix]*Host{}}
+	g.opts.Seed, g.end = o.Seed, time.Duration(o.Days)*day
+	s := &site{generator: g, usedPrefixes: map[netip.Prefix]bool{}, greylistedAt: map[greylistKey]time.Duration{}, greylistPassedAt: map[netip.Prefix]time.Duration{}, connects: map[netip.Addr]connectionRate{}}
+	s.userCount = s.randInt(30, 2000)
+	s.deletedUserCount = 1 + int(float64(s.userCount)*s.logUniform(0.05, 1))
+	if s.withProbability(0.4) {
+		s.greylistDelay = s.randDuration(time.Minute, 15*time.Minute)
 	}
-	if s.odds(0.8) {
-		s.filter = 0.2 + 0.75*s.rnd.Float64()
+	if s.withProbability(0.8) {
+		s.spamRejectRate = 0.2 + 0.75*s.rnd.Float64()
 	}
-	if s.odds(0.3) {
-		s.limit = s.some(20, 300)
+	if s.withProbability(0.3) {
+		s.connectionRateLimit = s.randInt(20, 300)
 	}
-	s.postscreen, s.late, s.soft, s.nameless = s.odds(0.4), s.odds(0.1), s.odds(0.1), s.odds(0.4)
-	if s.odds(0.2) { // the user database is away, and nobody is known
-		s.outage[0] = s.moment()
-		s.outage[1] = s.outage[0] + s.span(time.Minute, time.Hour)
+	s.postscreen, s.bouncesUnknown, s.defersUnknown, s.omitsFailedUser = s.withProbability(0.4), s.withProbability(0.1), s.withProbability(0.1), s.withProbability(0.4)
+	if s.withProbability(0.2) { // during a user database outage, all recipients are unknown
+		s.userDBOutage[0] = s.randomTime()
+		s.userDBOutage[1] = s.userDBOutage[0] + s.randDuration(time.Minute, time.Hour)
 	}
 	return s
 }
 
-func (s *site) moment() time.Duration { return time.Duration(s.rnd.Int64N(int64(s.end))) }
+func (s *site) randomTime() time.Duration { return time.Duration(s.rnd.Int64N(int64(s.end))) }
 
-// ---- addresses
-
-// network takes a /24 or a /48. Others may have addresses in it: attackers and honest people are customers of the same hosters.
-func (s *site) network() netip.Prefix {
-	if s.odds(0.15) {
+// randomNetwork returns a random /24 or /48. It may already be in use, because attackers and legitimate senders are
+// customers of the same hosting providers.
+func (s *site) randomNetwork() netip.Prefix {
+	if s.withProbability(0.15) {
 		return netip.PrefixFrom(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, byte(s.rnd.IntN(256)), byte(s.rnd.IntN(256))}), 48)
 	}
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{198, byte(18 + s.rnd.IntN(2)), byte(s.rnd.IntN(256)), 0}), 24)
 }
 
-// newcomer is a host with an address of a network that nobody had before.
-func (s *site) newcomer(net netip.Prefix, kind string) *who {
-	var a netip.Addr
+// newHostIn creates a host with a previously unused address in net.
+func (s *site) newHostIn(net netip.Prefix, role string) *actor {
+	var addr netip.Addr
 	for {
 		if net.Addr().Is4() {
 			b := net.Addr().As4()
 			b[3] = byte(1 + s.rnd.IntN(254))
-			a = netip.AddrFrom4(b)
+			addr = netip.AddrFrom4(b)
 		} else {
 			b := net.Addr().As16()
 			b[6], b[7], b[15] = byte(s.rnd.IntN(256)), byte(s.rnd.IntN(256)), byte(1+s.rnd.IntN(255))
-			a = netip.AddrFrom16(b)
+			addr = netip.AddrFrom16(b)
 		}
-		if p := Area(a); !s.taken[p] {
-			s.taken[p] = true
+		if p := SourcePrefix(addr); !s.usedPrefixes[p] {
+			s.usedPrefixes[p] = true
 			break
 		}
-		if s.odds(0.05) {
-			net = s.network() // this one is full
+		if s.withProbability(0.05) {
+			net = s.randomNetwork() // the network is probably full, so try another
 		}
 	}
-	w := s.host(a.String(), kind, s.attackers)
-	w.name = "unknown"
-	if s.odds(0.9) != s.attackers {
-		w.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), pick(s.rnd, []string{"com", "net"}))
+	a := s.newActor(addr.String(), role, s.addingAttackers)
+	a.name = "unknown"
+	if s.withProbability(0.9) != s.addingAttackers {
+		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
-	if w.at = s.moment(); s.attackers {
-		w.at = w.at * 4 / 5 // the log shall have more than the beginning of it
+	if a.now = s.randomTime(); s.addingAttackers {
+		a.now = a.now * 4 / 5 // start early enough for the log to cover more than the attack's beginning
 	}
-	return w
+	return a
 }
 
-// Area is what is blocked with an address.
-func Area(a netip.Addr) netip.Prefix {
+// SourcePrefix returns the prefix that is blocked for an address: its /32 for IPv4 and its /64 for IPv6.
+func SourcePrefix(a netip.Addr) netip.Prefix {
 	bits := 32
 	if a.Is6() {
 		bits = 64
@@ -104,55 +103,56 @@ func Area(a netip.Addr) netip.Prefix {
 	return p
 }
 
-// hop takes another address of the same host: IPv6 has a new one each day, or for each connection.
-func (w *who) hop() {
-	if w.addr.Is6() {
-		b := w.addr.As16()
+// rotateIPv6Addr switches an IPv6 host to another address in its /64, as such hosts do daily or for each connection.
+func (a *actor) rotateIPv6Addr() {
+	if a.addr.Is6() {
+		b := a.addr.As16()
 		for i := 8; i < 16; i++ {
-			b[i] = byte(w.m.rnd.IntN(256))
+			b[i] = byte(a.gen.rnd.IntN(256))
 		}
-		w.addr = netip.AddrFrom16(b)
+		a.addr = netip.AddrFrom16(b)
 	}
 }
 
-func (s *site) stranger(kind string) *who { return s.newcomer(s.network(), kind) }
+func (s *site) newHost(role string) *actor { return s.newHostIn(s.randomNetwork(), role) }
 
-// pool is a sender with several hosts, in one network or a few.
-func (s *site) pool(kind string, hosts, networks int) []*who {
-	var pool []*who
+// newPool creates a sender's pool of hosts, spread over the given number of networks.
+func (s *site) newPool(role string, hosts, networks int) []*actor {
+	var pool []*actor
 	var nets []netip.Prefix
 	for range networks {
-		nets = append(nets, s.network())
+		nets = append(nets, s.randomNetwork())
 	}
 	for range hosts {
-		pool = append(pool, s.newcomer(pick(s.rnd, nets), kind))
+		pool = append(pool, s.newHostIn(randomElement(s.rnd, nets), role))
 	}
 	return pool
 }
 
-// ---- recipients
-
-func (s *site) user() string   { return fmt.Sprintf("u%d@example.org", s.rnd.IntN(s.users)) }
-func (s *site) former() string { return fmt.Sprintf("gone%d@example.org", s.rnd.IntN(s.gone)) }
-func (s *site) guess() string  { return fmt.Sprintf("try%d@example.org", s.rnd.IntN(1e7)) }
-func (s *site) trap() string {
-	return pick(s.rnd, []string{"honeypot@example.org", "info@old.example.org"})
+func (s *site) randomUser() string { return fmt.Sprintf("u%d@example.org", s.rnd.IntN(s.userCount)) }
+func (s *site) randomDeletedUser() string {
+	return fmt.Sprintf("gone%d@example.org", s.rnd.IntN(s.deletedUserCount))
+}
+func (s *site) randomUnknownUser() string { return fmt.Sprintf("try%d@example.org", s.rnd.IntN(1e7)) }
+func (s *site) randomSpamtrap() string {
+	return randomElement(s.rnd, []string{"honeypot@example.org", "info@old.example.org"})
 }
 
-// readers are people whom a sender writes to; a share of them has left.
-func (s *site) readers(n int, dead float64) []string {
+// recipientList returns n random recipients, of which the fraction stale are deleted accounts.
+func (s *site) recipientList(n int, stale float64) []string {
 	list := make([]string, n)
 	for i := range list {
-		if list[i] = s.user(); s.odds(dead) {
-			list[i] = s.former()
+		if list[i] = s.randomUser(); s.withProbability(stale) {
+			list[i] = s.randomDeletedUser()
 		}
 	}
 	return list
 }
 
-// exists says whether a recipient has a mailbox. Every third of those that are gone is deleted in the time of the log only.
-func (s *site) exists(rcpt string, at time.Duration) bool {
-	if at >= s.outage[0] && at < s.outage[1] {
+// mailboxExists reports whether rcpt has a mailbox at the given time. A third of the deleted accounts are only deleted
+// at some point during the log.
+func (s *site) mailboxExists(rcpt string, at time.Duration) bool {
+	if at >= s.userDBOutage[0] && at < s.userDBOutage[1] {
 		return false
 	}
 	var n uint64

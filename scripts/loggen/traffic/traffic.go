@@ -1,10 +1,11 @@
-// Package traffic makes up a day in the log of a mail host with Postfix and Dovecot, with attackers, ordinary senders, and honest hosts
-// that look bad: and it knows which is which. The log is a pure function of the Options. Habits makes another log, of hosts that were
-// not written down one by one.
+// Package traffic generates synthetic logs of a mail host that runs Postfix and Dovecot, together with the ground truth
+// about each client. New generates one day of scripted hosts: attackers, ordinary senders, and legitimate hosts that
+// look suspicious. NewRandomized generates hosts whose behavior is drawn from random distributions. Each log is a pure
+// function of its options.
 //
-// Stamps are ISO 8601 in UTC, as rsyslog writes them. Attackers are documentation and benchmark addresses (198.18/15,
-// 198.51.100/23, 2001:db8::/32), legitimate hosts are in 192.0.2/24, 203.0.113/24, 100.128/9 and 2001:db8:600d::/48. With Habits, hosts
-// of both kinds share 198.18/15 and 2001:db8::/32.
+// Timestamps are ISO 8601 in UTC, as rsyslog writes them. Attackers use documentation and benchmark addresses
+// (198.18/15, 198.51.100/23, 2001:db8::/32). Legitimate hosts are in 192.0.2/24, 203.0.113/24, 100.128/9 and
+// 2001:db8:600d::/48. With NewRandomized, hosts of both kinds share 198.18/15 and 2001:db8::/32.
 package traffic
 
 import (
@@ -15,321 +16,322 @@ import (
 	"time"
 )
 
-// Options choose the log.
+// Options configures New.
 type Options struct {
-	Seed  uint64
-	Lines int // about how many, at least 20000; the cast needs some 135000, or 205000 where it is told to come with 100000
-	// Balancer makes one address the source of all lines: a load balancer whose clients the MTA does not see. The
-	// attack begins an hour after the mail.
+	Seed uint64
+	// Lines is the approximate number of lines, at least 20000. The scripted hosts alone produce about 135000 lines, or
+	// 205000 if Lines is 100000.
+	Lines int
+	// Balancer makes all lines come from one address, a load balancer that hides its clients from the MTA. The attack
+	// starts one hour after the legitimate mail.
 	Balancer bool
 }
 
-// Host is one source of the log. Field names are those of the JSON file.
+// Host is the ground truth about one source in the log. It is also written to the JSON truth file.
 type Host struct {
-	Prefix   netip.Prefix `json:"prefix"` // /32 or /64; /128 if it shares its /64
+	Prefix   netip.Prefix `json:"prefix"` // /32 or /64; /128 if the host shares its /64
 	Role     string       `json:"role"`
 	Attacker bool         `json:"attacker"`
-	Accepted int          `json:"accepted"` // messages
-	Refused  int          `json:"refused"`  // lines that a scorer may hold against it
-	// Of hosts with random habits the truth also says when they did what, in seconds since the log's beginning.
-	Messages []int     `json:"messages,omitempty"` // honest ones that were accepted over port 25
-	Logins   []int     `json:"logins,omitempty"`   // of honest people
-	Offences []Offence `json:"offences,omitempty"` // of attackers
-	Late     []Late    `json:"late,omitempty"`     // messages that a shield delayed, see Log.Behind
-	UsesMX   bool      `json:"uses_mx,omitempty"`  // it connects to port 25
+	Accepted int          `json:"accepted"` // number of accepted messages
+	Refused  int          `json:"refused"`  // number of log lines that may raise the host's score
+	// The remaining fields are only set for randomized hosts. Times are in seconds since the start of the log.
+	Messages []int     `json:"messages,omitempty"` // times of legitimate messages accepted on port 25
+	Logins   []int     `json:"logins,omitempty"`   // times of legitimate logins
+	Offences []Offence `json:"offences,omitempty"` // offences, if the host is an attacker
+	Delays   []Delay   `json:"late,omitempty"`     // messages delayed by a block, see Log.WithFirewall
+	UsesMX   bool      `json:"uses_mx,omitempty"`  // the host connects to port 25
 
-	seen bool // it has a line
+	hasLines bool // the log contains at least one line for the host
 }
 
-// Offence is one thing an attacker did, by the name that events have in the agent's config.
+// Offence is one malicious action of an attacker. Event is the name that the agent's config uses for it.
 type Offence struct {
-	At   int    `json:"at"`
-	What string `json:"what"`
+	At    int    `json:"at"`
+	Event string `json:"what"`
 }
 
-// Late is a message that was delayed, in seconds. One that was returned to its sender counts as five days.
-type Late struct {
-	At int `json:"at"` // when it would have come
-	By int `json:"by"`
+// Delay describes a delayed message, with times in seconds. A message that bounced counts as delayed by five days.
+type Delay struct {
+	At      int `json:"at"` // time at which the message would have arrived
+	Seconds int `json:"by"`
 }
 
-// Truth is what is to be found out about the log.
+// Truth is the ground truth about a log, against which detection results are compared.
 type Truth struct {
 	Seed  uint64 `json:"seed"`
 	Lines int    `json:"lines"`
 	Hosts []Host `json:"hosts"`
 }
 
-// Log is the lines in the order of time, and the truth.
+// Log holds the lines of a synthetic log in chronological order, and its ground truth.
 type Log struct {
 	Lines []string
 	Truth Truth
 
-	visits []*visit
-	end    time.Duration
+	connections []*connection
+	end         time.Duration
 }
 
-// Traps are the trap recipients of the site, as they stand in the config.
+// Traps lists the site's spamtrap recipients, in the syntax of the agent's config.
 var Traps = []string{"honeypot@example.org", "@old.example.org"}
 
-// Start is when the day begins.
+// Start is the time at which every log begins.
 var Start = time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 
 const day = 24 * time.Hour
 
-type line struct {
+type logEntry struct {
 	at   time.Duration
 	text string
 }
 
-type maker struct {
-	o     Options
-	rnd   *rand.Rand
-	lines []line
-	hosts []*Host
-	byKey map[netip.Prefix]*Host
-	queue uint64
-	end   time.Duration // what comes later is not in the log; 0: it has no end
+type generator struct {
+	opts         Options
+	rnd          *rand.Rand
+	lines        []logEntry
+	hosts        []*Host
+	hostByPrefix map[netip.Prefix]*Host
+	lastQueueID  uint64
+	end          time.Duration // later events are omitted from the log; 0 means no limit
 
-	visits []*visit // of hosts with random habits
+	connections []*connection // only recorded for randomized hosts
 }
 
-func (m *maker) over(at time.Duration) bool { return m.end > 0 && at >= m.end }
+func (g *generator) isAfterEnd(at time.Duration) bool { return g.end > 0 && at >= g.end }
 
-// New makes a log.
+// New generates a log of one day with scripted hosts.
 func New(o Options) (*Log, error) {
 	if o.Lines < 20_000 || o.Lines > 50_000_000 {
 		return nil, fmt.Errorf("%d lines: need 20000 to 50000000", o.Lines)
 	}
-	m := &maker{o: o, rnd: rand.New(rand.NewPCG(o.Seed, 0x6c6f67)), byKey: map[netip.Prefix]*Host{}}
+	g := &generator{opts: o, rnd: rand.New(rand.NewPCG(o.Seed, 0x6c6f67)), hostByPrefix: map[netip.Prefix]*Host{}}
 	if o.Balancer {
-		m.balanced()
+		g.addLoadBalancerOnly()
 	} else {
-		m.honest()
-		m.crowds()
-		m.troubles()
-		m.retries()
-		m.everyday()
-		m.attackers()
-		m.patient()
-		m.operations()
-		m.cunning()
-		for i := 0; len(m.lines) < o.Lines || i < 4*len(attacks); i++ {
-			m.ordinary(i)
+		g.addSuspiciousLegitimateHosts()
+		g.addSharedHosts()
+		g.addBystanders()
+		g.addRetryingSenders()
+		g.addEverydayMistakes()
+		g.addUniqueAttackers()
+		g.addSlowAttackers()
+		g.addOperationalCases()
+		g.addEvasiveAttackers()
+		for i := 0; len(g.lines) < o.Lines || i < 4*len(attackScripts); i++ {
+			g.addOrdinarySender(i)
 			if i%2 == 0 {
-				m.attacker(i / 2)
+				g.addAttacker(i / 2)
 			}
 		}
 	}
-	return m.log(), nil
+	return g.buildLog(), nil
 }
 
-// log puts the lines in the order of time.
-func (m *maker) log() *Log {
-	slices.SortStableFunc(m.lines, func(a, b line) int { return int(a.at - b.at) })
-	l := &Log{Lines: make([]string, len(m.lines)), Truth: Truth{Seed: m.o.Seed, Lines: len(m.lines)}, visits: m.visits, end: m.end}
-	for i, x := range m.lines {
+// buildLog sorts the lines by time and returns the finished Log.
+func (g *generator) buildLog() *Log {
+	slices.SortStableFunc(g.lines, func(a, b logEntry) int { return int(a.at - b.at) })
+	l := &Log{Lines: make([]string, len(g.lines)), Truth: Truth{Seed: g.opts.Seed, Lines: len(g.lines)}, connections: g.connections, end: g.end}
+	for i, x := range g.lines {
 		l.Lines[i] = Start.Add(x.at).Format("2006-01-02T15:04:05.000000-07:00") + " mx1 " + x.text
 	}
-	for _, h := range m.hosts {
+	for _, h := range g.hosts {
 		l.Truth.Hosts = append(l.Truth.Hosts, *h)
 	}
 	return l
 }
 
-// ---- a host and its lines
-
-// who is a host at work: its address may change inside its prefix.
-type who struct {
-	m    *maker
-	h    *Host
+// An actor generates the log lines of one host, using its own clock. Its address may change within the host's prefix.
+type actor struct {
+	gen  *generator
+	host *Host
 	addr netip.Addr
 	name string
 	pid  int
-	at   time.Duration
+	now  time.Duration
 
-	visit *visit
+	conn *connection
 }
 
-func (m *maker) host(addr, role string, attacker bool) *who {
-	a := netip.MustParseAddr(addr)
-	return m.hostAt(Area(a), a, role, attacker)
+func (g *generator) newActor(addr, role string, attacker bool) *actor {
+	ip := netip.MustParseAddr(addr)
+	return g.newActorInPrefix(SourcePrefix(ip), ip, role, attacker)
 }
 
-// hostAt returns the host that owns the prefix p, at its address a.
-func (m *maker) hostAt(p netip.Prefix, a netip.Addr, role string, attacker bool) *who {
-	h := m.byKey[p]
+// newActorInPrefix returns an actor with the address a for the host that owns the prefix p. It creates the host if
+// necessary.
+func (g *generator) newActorInPrefix(p netip.Prefix, addr netip.Addr, role string, attacker bool) *actor {
+	h := g.hostByPrefix[p]
 	if h == nil {
 		h = &Host{Prefix: p, Role: role, Attacker: attacker}
-		m.byKey[p] = h
-		m.hosts = append(m.hosts, h)
+		g.hostByPrefix[p] = h
+		g.hosts = append(g.hosts, h)
 	}
 	name := "unknown"
 	if !attacker {
-		name = fmt.Sprintf("mail%d.example.net", len(m.hosts))
+		name = fmt.Sprintf("mail%d.example.net", len(g.hosts))
 	}
-	return &who{m: m, h: h, addr: a, name: name, pid: 1000 + m.rnd.IntN(30000)}
+	return &actor{gen: g, host: h, addr: addr, name: name, pid: 1000 + g.rnd.IntN(30000)}
 }
 
-func (w *who) log(tag, format string, args ...any) {
-	w.line("postfix/%s[%d]: %s", tag, w.pid, fmt.Sprintf(format, args...))
+func (a *actor) logPostfix(tag, format string, args ...any) {
+	a.logLine("postfix/%s[%d]: %s", tag, a.pid, fmt.Sprintf(format, args...))
 }
 
-// line is one of any program.
-func (w *who) line(format string, args ...any) {
-	if !w.m.over(w.at) {
-		w.h.seen = true
-		l := line{w.at, fmt.Sprintf(format, args...)}
-		w.m.lines = append(w.m.lines, l)
-		if w.visit != nil {
-			w.visit.lines = append(w.visit.lines, l)
+// logLine writes a log line of any program and advances the actor's clock.
+func (a *actor) logLine(format string, args ...any) {
+	if !a.gen.isAfterEnd(a.now) {
+		a.host.hasLines = true
+		l := logEntry{a.now, fmt.Sprintf(format, args...)}
+		a.gen.lines = append(a.gen.lines, l)
+		if a.conn != nil {
+			a.conn.lines = append(a.conn.lines, l)
 		}
 	}
-	w.at += time.Duration(1+w.m.rnd.IntN(20)) * time.Millisecond
+	a.now += time.Duration(1+a.gen.rnd.IntN(20)) * time.Millisecond
 }
 
-func (w *who) client() string { return fmt.Sprintf("%s[%s]", w.name, w.addr) }
+func (a *actor) client() string { return fmt.Sprintf("%s[%s]", a.name, a.addr) }
 
-func (w *who) wait(d time.Duration) { w.at += d }
+func (a *actor) wait(d time.Duration) { a.now += d }
 
-// about waits d give or take a fifth.
-func (w *who) about(d time.Duration) {
-	w.at += d*4/5 + time.Duration(w.m.rnd.Int64N(int64(d)*2/5+1))
+// waitAbout advances the actor's clock by d, plus or minus 20%.
+func (a *actor) waitAbout(d time.Duration) {
+	a.now += d*4/5 + time.Duration(a.gen.rnd.Int64N(int64(d)*2/5+1))
 }
 
-func (w *who) connect() {
-	w.arrives(false)
-	w.log("smtpd", "connect from %s", w.client())
+func (a *actor) connect() {
+	a.beginConnection(false)
+	a.logPostfix("smtpd", "connect from %s", a.client())
 }
 
-// arrives begins a visit.
-func (w *who) arrives(login bool) {
-	if w.m.end == 0 || w.m.over(w.at) {
-		w.visit = nil
+// beginConnection starts recording a new connection for Log.WithFirewall.
+func (a *actor) beginConnection(login bool) {
+	if a.gen.end == 0 || a.gen.isAfterEnd(a.now) {
+		a.conn = nil
 		return
 	}
-	w.h.UsesMX = w.h.UsesMX || !login
-	w.visit = &visit{host: w.h, addr: w.addr, begin: w.at, login: login}
-	w.m.visits = append(w.m.visits, w.visit)
+	a.host.UsesMX = a.host.UsesMX || !login
+	a.conn = &connection{host: a.host, addr: a.addr, start: a.now, login: login}
+	a.gen.connections = append(a.gen.connections, a.conn)
 }
 
-func (w *who) quit() {
-	w.log("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 quit=1 commands=4", w.client())
+func (a *actor) quit() {
+	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 quit=1 commands=4", a.client())
 }
 
-// reject is a refused recipient, or whatever reply says.
-func (w *who) reject(reply string) {
-	w.h.Refused++
-	w.quiet(reply)
+// reject logs a rejection with the given reply and counts it against the host.
+func (a *actor) reject(reply string) {
+	a.host.Refused++
+	a.rejectUncounted(reply)
 }
 
-// quiet is a refusal that nobody may hold against the host.
-func (w *who) quiet(reply string) {
-	n := w.m.rnd.IntN(1e6)
-	w.log("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP helo=<%s>",
-		w.client(), fmt.Sprintf(reply, n), n%977, n, w.name)
+// rejectUncounted logs a rejection that must not count against the host, such as greylisting.
+func (a *actor) rejectUncounted(reply string) {
+	n := a.gen.rnd.IntN(1e6)
+	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP helo=<%s>",
+		a.client(), fmt.Sprintf(reply, n), n%977, n, a.name)
 }
 
-// refused is a recipient refused to a sender.
-func (w *who) refused(sender, rcpt string) {
-	w.h.Refused++
-	w.log("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-		w.client(), rcpt, sender, rcpt, w.name)
+// rejectUnknown logs the rejection of an unknown recipient, with the given sender and recipient addresses.
+func (a *actor) rejectUnknown(sender, rcpt string) {
+	a.host.Refused++
+	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: 550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
+		a.client(), rcpt, sender, rcpt, a.name)
 }
 
-// The refusals. %d becomes a number of the recipient.
+// These are format strings for SMTP rejection replies. %d is replaced by a random number.
 const (
-	unknown  = "550 5.1.1 <u%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table"
-	relay    = "554 5.7.1 <u%d@example.info>: Relay access denied"
-	greylist = "450 4.2.0 <u%d@example.org>: Recipient address rejected: Greylisted, see http://postgrey.example.org/"
-	sender   = "450 4.1.8 <s%d@example.invalid>: Sender address rejected: Domain not found"
-	helo     = "504 5.5.2 <h%d>: Helo command rejected: need fully-qualified hostname"
+	replyUnknownUser         = "550 5.1.1 <u%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table"
+	replyRelayDenied         = "554 5.7.1 <u%d@example.info>: Relay access denied"
+	replyGreylisted          = "450 4.2.0 <u%d@example.org>: Recipient address rejected: Greylisted, see http://postgrey.example.org/"
+	replyUnknownSenderDomain = "450 4.1.8 <s%d@example.invalid>: Sender address rejected: Domain not found"
+	replyBadHelo             = "504 5.5.2 <h%d>: Helo command rejected: need fully-qualified hostname"
 )
 
-func (w *who) id() string {
-	w.m.queue++
-	return fmt.Sprintf("4%09X", w.m.queue)
+func (a *actor) nextQueueID() string {
+	a.gen.lastQueueID++
+	return fmt.Sprintf("4%09X", a.gen.lastQueueID)
 }
 
-// message goes in; bulk ones leave fewer lines.
-func (w *who) message(bulk bool) {
+// sendRandom writes an accepted message to a random user. Bulk messages produce fewer log lines.
+func (a *actor) sendRandom(bulk bool) {
 	rcpt := ""
 	if !bulk {
-		rcpt = fmt.Sprintf("u%d@example.org", w.m.rnd.IntN(300))
+		rcpt = fmt.Sprintf("u%d@example.org", a.gen.rnd.IntN(300))
 	}
-	w.send("s@example.net", rcpt)
+	a.send("s@example.net", rcpt)
 }
 
-// send is a message of a sender that reaches a recipient; without one the log does not say whom.
-func (w *who) send(sender, rcpt string) {
-	q := w.id()
-	w.log("smtpd", "%s: client=%s", q, w.client())
+// send writes an accepted message from sender to rcpt. If rcpt is empty, the log does not show the delivery.
+func (a *actor) send(sender, rcpt string) {
+	q := a.nextQueueID()
+	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
 	if rcpt != "" {
-		w.log("cleanup", "%s: message-id=<%s@example.net>", q, q)
+		a.logPostfix("cleanup", "%s: message-id=<%s@example.net>", q, q)
 	}
-	w.log("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, sender, 1000+w.m.rnd.IntN(50000))
+	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, sender, 1000+a.gen.rnd.IntN(50000))
 	if rcpt != "" {
-		w.log("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, rcpt)
+		a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)", q, rcpt)
 	}
-	w.log("qmgr", "%s: removed", q)
-	w.h.Accepted++
+	a.logPostfix("qmgr", "%s: removed", q)
+	a.host.Accepted++
 }
 
-// filtered is a message of which a filter behind the queue says after some seconds what becomes of it, by its reply.
-func (w *who) filtered(reply string) {
-	q := w.id()
-	w.log("smtpd", "%s: client=%s", q, w.client())
-	w.log("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+w.m.rnd.IntN(50000))
-	later := *w
-	later.about(5 * time.Second)
-	later.log("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", q, w.m.rnd.IntN(300), reply)
-	later.log("qmgr", "%s: removed", q)
+// sendThroughFilter writes an accepted message that a post-queue filter answers with reply a few seconds later.
+func (a *actor) sendThroughFilter(reply string) {
+	q := a.nextQueueID()
+	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
+	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
+	later := *a
+	later.waitAbout(5 * time.Second)
+	later.logPostfix("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", q, a.gen.rnd.IntN(300), reply)
+	later.logPostfix("qmgr", "%s: removed", q)
 }
 
-// bounced is a message for one recipient who turns out not to be there.
-func (w *who) bounced() {
-	q, n := w.id(), w.m.rnd.IntN(1e6)
-	w.log("smtpd", "%s: client=%s", q, w.client())
-	w.log("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+w.m.rnd.IntN(50000))
-	w.log("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",
+// sendAndBounce writes a message that is accepted and then bounced because its recipient does not exist.
+func (a *actor) sendAndBounce() {
+	q, n := a.nextQueueID(), a.gen.rnd.IntN(1e6)
+	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
+	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", q, 1000+a.gen.rnd.IntN(50000))
+	a.logPostfix("lmtp", "%s: to=<x%d@example.org>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0/0/0/0, dsn=5.1.1, status=bounced (host mx1[private/dovecot-lmtp] said: 550 5.1.1 <x%d@example.org> User doesn't exist: x%d@example.org (in reply to RCPT TO command))",
 		q, n, n, n)
-	w.log("qmgr", "%s: removed", q)
-	w.h.Refused++
+	a.logPostfix("qmgr", "%s: removed", q)
+	a.host.Refused++
 }
 
-// What the filter says.
+// These are the replies of the post-queue content filter.
 const (
-	keeps  = "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E00000000"
-	spam   = "250 2.7.0 Ok, discarded, id=09876-03 - spam"
-	banned = "250 2.7.0 Ok, discarded, id=09876-04 - BANNED: .exe"
+	filterAccepted = "250 2.0.0 from MTA(smtp:[127.0.0.1]:10025): 250 2.0.0 Ok: queued as 4E00000000"
+	filterSpam     = "250 2.7.0 Ok, discarded, id=09876-03 - spam"
+	filterBanned   = "250 2.7.0 Ok, discarded, id=09876-04 - BANNED: .exe"
 )
 
-func (w *who) session(f func()) {
-	w.connect()
+func (a *actor) session(f func()) {
+	a.connect()
 	f()
-	w.quit()
+	a.quit()
 }
 
-func (w *who) login(user int, ok bool) {
+func (a *actor) saslLogin(user int, ok bool) {
 	if ok {
-		q := w.id()
-		w.log("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=user%d@example.org", q, w.client(), user)
-		w.log("qmgr", "%s: from=<user%d@example.org>, size=900, nrcpt=1 (queue active)", q, user)
-		w.log("qmgr", "%s: removed", q)
-		w.h.Accepted++
+		q := a.nextQueueID()
+		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=user%d@example.org", q, a.client(), user)
+		a.logPostfix("qmgr", "%s: from=<user%d@example.org>, size=900, nrcpt=1 (queue active)", q, user)
+		a.logPostfix("qmgr", "%s: removed", q)
+		a.host.Accepted++
 		return
 	}
-	w.h.Refused++
+	a.host.Refused++
 	name := ""
 	if user > 0 {
 		name = fmt.Sprintf(", sasl_username=user%d@example.org", user)
 	}
-	w.log("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", w.client(), name)
+	a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6%s", a.client(), name)
 }
 
-// random is a time of the day that leaves d to its end.
-func (m *maker) random(d time.Duration) time.Duration {
-	return time.Duration(m.rnd.Int64N(int64(day - d)))
+// randomStart returns a random time of day that is at least d before midnight.
+func (g *generator) randomStart(d time.Duration) time.Duration {
+	return time.Duration(g.rnd.Int64N(int64(day - d)))
 }
 
-func (m *maker) chance(percent int) bool { return m.rnd.IntN(100) < percent }
+func (g *generator) withPercent(percent int) bool { return g.rnd.IntN(100) < percent }

@@ -10,17 +10,18 @@ import (
 	"time"
 )
 
-// deb returns the package as deb(5) describes it: an ar archive with the format's version, what dpkg must know, and the files.
-func (c content) deb() ([]byte, error) {
+// buildDeb returns the package in the format of deb(5): an ar archive with the format version, the control files and
+// the data files.
+func (p packageSpec) buildDeb() ([]byte, error) {
 	var sums strings.Builder
 	size := 0
-	for _, f := range c.files {
+	for _, f := range p.files {
 		size += (len(f.body) + 1023) / 1024
 		if !f.mode.IsDir() {
 			fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(f.body), f.path[1:])
 		}
 	}
-	about := fmt.Sprintf(`Package: %s
+	controlFile := fmt.Sprintf(`Package: %s
 Version: %s-%s
 Section: %s
 Priority: optional
@@ -31,18 +32,18 @@ Depends: passwd
 Homepage: %s
 Description: %s
  %s
-`, name, c.version, revision, section, c.arch, maintainer, size, homepage, summary, strings.Join(description, "\n "))
-	control, err := c.tar([]file{
-		{"/control", 0o644, []byte(about)},
+`, name, p.version, revision, section, p.arch, maintainer, size, homepage, summary, strings.Join(description, "\n "))
+	control, err := p.buildTarGz([]file{
+		{"/control", 0o644, []byte(controlFile)},
 		{"/md5sums", 0o644, []byte(sums.String())},
-		{"/postinst", 0o755, []byte(c.scripts["postinstall"])},
-		{"/postrm", 0o755, []byte(c.scripts["postremove"])},
-		{"/prerm", 0o755, []byte(c.scripts["preremove"])},
+		{"/postinst", 0o755, []byte(p.scripts["postinstall"])},
+		{"/postrm", 0o755, []byte(p.scripts["postremove"])},
+		{"/prerm", 0o755, []byte(p.scripts["preremove"])},
 	})
 	if err != nil {
 		return nil, err
 	}
-	data, err := c.tar(c.files)
+	data, err := p.buildTarGz(p.files)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +52,7 @@ Description: %s
 		name string
 		body []byte
 	}{{"debian-binary", []byte("2.0\n")}, {"control.tar.gz", control}, {"data.tar.gz", data}} {
-		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, c.when.Unix(), 0, 0, "100644", len(member.body))
+		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, p.modTime.Unix(), 0, 0, "100644", len(member.body))
 		out.Write(member.body)
 		if len(member.body)%2 == 1 {
 			out.WriteByte('\n')
@@ -60,14 +61,14 @@ Description: %s
 	return out.Bytes(), nil
 }
 
-// tar returns the files in a compressed archive, with the root in front, as dpkg-deb makes it.
-func (c content) tar(files []file) ([]byte, error) {
+// buildTarGz returns a compressed tar archive of files. As with dpkg-deb, the root directory is the first entry.
+func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
 	t := tar.NewWriter(z)
 	for _, f := range append([]file{{path: "/", mode: 0o755}}, files...) {
 		h := &tar.Header{
-			Name: "." + f.path, Mode: int64(f.mode.Perm()), Size: int64(len(f.body)), ModTime: c.when.Truncate(time.Second),
+			Name: "." + f.path, Mode: int64(f.mode.Perm()), Size: int64(len(f.body)), ModTime: p.modTime.Truncate(time.Second),
 			Uname: "root", Gname: "root", Format: tar.FormatGNU, Typeflag: tar.TypeReg,
 		}
 		if f.mode.IsDir() || f.path == "/" {

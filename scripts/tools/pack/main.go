@@ -1,9 +1,10 @@
-// Command pack makes a .deb or an .rpm of a folder that has the files as they are installed. build.sh calls it:
+// Command pack builds a .deb or .rpm package from a directory tree that mirrors the installed files. It is called by
+// build.sh:
 //
 //	pack VERSION ARCH SCRIPTS ROOT OUT.deb|OUT.rpm
 //
-// ARCH is Go's word for it. SCRIPTS is a folder with postinstall, preremove and postremove. All files get the time
-// SOURCE_DATE_EPOCH and belong to root, so that the same input gives the same bytes.
+// ARCH is a GOARCH value. SCRIPTS is a directory that contains postinstall, preremove and postremove. To make the
+// output reproducible, all files are owned by root and have the modification time SOURCE_DATE_EPOCH.
 package main
 
 import (
@@ -20,7 +21,8 @@ const (
 	name     = "mxshield"
 	section  = "mail"
 	homepage = "https://github.com/mxshield/mxshield"
-	// Debian wants a mail address. Nobody reads this one: it stands for the account, and the homepage says where to ask.
+	// Debian requires an email address for the maintainer. This one only identifies the GitHub account and is not read.
+	// The homepage explains where to ask questions.
 	maintainer = "mxshield <mxshield@users.noreply.github.com>"
 	summary    = "keeps attackers away from mail hosts"
 	revision   = "1"
@@ -32,16 +34,16 @@ var description = []string{
 	"kernel drops the packets of these sources before the mail server sees them.",
 }
 
-// A content is what goes into a package.
-type content struct {
+// A packageSpec holds the metadata, files and scripts of a package.
+type packageSpec struct {
 	version, arch string
-	when          time.Time
+	modTime       time.Time
 	files         []file            // sorted by path
-	scripts       map[string]string // postinstall, preremove, postremove
+	scripts       map[string]string // contents of postinstall, preremove and postremove, by name
 }
 
 type file struct {
-	path string // from the root on: /usr/bin/mxshieldctl
+	path string // absolute path after installation, such as /usr/bin/mxshieldctl
 	mode fs.FileMode
 	body []byte
 }
@@ -62,23 +64,23 @@ func run(args []string) error {
 	if err != nil {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
 	}
-	c := content{version: args[0], arch: args[1], when: time.Unix(epoch, 0).UTC(), scripts: map[string]string{}}
+	p := packageSpec{version: args[0], arch: args[1], modTime: time.Unix(epoch, 0).UTC(), scripts: map[string]string{}}
 	for _, script := range []string{"postinstall", "preremove", "postremove"} {
 		b, err := os.ReadFile(filepath.Join(scripts, script))
 		if err != nil {
 			return err
 		}
-		c.scripts[script] = string(b)
+		p.scripts[script] = string(b)
 	}
-	if c.files, err = read(root); err != nil {
+	if p.files, err = readTree(root); err != nil {
 		return err
 	}
 	var b []byte
 	switch {
 	case strings.HasSuffix(out, ".deb"):
-		b, err = c.deb()
+		b, err = p.buildDeb()
 	case strings.HasSuffix(out, ".rpm"):
-		b, err = c.rpm()
+		b, err = p.buildRPM()
 	default:
 		err = fmt.Errorf("%s is neither a .deb nor an .rpm", out)
 	}
@@ -88,8 +90,8 @@ func run(args []string) error {
 	return os.WriteFile(out, b, 0o644)
 }
 
-// read returns the files and folders below root.
-func read(root string) ([]file, error) {
+// readTree returns the files and directories below root.
+func readTree(root string) ([]file, error) {
 	var files []file
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || path == root {
@@ -102,7 +104,7 @@ func read(root string) ([]file, error) {
 		f := file{path: strings.TrimPrefix(path, root), mode: info.Mode()}
 		switch {
 		case d.IsDir():
-			f.mode = fs.ModeDir | 0o755 // whatever the umask was
+			f.mode = fs.ModeDir | 0o755 // independent of the umask
 		case d.Type().IsRegular():
 			f.body, err = os.ReadFile(path)
 		default:

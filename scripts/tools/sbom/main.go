@@ -1,8 +1,9 @@
-// Command sbom prints which modules are in programs, as a CycloneDX document, which scanners for vulnerabilities read:
+// Command sbom prints a software bill of materials for Go programs, as a CycloneDX document for vulnerability scanners:
 //
 //	sbom VERSION PROGRAM...
 //
-// The linker writes the list into each program (`go version -m PROGRAM` shows it), so it names what was built in and nothing else.
+// It reads the module list that the linker embeds in each program (see `go version -m PROGRAM`), so it lists exactly
+// the modules that were linked in.
 package main
 
 import (
@@ -46,7 +47,7 @@ func run(args []string) error {
 			return err
 		}
 		main = info.Main.Path
-		// stdlib is what scanners call Go's own library.
+		// Scanners identify the Go standard library by the name stdlib.
 		parts = append(parts, newComponent("library", "stdlib", strings.TrimPrefix(info.GoVersion, "go")))
 		for _, m := range info.Deps {
 			if m.Replace != nil {

@@ -11,8 +11,9 @@ import (
 	"strings"
 )
 
-// Check runs a shell script in a copy of a root that is thrown away, with these files in it, and returns what it prints. It has a network
-// namespace without any link, so that a server which checks its config reaches nobody. It is for programs that say whether they take a config.
+// RunInRoot runs a shell script in a temporary copy of a root, with files added to it, and returns the output. It is
+// meant for programs that validate a configuration. The script runs in a network namespace without interfaces, so it
+// cannot contact other hosts.
 func Check(ctx context.Context, rootDir string, files map[string]string, script string) (string, error) {
 	dir, err := os.MkdirTemp("", "check")
 	if err != nil {
@@ -28,7 +29,7 @@ func Check(ctx context.Context, rootDir string, files map[string]string, script 
 			return "", err
 		}
 	}
-	// The overlay's upper layer lies in memory: a container's own file system takes none.
+	// The overlay's upper layer is on tmpfs, because a container's own file system cannot serve as an upper layer.
 	const inside = `set -e
 		mount -t tmpfs tmpfs "$2/over"
 		mkdir "$2/over/upper" "$2/over/work" "$2/over/root"

@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Forger sends datagrams in anybody's name.
+// Spoofer sends UDP datagrams with arbitrary source addresses.
 type Forger struct{ fd int }
 
-// Forge opens one on the host. Close it.
+// NewSpoofer opens a Spoofer on the host. The caller must close it.
 func (h *Host) Forge() (f *Forger, err error) {
 	err = h.Do(func() error {
-		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // IP_HDRINCL
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // implies IP_HDRINCL
 		f = &Forger{fd}
 		return err
 	})
@@ -27,23 +27,23 @@ func (h *Host) Forge() (f *Forger, err error) {
 	return f, nil
 }
 
-// Close closes it.
+// Close closes the raw socket.
 func (f *Forger) Close() error { return unix.Close(f.fd) }
 
-// Send sends a datagram of at most 1400 bytes over IPv4, whatever from is.
+// Send sends an IPv4 UDP datagram of at most 1400 bytes. from need not be a local address.
 func (f *Forger) Send(from, to netip.AddrPort, payload []byte) error {
 	if !from.Addr().Is4() || !to.Addr().Is4() || len(payload) > 1400 {
 		return errors.New("a forged datagram is of IPv4, and has at most 1400 bytes")
 	}
 	const head = 20 + 8
 	b := make([]byte, head, head+len(payload))
-	b[0], b[8], b[9] = 4<<4|5, 64, unix.IPPROTO_UDP // the kernel fills in length, id and checksum
+	b[0], b[8], b[9] = 4<<4|5, 64, unix.IPPROTO_UDP // the kernel fills in the length, ID and checksum
 	src, dst := from.Addr().As4(), to.Addr().As4()
 	copy(b[12:], src[:])
 	copy(b[16:], dst[:])
 	binary.BigEndian.PutUint16(b[20:], from.Port())
 	binary.BigEndian.PutUint16(b[22:], to.Port())
-	binary.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // no checksum: IPv4 takes that
+	binary.BigEndian.PutUint16(b[24:], uint16(8+len(payload))) // the UDP checksum is optional in IPv4
 	for {
 		err := unix.Sendto(f.fd, append(b, payload...), 0, &unix.SockaddrInet4{Addr: dst})
 		if !errors.Is(err, unix.EINTR) {

@@ -14,20 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The lab's world has no such addresses: whoever answers them hears nothing, not even a refusal.
+// No host in the lab has an address in these prefixes, so packets sent to them get no response, not even a reset.
 var (
 	Forged4 = netip.MustParsePrefix("198.19.0.0/16")
 	Forged6 = netip.MustParsePrefix("2001:db8:f000::/36")
 )
 
-// maxForged is how many SYNs a second ForgeSYNs sends at most.
-const maxForged = 20_000
+// maxSpoofedSYNRate is the highest rate, in SYNs per second, that SendSpoofedSYNs accepts.
+const maxSpoofedSYNRate = 20_000
 
-// ForgeSYNs begins `rate` connections a second from random addresses of a prefix, until ctx ends or a minute is over, and returns how many.
-// It needs no such address and never goes on after the first packet.
+// SendSpoofedSYNs sends rate SYNs per second from random addresses in the prefix from, until ctx ends or one minute has
+// passed. It returns the number sent. The addresses need not be local, and no handshake is completed.
 func (h *Host) ForgeSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPort, rate int) (sent int, err error) {
-	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxForged {
-		return 0, fmt.Errorf("forged SYNs are of one family, and 1 to %d a second", maxForged)
+	if from.Addr().Is4() != to.Addr().Is4() || rate < 1 || rate > maxSpoofedSYNRate {
+		return 0, fmt.Errorf("forged SYNs are of one family, and 1 to %d a second", maxSpoofedSYNRate)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -37,24 +37,24 @@ func (h *Host) ForgeSYNs(ctx context.Context, from netip.Prefix, to netip.AddrPo
 		if to.Addr().Is6() {
 			family = unix.AF_INET6
 		}
-		fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // which includes IP_HDRINCL: raw(7)
+		fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW) // implies IP_HDRINCL, see raw(7)
 		return err
 	})
 	if err != nil {
 		return 0, fmt.Errorf("open a raw socket: %w", err)
 	}
 	defer unix.Close(fd)
-	dst := sockaddr(netip.AddrPortFrom(to.Addr(), 0)) // IPv6 takes no port here
+	dst := sockaddr(netip.AddrPortFrom(to.Addr(), 0)) // raw IPv6 sockets require port 0
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for began := time.Now(); ; {
+	for start := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return sent, nil
 		case <-tick.C:
 		}
-		for due := int(time.Since(began).Seconds() * float64(rate)); sent < due; sent++ {
-			err := unix.Sendto(fd, forgedSYN(randomAddr(from), to), 0, dst)
+		for due := int(time.Since(start).Seconds() * float64(rate)); sent < due; sent++ {
+			err := unix.Sendto(fd, buildSYN(randomAddr(from), to), 0, dst)
 			if err != nil && !errors.Is(err, unix.EINTR) && !errors.Is(err, unix.ENOBUFS) {
 				return sent, fmt.Errorf("send a SYN: %w", err)
 			}
@@ -75,10 +75,10 @@ func randomAddr(p netip.Prefix) netip.Addr {
 	return a
 }
 
-// forgedSYN is a whole IP packet, with the options that Linux sends along.
-func forgedSYN(from netip.Addr, to netip.AddrPort) []byte {
-	tcp := []byte{12: 10 << 4, 13: 2, 14: 0xfa, 15: 0xf0, 19: 0, // 40 bytes, SYN, window 64240
-		20: 2, 4, 5, 0xb4, 4, 2, 8, 10, 0, 0, 0, 1, 0, 0, 0, 0, 1, 3, 3, 7} // MSS 1460, SACK, timestamps, window scale
+// buildSYN returns a complete IP packet with a SYN that carries the same TCP options as Linux sends.
+func buildSYN(from netip.Addr, to netip.AddrPort) []byte {
+	tcp := []byte{12: 10 << 4, 13: 2, 14: 0xfa, 15: 0xf0, 19: 0, // 40-byte header, SYN flag, window 64240
+		20: 2, 4, 5, 0xb4, 4, 2, 8, 10, 0, 0, 0, 1, 0, 0, 0, 0, 1, 3, 3, 7} // options: MSS 1460, SACK, timestamps, window scale
 	binary.BigEndian.PutUint16(tcp, uint16(1024+rand.N(64000)))
 	binary.BigEndian.PutUint16(tcp[2:], to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], rand.Uint32())
@@ -93,7 +93,7 @@ func forgedSYN(from netip.Addr, to netip.AddrPort) []byte {
 	binary.BigEndian.PutUint16(tcp[16:], ^uint16(sum>>16+sum&0xffff))
 	var head []byte
 	if from.Is4() {
-		head = []byte{0: 4<<4 | 5, 8: 64, 9: unix.IPPROTO_TCP, 19: 0} // the kernel fills in length, id and checksum
+		head = []byte{0: 4<<4 | 5, 8: 64, 9: unix.IPPROTO_TCP, 19: 0} // the kernel fills in the length, ID and checksum
 		copy(head[12:], src)
 		copy(head[16:], dst)
 	} else {

@@ -1,0 +1,97 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/loggen/traffic"
+)
+
+// outcome is the result of replaying a log with one build.
+type outcome struct {
+	blocks []replayBlock
+	log    *traffic.Log // the log as the MTA would write it with these blocks in force
+}
+
+// simulateBoth runs simulate for the old and the new build concurrently.
+func (b *builds) simulateBoth(ctx context.Context, l *traffic.Log, personas bool) (outs [2]*outcome, err error) {
+	var errs [2]error
+	var all sync.WaitGroup
+	for i := range outs {
+		all.Go(func() { outs[i], errs[i] = b.simulate(ctx, i, l, personas) })
+	}
+	all.Wait()
+	return outs, errors.Join(errs[:]...)
+}
+
+// maxRounds limits how often a log is regenerated. Each round settles one more block of the host with the most blocks.
+const maxRounds = 8
+
+// simulate returns the blocks that a build makes when the blocks affect the clients. The replay command reads the whole
+// log, including the lines of hosts that it would have blocked. simulate therefore regenerates the log as the MTA would
+// have written it with those blocks in force, and repeats until the blocks no longer change.
+//
+// Logs of scripted hosts (personas) do not record which host produced each line, so they are replayed only once.
+func (b *builds) simulate(ctx context.Context, which int, l *traffic.Log, personas bool) (*outcome, error) {
+	current := l
+	var last []replayBlock
+	for range maxRounds {
+		path, err := b.writeLog(current, which)
+		if err != nil {
+			return nil, err
+		}
+		blocks, err := b.replay(ctx, which, path)
+		if err != nil {
+			return nil, err
+		}
+		if slices.EqualFunc(blocks, last, func(x, y replayBlock) bool { return x.Prefix == y.Prefix && x.At.Equal(y.At) && x.Until.Equal(y.Until) }) {
+			break
+		}
+		if last = blocks; personas {
+			break
+		}
+		current = l.WithFirewall(newBlocklist(l.Truth.Hosts, blocks))
+	}
+	return &outcome{last, current}, nil
+}
+
+// blocklist implements traffic.Firewall. It admits every connection that no block covers.
+type blocklist map[netip.Prefix][]replayBlock // keyed by traffic.SourcePrefix
+
+func newBlocklist(hosts []traffic.Host, blocks []replayBlock) blocklist {
+	d := blocklist{}
+	for _, h := range hosts {
+		for _, b := range blocks {
+			// The line that caused the block was still logged, and its timestamp is rounded down.
+			b.At = b.At.Add(time.Microsecond)
+			if area := traffic.SourcePrefix(h.Prefix.Addr()); b.Prefix.Overlaps(h.Prefix) {
+				d[area] = append(d[area], b)
+			}
+		}
+	}
+	return d
+}
+
+// firstBlock returns the earliest block that applies to a connection from a between the times from and to.
+func (l blocklist) firstBlock(a netip.Addr, login bool, from, to time.Duration) (first replayBlock, ok bool) {
+	for _, b := range l[traffic.SourcePrefix(a)] {
+		if b.Prefix.Contains(a) && (b.Scope == "all" || !login) && b.At.Before(traffic.Start.Add(to)) && b.Until.After(traffic.Start.Add(from)) && (!ok || b.At.Before(first.At)) {
+			first, ok = b, true
+		}
+	}
+	return first, ok
+}
+
+func (l blocklist) Admit(a netip.Addr, login bool, now time.Duration) bool {
+	_, isBlocked := l.firstBlock(a, login, now, now)
+	return !isBlocked
+}
+
+func (l blocklist) InterruptedAt(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
+	b, ok := l.firstBlock(a, login, from, to)
+	return b.At.Sub(traffic.Start), ok
+}

@@ -1,0 +1,229 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// demoTimeout limits the whole scenario. Only a very busy machine needs this long.
+const demoTimeout = 3 * time.Minute
+
+var attackers = lab.Sources(lab.Attack4, 100)
+
+// scenario holds the state of a running demo.
+type scenario struct {
+	hosts      []*mailHost
+	clientHost *lab.Host // namespace of all clients; nil in log-only mode
+}
+
+// runDemo creates the mail hosts, runs the scenario and cleans up.
+func runDemo(ctx context.Context) (err error) {
+	start := time.Now()
+	s := &scenario{}
+	l, top, labErr := newLab()
+	if labErr == nil {
+		defer func() { err = errors.Join(err, l.Close()) }()
+		s.clientHost = top.Net
+		s.hosts, err = startServers(ctx, l, top)
+	} else {
+		var dir string
+		if dir, err = os.MkdirTemp("", "mxshield-demo-"); err != nil {
+			return err
+		}
+		defer os.RemoveAll(dir)
+		s.hosts, err = newLogOnlyHosts(dir)
+	}
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
+	defer cancel()
+	defer func() { stopAgents(syscall.SIGTERM, s.hosts...) }()
+	if err := startAgents(ctx, s.hosts); err != nil {
+		return err
+	}
+	if err := s.printIntro(ctx, labErr); err != nil {
+		return err
+	}
+	for _, part := range []func(context.Context) error{s.showAttack, s.showDNSBL, s.showUnblock, s.showAgentCrash} {
+		if err := part(ctx); err != nil {
+			return err
+		}
+	}
+	fmt.Printf("\nAll of this was checked, in %d seconds.\n", int(time.Since(start).Seconds()))
+	return nil
+}
+
+// printOK prints a result that the demo has verified.
+func printOK(format string, args ...any) { fmt.Printf("  ok  "+format+"\n", args...) }
+
+func (s *scenario) printIntro(ctx context.Context, labErr error) error {
+	switch {
+	case labErr == nil:
+		st, err := s.hosts[0].status(ctx)
+		if err != nil || len(st.Interfaces) == 0 {
+			return errors.Join(errors.New("mxshield is attached to nothing"), err)
+		}
+		how := strings.Replace(st.Interfaces[0].Mode, "native", "native XDP", 1)
+		fmt.Printf("mx1, mx2 and mx3 are mail hosts in private networks (%s). mxshield drops packets in their kernel (by %s).\n", s.hosts[0].mtaName, how)
+	case os.Getuid() != 0:
+		fmt.Println("Without root the mail hosts mx1, mx2 and mx3 are only logs, and no packet is dropped. To see that too: sudo make demo")
+	default:
+		fmt.Printf("Here the mail hosts mx1, mx2 and mx3 are only logs, and no packet is dropped (%v). To see that too, run this as root outside of the "+
+			"container, or in a privileged one.\n", labErr)
+	}
+	return nil
+}
+
+// showAttack runs a dictionary attack against mx1 and checks that all hosts block the attackers.
+func (s *scenario) showAttack(ctx context.Context) error {
+	fmt.Printf("\n%d attackers guess addresses at mx1.\n", len(attackers))
+	start := time.Now()
+	if s.clientHost == nil {
+		for _, a := range attackers {
+			if err := s.hosts[0].writeSession(a, 20, replyUnknownUser); err != nil {
+				return err
+			}
+		}
+		if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
+			return err
+		}
+		printOK("After %.1f seconds all three hosts would drop their packets.", time.Since(start).Seconds())
+		return s.hosts[2].runCtl(ctx, 3, "list")
+	}
+	attack, end := context.WithCancel(ctx)
+	defer end()
+	attackDone, stopMail, mail := make(chan struct{}), make(chan struct{}), make(chan []time.Duration, 1)
+	go func() { runDictionaryAttack(attack, s.clientHost, attackers); close(attackDone) }()
+	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, stopMail) }()
+	if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
+		return err
+	}
+	took := time.Since(start)
+	end()
+	<-attackDone
+	close(stopMail)
+	times := <-mail
+	if err := s.waitForAnsweredConnects(ctx, 0, attackers...); err != nil {
+		return err
+	}
+	slices.Sort(times)
+	printOK("After %.1f seconds none of them gets through any more, neither there nor at mx2 and mx3.", took.Seconds())
+	printOK("All %d honest messages arrived meanwhile, half of them within %d ms.", len(times), times[len(times)/2].Milliseconds())
+	return s.hosts[2].runCtl(ctx, 3, "list")
+}
+
+// showDNSBL demonstrates a block based on a DNSBL that is configured in the MTAs but not in mxshield.
+func (s *scenario) showDNSBL(ctx context.Context) error {
+	fmt.Printf("The mail servers refuse %s, because the DNS list %s names it. It comes again.\n", listedAddr, dnsblZone)
+	// Trigger a rejection on every host, because each agent only uses the DNSBLs of its own MTA.
+	for i := range s.hosts {
+		if err := waitUntil(ctx, func() error { return s.triggerDNSBLReject(ctx, i) }); err != nil {
+			return err
+		}
+	}
+	// The agent health-checks a DNSBL before it trusts the results.
+	err := waitUntil(ctx, func() error {
+		st, err := s.hosts[0].status(ctx)
+		if err == nil && (st.DNS == nil || !slices.ContainsFunc(st.DNS.Lists, func(l control.DNSList) bool { return l.IPv4 == "ok" })) {
+			err = fmt.Errorf("mx1 has not tested %s", dnsblZone)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = waitUntil(ctx, func() error {
+		err := s.hosts[0].checkBlocked(ctx, true, []netip.Addr{listedAddr})
+		if err != nil {
+			_ = s.triggerDNSBLReject(ctx, 0) // retry, because the DNSBL may respond too late on a busy machine
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := s.waitForBlockState(ctx, true, listedAddr); err != nil {
+		return err
+	}
+	printOK("Now all three hosts block it. mxshield needed no setting for that.")
+	return s.hosts[2].runCtl(ctx, 1, "why", listedAddr.String())
+}
+
+// triggerDNSBLReject makes listedAddr try to send mail to host i, which rejects it.
+func (s *scenario) triggerDNSBLReject(ctx context.Context, i int) error {
+	if s.hosts[i].fakeRejections {
+		return s.hosts[i].writeSession(listedAddr, 1, replyDNSBLListed)
+	}
+	r := lab.Dictionary(ctx, s.clientHost, listedAddr, smtpAddr(i), lab.DictionaryOptions{Recipients: 1, Rcpt: []string{"<user1@example.org>"}})
+	if r.Rejected == 0 {
+		return fmt.Errorf("%s does not refuse %s: %s", s.hosts[i].name, listedAddr, r.Last)
+	}
+	return nil
+}
+
+// showUnblock unblocks one attacker and checks that all hosts accept it again.
+func (s *scenario) showUnblock(ctx context.Context) error {
+	one := attackers[0]
+	fmt.Printf("Somebody behind %s calls, and you let him in.\n", one)
+	if err := s.hosts[2].runCtl(ctx, 1, "unblock", one.String()); err != nil {
+		return err
+	}
+	if err := errors.Join(s.waitForBlockState(ctx, false, one), s.waitForAnsweredConnects(ctx, len(s.hosts), one)); err != nil {
+		return err
+	}
+	printOK("None of the three hosts blocks him any more.")
+	return nil
+}
+
+// showAgentCrash kills an agent and checks that its blocks stay in force. It does nothing in log-only mode.
+func (s *scenario) showAgentCrash(ctx context.Context) error {
+	if s.clientHost == nil {
+		return nil
+	}
+	fmt.Println("\nThe agent of mx1 is killed.")
+	stopAgents(syscall.SIGKILL, s.hosts[0])
+	if err := s.waitForAnsweredConnects(ctx, 0, attackers[1:]...); err != nil {
+		return err
+	}
+	printOK("The kernel still drops the packets of all other attackers.")
+	return nil
+}
+
+// waitForBlockState waits until all hosts block the sources or, if blocked is false, until none does.
+func (s *scenario) waitForBlockState(ctx context.Context, blocked bool, sources ...netip.Addr) error {
+	return waitUntil(ctx, func() error {
+		for _, h := range s.hosts {
+			if err := h.checkBlocked(ctx, blocked, sources); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// waitForAnsweredConnects connects from each source to each host until exactly want attempts get a response. It does
+// nothing in log-only mode.
+func (s *scenario) waitForAnsweredConnects(ctx context.Context, want int, sources ...netip.Addr) error {
+	if s.clientHost == nil {
+		return nil
+	}
+	return waitUntil(ctx, func() error {
+		if n := countAnsweredConnects(ctx, s.clientHost, sources); n != want {
+			return fmt.Errorf("%d of %d connections are answered, and not %d", n, len(sources)*len(s.hosts), want)
+		}
+		return nil
+	})
+}

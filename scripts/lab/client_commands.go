@@ -1,0 +1,152 @@
+//go:build linux
+
+package lab
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+)
+
+// SendCommands sends lines verbatim, one at a time, and returns the replies. It stops when the server closes the
+// session. If lines contains no QUIT, it disconnects without one. If t.TLS is set, it negotiates STARTTLS before the
+// first line. A line may contain CR LF to pipeline several commands.
+func Converse(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, t Talk, lines []string) (replies []string) {
+	c := newClient(h, from, to, t)
+	s := c.connect(ctx)
+	if s == nil {
+		return nil
+	}
+	defer s.close()
+	if !c.readGreeting(ctx, s) {
+		return []string{c.Last}
+	}
+	for _, line := range lines {
+		code, text, err := s.command(line)
+		if err != nil {
+			return append(replies, err.Error())
+		}
+		replies = append(replies, fmt.Sprint(code, " ", text))
+		if code == 421 {
+			break
+		}
+	}
+	return replies
+}
+
+// MailboxOptions configures MailboxBrute, which logs in on port 143 (IMAP LOGIN), 110 (POP3 USER and PASS) or 4190
+// (ManageSieve PLAIN). With Mechanism PLAIN, it uses AUTHENTICATE for IMAP and AUTH for POP3.
+type MailboxOptions = SASLOptions
+
+// MailboxBrute selects the protocol by these port numbers.
+const (
+	portIMAP  = 143
+	portPOP3  = 110
+	portSieve = 4190
+)
+
+// MailboxBrute is like SASLBrute, but for ports 143 (IMAP), 110 (POP3) and 4190 (ManageSieve).
+func MailboxBrute(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
+	o = o.withDefaults()
+	c := newClient(h, from, to, o.Talk)
+	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
+		n := c.tryMailboxLogins(ctx, min(o.PerSession, o.Attempts-tried), o, tried)
+		tried += max(n, 1)
+		sleepContext(ctx, o.Pause)
+	}
+	return c.result()
+}
+
+// tryMailboxLogins attempts n logins in one session and returns how many got a reply.
+func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, first int) int {
+	s := c.connect(ctx)
+	if s == nil {
+		return 0
+	}
+	defer s.close()
+	port := c.to.Port()
+	if line, err := s.readMailboxGreeting(port); err != nil || !mailboxOK(line) {
+		c.Refused++
+		return 0
+	}
+	c.Sessions++
+	for i := range n {
+		ok, err := s.mailboxLogin(port, o.Mechanism, o.user(first+i), o.Password)
+		switch {
+		case err != nil:
+			c.failSession(ctx, s, err)
+			return i
+		case ok:
+			c.countReply(250)
+			return i + 1
+		default:
+			c.countReply(535)
+		}
+	}
+	bye := map[uint16]string{portIMAP: "a LOGOUT", portPOP3: "QUIT", portSieve: "LOGOUT"}
+	_, _ = s.mailboxCommand(port, bye[port])
+	return n
+}
+
+func mailboxOK(line string) bool {
+	return strings.HasPrefix(line, "+OK") || strings.HasPrefix(line, "a OK") || strings.HasPrefix(line, "* OK") || strings.HasPrefix(line, "OK")
+}
+
+// readMailboxGreeting reads the server's greeting. For ManageSieve, it skips the capability lines that precede the OK.
+func (s *session) readMailboxGreeting(port uint16) (line string, err error) {
+	for range maxReplyLines {
+		if line, err = s.readLine(); err != nil || port != portSieve || !strings.HasPrefix(line, `"`) {
+			return line, err
+		}
+	}
+	return "", errors.New("endless greeting")
+}
+
+// mailboxCommand sends a command and returns the reply, skipping untagged IMAP responses.
+func (s *session) mailboxCommand(port uint16, cmd string) (string, error) {
+	if err := s.write(cmd + "\r\n"); err != nil {
+		return "", err
+	}
+	for range maxReplyLines {
+		line, err := s.readLine()
+		if err != nil || port != portIMAP || !strings.HasPrefix(line, "* ") {
+			return line, err
+		}
+	}
+	return "", fmt.Errorf("endless reply to %q", cmd)
+}
+
+func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (bool, error) {
+	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + user + "\x00" + password))
+	var line string
+	var err error
+	switch {
+	case port == portSieve:
+		line, err = s.mailboxCommand(port, fmt.Sprintf("AUTHENTICATE \"PLAIN\" {%d+}\r\n%s", len(plain), plain))
+	case strings.EqualFold(mechanism, "PLAIN"):
+		cmd := "AUTH PLAIN"
+		if port == portIMAP {
+			cmd = "a AUTHENTICATE PLAIN"
+		}
+		if line, err := s.mailboxCommand(port, cmd); err != nil || !strings.HasPrefix(line, "+") {
+			return false, err
+		}
+		line, err = s.mailboxCommand(port, plain)
+	case port == portPOP3:
+		if line, err = s.mailboxCommand(port, "USER "+user); err == nil && mailboxOK(line) {
+			line, err = s.mailboxCommand(port, "PASS "+password)
+		}
+	case strings.ContainsAny(user, "\r\n"): // only an IMAP literal can contain line breaks
+		if line, err := s.mailboxCommand(port, fmt.Sprintf("a LOGIN {%d}", len(user))); err != nil || !strings.HasPrefix(line, "+") {
+			return false, err
+		}
+		line, err = s.mailboxCommand(port, user+` "`+password+`"`)
+	default:
+		quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(user)
+		line, err = s.mailboxCommand(port, `a LOGIN "`+quoted+`" "`+password+`"`)
+	}
+	return mailboxOK(line), err
+}

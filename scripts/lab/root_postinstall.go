@@ -1,0 +1,134 @@
+//go:build linux
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+var postInstallSteps = map[Kind][]func(root string) error{
+	KindPostfix:   {postInstallPostfix},
+	KindDovecot:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
+	KindDovecot24: {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
+	KindSieve:     {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
+	KindSieve24:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
+	KindExim: {
+		mkdirStep("var/spool/exim4", uidExim, uidExim, 0o750),
+		mkdirStep("etc/exim4", 0, 0, 0o755),
+		symlinkStep("exim4", "usr/sbin/exim"),
+	},
+	KindOpenSMTPD:  openSMTPDPostInstallSteps,
+	KindOpenSMTPD7: openSMTPDPostInstallSteps,
+	KindSendmail: {
+		mkdirStep("var/spool/mqueue", uidSendmail, uidSubmit, 0o2750),
+		mkdirStep("var/spool/mqueue-client", uidSubmit, uidSubmit, 0o2770),
+		mkdirStep("run/sendmail/mta", uidSendmail, uidSubmit, 0o755),
+		mkdirStep("var/lib/sendmail", uidSendmail, uidSubmit, 0o755),
+		mkdirStep("etc/mail/sasl", 0, 0, 0o755),
+		// update-alternatives would normally create these links.
+		symlinkStep("../libexec/sendmail/sendmail", "usr/sbin/sendmail"),
+		symlinkStep("../libexec/sendmail/makemap", "usr/sbin/makemap"),
+	},
+	KindCourier: {
+		mkdirStep("var/vmail", uidUser, uidUser, 0o700),
+		mkdirStep("var/lib/courier", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/allfilters", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/filters", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/msgq", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/msgs", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/track", uidCourier, uidCourier, 0o750),
+		mkdirStep("var/lib/courier/tmp", uidCourier, uidCourier, 0o770),
+		func(root string) error { // replicates Courier's maintainer script
+			path := filepath.Join(root, "usr/lib/courier/courier/submitmkdir")
+			return errors.Join(os.Chown(path, uidCourier, uidCourier), unix.Chmod(path, 0o4755))
+		},
+		symlinkStep("makedat.courier", "usr/bin/makedat"),
+		symlinkStep("maildirmake.courier", "usr/bin/maildirmake"),
+	},
+	KindCyrus: {
+		mkdirStep("var/lib/cyrus", uidCyrus, gidMail, 0o750),
+		mkdirStep("var/spool/cyrus", uidCyrus, gidMail, 0o755),
+		mkdirStep("var/spool/sieve", uidCyrus, gidMail, 0o755),
+	},
+	KindFail2ban: {
+		mkdirStep("run/fail2ban", 0, 0, 0o755),
+		mkdirStep("var/lib/fail2ban", 0, 0, 0o755),
+		mkdirStep("etc/lab", 0, 0, 0o755),
+	},
+	KindLinux510: {indexModules}, KindLinux61: {indexModules}, KindLinux612: {indexModules}, KindLinux7: {indexModules},
+}
+
+// indexModules runs depmod, as the kernel package's maintainer script would.
+func indexModules(root string) error {
+	versions, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
+	if err != nil || len(versions) != 1 {
+		return errors.Join(fmt.Errorf("there should be the modules of one kernel: %v", versions), err)
+	}
+	out, err := exec.Command("chroot", root, "/sbin/depmod", filepath.Base(versions[0])).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("depmod: %w: %s", err, lastBytes(out, 300))
+	}
+	return nil
+}
+
+var openSMTPDPostInstallSteps = []func(root string) error{
+	mkdirStep("var/lib/opensmtpd/empty", 0, 0, 0o711),
+	mkdirStep("var/spool/smtpd", 0, 0, 0o711),
+	mkdirStep("etc/lab", 0, 0, 0o755),
+	func(root string) error { // replicates OpenSMTPD's maintainer script
+		path := filepath.Join(root, "usr/sbin/smtpctl")
+		return errors.Join(os.Chown(path, 0, uidSMTPQ), os.Chmod(path, 0o755|os.ModeSetgid))
+	},
+}
+
+func mkdirStep(name string, uid, gid int, mode uint32) func(string) error {
+	return func(root string) error {
+		dir := filepath.Join(root, name)
+		// chmod must follow chown, which clears the setgid bit.
+		return errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, uid, gid), unix.Chmod(dir, mode))
+	}
+}
+
+func symlinkStep(target, name string) func(string) error {
+	return func(root string) error {
+		if err := os.Symlink(target, filepath.Join(root, name)); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+		return nil
+	}
+}
+
+func postInstallPostfix(root string) error {
+	for _, dir := range []string{"var/lib/postfix", "var/lib/dovecot", "etc/postfix", "etc/dovecot"} {
+		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
+			return err
+		}
+	}
+	// update-alternatives would normally create this link.
+	if err := symlinkStep("gawk", "usr/bin/awk")(root); err != nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Join(root, "usr/lib/postfix/postfix-lmdb.so")); err == nil {
+		line := "lmdb\tpostfix-lmdb.so\tdict_lmdb_open\tmkmap_lmdb_open\n"
+		if err := os.WriteFile(filepath.Join(root, "etc/postfix/dynamicmaps.cf"), []byte(line), 0o644); err != nil {
+			return err
+		}
+	}
+	for _, name := range []string{"usr/sbin/postdrop", "usr/sbin/postqueue"} {
+		path := filepath.Join(root, name)
+		if err := os.Chown(path, 0, gidPostdrop); err != nil {
+			return err
+		}
+		// chmod must follow chown, which clears the setgid bit.
+		if err := os.Chmod(path, 0o755|os.ModeSetgid); err != nil {
+			return err
+		}
+	}
+	return os.Chown(filepath.Join(root, "var/lib/postfix"), uidPostfix, uidPostfix)
+}

@@ -1,0 +1,195 @@
+package month
+
+import (
+	"fmt"
+	"time"
+)
+
+// A user is an account holder and the parameters of its sending behavior.
+type user struct {
+	index          int
+	login          string
+	messagesPerDay float64 // average number of messages on a working day
+	inOffice       bool    // sends from the office on working days
+	startHour      int     // hour at which the user's day starts
+	contacts       []string
+	travelClient   func(at time.Time) (client, bool) // returns the client address during a trip; nil if the user never travels
+}
+
+const userCount = 200
+
+func (g *generator) createUsers() {
+	for n := range userCount {
+		p := &user{index: n, login: fmt.Sprintf("u%03d@example.org", n), inOffice: n%5 < 3, startHour: 7 + g.rnd.IntN(3)}
+		p.messagesPerDay = []float64{1, 2, 4, 6, 9, 14, 25}[g.rnd.IntN(7)]
+		for range 10 + g.rnd.IntN(70) {
+			p.contacts = append(p.contacts, g.randomContact())
+		}
+		g.users = append(g.users, p)
+		g.month.Logins = append(g.month.Logins, p.login)
+	}
+	const traveller = 42
+	g.users[traveller].travelClient = g.newTrip(8, 14)
+}
+
+// randomContact returns the address of a colleague or of an external recipient.
+func (g *generator) randomContact() string {
+	if g.rnd.IntN(10) < 4 {
+		return fmt.Sprintf("u%03d@example.org", g.rnd.IntN(userCount))
+	}
+	return g.newExternalAddress()
+}
+
+// newTrip returns a travelClient function for a trip from day from until day to. The user connects from a different
+// hotel each day, and is active at the hours of another continent.
+func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
+	return func(at time.Time) (client, bool) {
+		d := int(at.Sub(Start) / (24 * time.Hour))
+		if d < from || d >= to {
+			return client{}, false
+		}
+		return client{"unknown", fmt.Sprintf("198.19.%d.%d", 100+d, 10+d%3)}, true
+	}
+}
+
+func isWorkingDay(d int) bool {
+	w := dayStart(d).Weekday()
+	return w != time.Saturday && w != time.Sunday && (d < 23 || d > 25) // December 24 to 26 are holidays
+}
+
+// addDailyActivity has every user send messages and check the mailbox throughout the month.
+func (g *generator) addDailyActivity() {
+	for d := range dayCount {
+		for _, p := range g.users {
+			n := p.messagesPerDay
+			if !isWorkingDay(d) {
+				n /= 8
+			}
+			for range g.randomCount(n) {
+				g.sendAsUser(p, g.activityTime(p, d), g.pickRecipients(p))
+			}
+			for range 4 {
+				at := g.activityTime(p, d)
+				g.mta.logLogin(at, p.login, g.clientAt(p, at), true)
+			}
+		}
+	}
+}
+
+// activityTime returns a random time on day d at which p is active.
+func (g *generator) activityTime(p *user, d int) time.Time {
+	at := dayStart(d).Add(time.Duration(p.startHour)*time.Hour + g.randomDuration(10*time.Hour))
+	if g.oneIn(8) {
+		at = dayStart(d).Add(18*time.Hour + g.randomDuration(5*time.Hour))
+	}
+	if p.travelClient != nil {
+		if _, traveling := p.travelClient(at); traveling {
+			return at.Add(-7 * time.Hour)
+		}
+	}
+	return at
+}
+
+// clientAt returns the client from which p connects at the given time: the office, home, a phone or a hotel.
+func (g *generator) clientAt(p *user, at time.Time) client {
+	if p.travelClient != nil {
+		if c, traveling := p.travelClient(at); traveling {
+			return c
+		}
+	}
+	d := int(at.Sub(Start) / (24 * time.Hour))
+	switch {
+	case g.oneIn(4):
+		return g.mobileClient(p.index % 4)
+	case p.inOffice && isWorkingDay(d) && at.Hour() >= 7 && at.Hour() < 18:
+		return client{"office.example.org", fmt.Sprintf("192.0.2.%d", 130+p.index%3)}
+	case p.index%6 == 0:
+		return client{"unknown", fmt.Sprintf("2001:db8:%x:1::%x", 0x100+p.index, 1+d/3)}
+	}
+	// The home address changes every week.
+	return client{fmt.Sprintf("home%d.isp.example", p.index), fmt.Sprintf("198.18.%d.%d", p.index, 10+d/7)}
+}
+
+// mobileClient returns a random address of a mobile carrier, which shares each address among many customers.
+func (g *generator) mobileClient(carrier int) client {
+	return client{"unknown", fmt.Sprintf("198.19.%d.%d", carrier*4+g.rnd.IntN(4), 1+g.rnd.IntN(250))}
+}
+
+// pickRecipients returns the recipients of a message from p. Usually that is a single existing contact.
+func (g *generator) pickRecipients(p *user) (to []string) {
+	n := 1
+	if g.oneIn(5) {
+		n += g.rnd.IntN(4)
+	}
+	if g.oneIn(40) {
+		n += g.rnd.IntN(15)
+	}
+	for range n {
+		if g.oneIn(15) { // add a new contact
+			p.contacts = append(p.contacts, g.randomContact())
+			to = append(to, p.contacts[len(p.contacts)-1])
+			continue
+		}
+		to = append(to, p.contacts[g.rnd.IntN(len(p.contacts))])
+	}
+	return to
+}
+
+// sendAsUser sends a legitimate message from p and returns its queue ID.
+func (g *generator) sendAsUser(p *user, at time.Time, to []string) string {
+	return g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.clientAt(p, at), to: g.assignOutcomes(to, 120, 50)})
+}
+
+// assignOutcomes picks a delivery outcome for each recipient. On average, one in unknown bounces and one in deferred is
+// deferred.
+func (g *generator) assignOutcomes(to []string, unknown, deferred int) (list []recipient) {
+	for _, a := range to {
+		f := outcomeSent
+		if g.oneIn(unknown) {
+			f = outcomeBounced
+		} else if g.oneIn(deferred) {
+			f = outcomeDeferred
+		}
+		list = append(list, recipient{a, f})
+	}
+	return list
+}
+
+// addOneOffEvents generates unusual but legitimate events that happen once in the month.
+func (g *generator) addOneOffEvents() {
+	// A user gets a new phone with a different carrier. It logs in repeatedly to download all mail, and the user starts
+	// sending from it.
+	p := g.users[17]
+	at := dayStart(14).Add(12 * time.Hour)
+	for i := range 60 {
+		g.mta.logLogin(at.Add(time.Duration(i)*20*time.Second), p.login, g.mobileClient(7), true)
+	}
+	for d := 14; d < dayCount; d++ {
+		for i := range 3 {
+			at := dayStart(d).Add(time.Duration(12+3*i)*time.Hour + g.randomDuration(time.Hour))
+			g.mta.logMessage(&message{at: at, login: p.login, from: p.login, client: g.mobileClient(7), to: g.assignOutcomes(g.pickRecipients(p), 120, 50)})
+		}
+	}
+	// A user changes the password, and a tablet at home keeps trying the old one for two days.
+	p = g.users[99]
+	for at := dayStart(20).Add(9 * time.Hour); at.Before(dayStart(22)); at = at.Add(15 * time.Minute) {
+		g.mta.logLogin(at, p.login, client{"home99.isp.example", "198.18.99.12"}, false)
+	}
+}
+
+// addInboundTraffic generates incoming mail and password guessing from external hosts.
+func (g *generator) addInboundTraffic() {
+	for d := range dayCount {
+		for range 80 {
+			n := g.randomDomain()
+			g.mta.logMessage(&message{at: dayStart(d).Add(g.randomDuration(24 * time.Hour)), from: fmt.Sprintf("s%d@d%d.example", g.rnd.IntN(50), n),
+				client: client{fmt.Sprintf("mx.d%d.example", n), mxAddr(n)}, to: []recipient{{g.users[g.rnd.IntN(userCount)].login, outcomeSent}}})
+		}
+		for range 30 {
+			g.mta.logLogin(dayStart(d).Add(g.randomDuration(24*time.Hour)), g.users[g.rnd.IntN(userCount)].login, client{"unknown", fmt.Sprintf("198.19.%d.%d", 200+g.rnd.IntN(50), 1+g.rnd.IntN(250))}, false)
+		}
+	}
+}
+
+// mxAddr returns the IP address of the mail server of the numbered domain.
+func mxAddr(domain int) string { return fmt.Sprintf("203.0.113.%d", 1+domain%250) }

@@ -1,0 +1,184 @@
+package traffic
+
+import (
+	"container/heap"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// This file replays a log as if a firewall were in front of the MTA. A blocked client produces no log lines. A
+// legitimate MTA keeps its message queued and retries, even if the message will be rejected, which can get it blocked a
+// second time. All other clients return at their originally scheduled times.
+
+// A connection is one client connection, with its log lines and ground truth.
+type connection struct {
+	host     *Host
+	addr     netip.Addr
+	start    time.Duration
+	login    bool // the connection is to a login port instead of port 25
+	queue    *queuedMessage
+	lines    []logEntry
+	messages []time.Duration
+	logins   []time.Duration
+	offences []offence
+}
+
+type offence struct {
+	at    time.Duration
+	event string
+}
+
+// A queuedMessage is retried in successive connections until it is delivered or the sending MTA gives up.
+type queuedMessage struct {
+	attempts []*connection
+}
+
+// enqueue marks the current connection as a delivery attempt for q, which holds the earlier attempts and is nil for a
+// new message. Attackers have no queue.
+func (a *actor) enqueue(q *queuedMessage) *queuedMessage {
+	if a.conn == nil || a.host.Attacker {
+		return q
+	}
+	if q == nil {
+		q = &queuedMessage{}
+	}
+	q.attempts, a.conn.queue = append(q.attempts, a.conn), q
+	return q
+}
+
+// These constants model Postfix's retry schedule (minimal_backoff_time, maximal_backoff_time and maximal_queue_lifetime
+// in postconf(5)). The delay before a retry equals the message's time in the queue, clamped between minBackoff and
+// maxBackoff.
+const (
+	minBackoff       = 300 * time.Second
+	maxBackoff       = 4000 * time.Second
+	maxQueueLifetime = 5 * day
+)
+
+// A Firewall decides which connections reach the mail server. Its methods are called in chronological order.
+type Firewall interface {
+	// Admit reports whether a connection that starts at now is allowed. login is true if it is not to port 25.
+	Admit(addr netip.Addr, login bool, now time.Duration) bool
+	// InterruptedAt is called for each admitted connection, with its start and end time. It returns the time at which a
+	// block interrupted the connection, or false if none did.
+	InterruptedAt(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
+}
+
+// An attempt is a connection scheduled for a particular time in the replay.
+type attempt struct {
+	*connection
+	now    time.Duration
+	waited time.Duration // time since the message was first blocked
+	seq    int           // creation order, which breaks ties between simultaneous attempts
+}
+
+type attemptHeap []attempt
+
+func (h attemptHeap) Len() int { return len(h) }
+func (h attemptHeap) Less(i, j int) bool {
+	return h[i].now < h[j].now || h[i].now == h[j].now && h[i].seq < h[j].seq
+}
+func (h attemptHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *attemptHeap) Push(x any)   { *h = append(*h, x.(attempt)) }
+func (h *attemptHeap) Pop() any {
+	last := len(*h) - 1
+	x := (*h)[last]
+	*h = (*h)[:last]
+	return x
+}
+
+// WithFirewall returns the log that the mail server would write behind the firewall fw. It only works on logs from
+// NewRandomized, which record the connection of each line.
+func (l *Log) WithFirewall(fw Firewall) *Log {
+	g := &generator{opts: Options{Seed: l.Truth.Seed}, end: l.end}
+	hosts := map[*Host]*Host{}
+	var pending attemptHeap
+	for _, v := range l.connections {
+		if hosts[v.host] == nil {
+			hosts[v.host] = &Host{Prefix: v.host.Prefix, Role: v.host.Role, Attacker: v.host.Attacker}
+			g.hosts = append(g.hosts, hosts[v.host])
+		}
+		if v.queue == nil || v.queue.attempts[0] == v {
+			pending = append(pending, attempt{connection: v, now: v.start, seq: len(pending)})
+		}
+	}
+	heap.Init(&pending)
+	for pending.Len() > 0 {
+		v := heap.Pop(&pending).(attempt)
+		next, more := v.run(fw, g, hosts[v.host])
+		if more {
+			heap.Push(&pending, next)
+		}
+	}
+	return g.buildLog()
+}
+
+// run simulates the attempt against the firewall. It returns the next attempt for the same message, if there is one.
+func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
+	open := fw.Admit(a.addr, a.login, a.now)
+	shift := a.now - a.start
+	length := time.Duration(0)
+	if n := len(a.lines); n > 0 {
+		length = a.lines[n-1].at - a.start
+	}
+	until := a.now
+	if open {
+		until += length
+		if cut, ok := fw.InterruptedAt(a.addr, a.login, a.now, until); ok {
+			open, until = false, cut
+		}
+		a.record(g, h, shift, until)
+		open = open || len(a.messages) > 0 && a.messages[len(a.messages)-1]+shift <= until
+	}
+	if a.queue == nil {
+		return a, false
+	}
+	left := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
+	if open {
+		if left = left[1:]; len(left) == 0 {
+			return a, false
+		}
+		return attempt{connection: left[0], now: left[0].start + shift, waited: a.waited, seq: a.seq}, true
+	}
+	pause := min(max(a.waited, minBackoff), maxBackoff)
+	if a.waited += pause; a.waited > maxQueueLifetime {
+		for _, x := range left {
+			for _, at := range x.messages {
+				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
+			}
+		}
+		return a, false
+	}
+	a.now += pause
+	return a, true
+}
+
+// record adds the connection's lines and ground truth, shifted in time, up to the time until.
+func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
+	in := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
+	for _, x := range a.lines {
+		if in(x.at) {
+			g.lines = append(g.lines, logEntry{at: x.at + shift, text: x.text})
+			h.hasLines = true
+		}
+	}
+	for _, at := range a.messages {
+		if at+shift <= until { // includes deliveries after the end of the log, whose delay still counts
+			h.Messages = append(h.Messages, int((at+shift)/time.Second))
+			if shift > 0 {
+				h.Delays = append(h.Delays, Delay{int(at / time.Second), int(shift / time.Second)})
+			}
+		}
+	}
+	for _, at := range a.logins {
+		if in(at) {
+			h.Logins = append(h.Logins, int((at+shift)/time.Second))
+		}
+	}
+	for _, o := range a.offences {
+		if in(o.at) {
+			h.Offences = append(h.Offences, Offence{int((o.at + shift) / time.Second), o.event})
+		}
+	}
+}

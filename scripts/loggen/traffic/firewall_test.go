@@ -1,0 +1,88 @@
+package traffic
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// timedFirewall blocks a set of hosts for a fixed period.
+type timedFirewall struct {
+	hosts    map[netip.Prefix]bool
+	from, to time.Duration
+	last     time.Duration
+	t        *testing.T
+}
+
+func (s *timedFirewall) Admit(a netip.Addr, _ bool, now time.Duration) bool {
+	if now < s.last {
+		s.t.Errorf("Admit called for time %v after time %v", now, s.last)
+	}
+	s.last = now
+	return !s.hosts[SourcePrefix(a)] || now < s.from || now >= s.to
+}
+
+func (s *timedFirewall) InterruptedAt(a netip.Addr, _ bool, from, to time.Duration) (time.Duration, bool) {
+	return s.from, s.hosts[SourcePrefix(a)] && from < s.from && s.from < to
+}
+
+// A firewall that admits everything must not change the log. A blocked host must produce no lines. Its messages must
+// arrive after the block ends, with the recorded delay, and a one-day block must not lose any.
+func TestWithFirewallDelaysMailOfBlockedHosts(t *testing.T) {
+	l, err := NewRandomized(RandomizedOptions{Seed: 7, Days: 3})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if same := l.WithFirewall(&timedFirewall{t: t}); !slices.Equal(same.Lines, l.Lines) {
+		t.Error("a firewall that admits everything changed the log")
+	}
+	d := &timedFirewall{hosts: map[netip.Prefix]bool{}, from: 12 * time.Hour, to: 36 * time.Hour, t: t}
+	before := map[netip.Prefix]Host{}
+	for i, h := range l.Truth.Hosts {
+		before[h.Prefix] = h
+		d.hosts[h.Prefix] = i%2 == 0
+	}
+	filtered := l.WithFirewall(d)
+	late := 0
+	for _, h := range filtered.Truth.Hosts {
+		was := before[h.Prefix]
+		if !d.hosts[h.Prefix] {
+			if len(h.Delays) > 0 || !slices.Equal(slices.Sorted(slices.Values(h.Messages)), slices.Sorted(slices.Values(was.Messages))) {
+				t.Errorf("%s, %s was not blocked, but has %d messages, %d of them delayed; want %d", h.Prefix, h.Role, len(h.Messages), len(h.Delays), len(was.Messages))
+			}
+			continue
+		}
+		if len(h.Messages) != len(was.Messages) {
+			t.Errorf("%s, %s: got %d messages, want %d", h.Prefix, h.Role, len(h.Messages), len(was.Messages))
+		}
+		for _, at := range slices.Concat(h.Messages, h.Logins) {
+			if at := time.Duration(at) * time.Second; at > d.from && at < d.to-time.Second {
+				t.Errorf("%s, %s got through at %v, during the block", h.Prefix, h.Role, at)
+			}
+		}
+		for _, x := range h.Delays {
+			// The longest backoff may have started just before the block ended.
+			if late++; x.Seconds > int((25*time.Hour+12*time.Minute)/time.Second) {
+				t.Errorf("%s, %s: delay of %d s is too long", h.Prefix, h.Role, x.Seconds)
+			}
+		}
+	}
+	if late < 100 {
+		t.Errorf("got %d delayed messages, want at least 100", late)
+	}
+	for _, line := range filtered.Lines {
+		_, rest, _ := strings.Cut(line, "[")
+		_, rest, _ = strings.Cut(rest, "[")
+		text, _, _ := strings.Cut(rest, "]")
+		a, err := netip.ParseAddr(text)
+		if err != nil || !d.hosts[SourcePrefix(a)] {
+			continue
+		}
+		at, _ := time.Parse(time.RFC3339, line[:32])
+		if at := at.Sub(Start); at > d.from && at < d.to {
+			t.Fatalf("a blocked host produced the line %s", line)
+		}
+	}
+}

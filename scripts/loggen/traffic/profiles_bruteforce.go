@@ -1,0 +1,158 @@
+package traffic
+
+import (
+	"fmt"
+	"time"
+)
+
+// bruteForceProfiles are the attackers that probe for recipients, passwords and open relays.
+var bruteForceProfiles = []profile{
+	{"dictionary", true, 50, (*site).addDictionaryAttacker},
+	{"dictionary of a rented network", true, 40, (*site).addSubnetDictionary},
+	{"dictionary of a botnet, over several nodes", true, 30, (*site).addBotnetDictionary},
+	{"few names, many passwords", true, 30, (*site).addBruteForceOnFewNames},
+	{"many names, few passwords", true, 30, (*site).addBruteForceOnManyNames},
+	{"guesses passwords from a rented network", true, 30, (*site).addSubnetBruteForce},
+	{"guesses passwords where no logins are taken", true, 10, (*site).addAuthProber},
+	{"guesses passwords and has an account", true, 10, (*site).addGuesserWithAccount},
+	{"open-relay prober", true, 15, (*site).addRelayProber},
+	{"talks too early", true, 15, (*site).addPregreeter},
+	{"speaks no SMTP", true, 10, (*site).addNonSMTPClient},
+}
+
+// runDictionaryAttack has the actor try n recipients. The fraction hits of them exists and may receive the message.
+func (s *site) runDictionaryAttack(a *actor, n int, gap time.Duration, hits float64) {
+	from := randomElement(s.rnd, []string{"", "s@example.com", "%"})
+	if s.bouncesUnknown {
+		from = "%" // a post-queue bounce of a null-sender message leaves no trace
+	}
+	batchSize, rotatesAddr := s.randInt(1, 30), s.withProbability(0.5)
+	for n > 0 {
+		if rotatesAddr {
+			a.rotateIPv6Addr()
+		}
+		var to []string
+		for range min(batchSize, n) {
+			if to = append(to, s.randomUnknownUser()); s.withProbability(hits) {
+				to[len(to)-1] = s.randomUser()
+			}
+		}
+		x := message{from: from, to: to, spam: true}
+		if from == "%" {
+			x.from = fmt.Sprintf("s%d@example.com", s.rnd.IntN(1e6))
+		}
+		if s.withProbability(0.3) {
+			x.retryDelay = 10 * time.Minute
+		}
+		s.attemptDelivery(a, x)
+		n -= batchSize
+		a.waitExponential(gap * time.Duration(batchSize))
+	}
+}
+
+func (s *site) addDictionaryAttacker(role string) {
+	a := s.newHost(role)
+	a.now /= 2
+	s.runDictionaryAttack(a, s.randInt(15, 800), s.randDuration(300*time.Millisecond, 30*time.Minute), 0.1*s.rnd.Float64()*s.rnd.Float64())
+}
+
+func (s *site) addSubnetDictionary(role string) {
+	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 20*time.Minute), s.randInt(3, 40)
+	for _, a := range s.newPool(role, s.randInt(5, 60), 1) {
+		a.now = start + time.Duration(s.rnd.Int64N(int64(2*time.Hour)))
+		s.runDictionaryAttack(a, 1+n/2+s.rnd.IntN(n), gap, 0)
+	}
+}
+
+// addBotnetDictionary adds this site's share of a botnet attack that other nodes also see.
+func (s *site) addBotnetDictionary(role string) {
+	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, 10*time.Minute), s.randInt(4, 40)
+	for range s.randInt(5, 40) {
+		a := s.newHost(role)
+		a.now = start + time.Duration(s.rnd.Int64N(int64(12*time.Hour)))
+		s.runDictionaryAttack(a, 1+n/2+s.rnd.IntN(n), gap, 0)
+	}
+}
+
+func (s *site) addBruteForceOnFewNames(role string) {
+	a := s.newHost(role)
+	first, names, gap, submission := s.rnd.IntN(s.userCount), s.randInt(1, 4), s.randDuration(time.Second, 5*time.Minute), s.withProbability(0.6)
+	for range s.randInt(30, 600) {
+		s.attemptLogin(a, userName(first+s.rnd.IntN(names)), false, submission)
+		a.waitExponential(gap)
+	}
+}
+
+func (s *site) addBruteForceOnManyNames(role string) {
+	a := s.newHost(role)
+	gap, submission, batchSize := s.randDuration(time.Second, 20*time.Minute), s.withProbability(0.6), s.randInt(1, 4)
+	for i := range s.randInt(10, 400) {
+		s.attemptLogin(a, userName(i/batchSize), false, submission)
+		a.waitExponential(gap)
+	}
+}
+
+func (s *site) addSubnetBruteForce(role string) {
+	start, gap, submission, n := s.randomTime()/2, s.randDuration(time.Second, 30*time.Minute), s.withProbability(0.6), s.randInt(3, 40)
+	for i, a := range s.newPool(role, s.randInt(5, 40), 1) {
+		a.now = start + time.Duration(s.rnd.Int64N(int64(6*time.Hour)))
+		for j := range 1 + n/2 + s.rnd.IntN(n) {
+			s.attemptLogin(a, userName(i*n+j), false, submission)
+			a.waitExponential(gap)
+		}
+	}
+}
+
+func (s *site) addAuthProber(role string) {
+	a := s.newHost(role)
+	gap := s.randDuration(time.Second, 10*time.Minute)
+	for range s.randInt(10, 300) {
+		a.connect()
+		s.logUnofferedAuth(a)
+		a.waitExponential(gap)
+	}
+}
+
+// addGuesserWithAccount adds an attacker that has a valid account, bought or stolen, and logs in to it between guesses.
+func (s *site) addGuesserWithAccount(role string) {
+	a := s.newHost(role)
+	gap, submission, share := s.randDuration(time.Second, 5*time.Minute), s.withProbability(0.6), 0.5*s.rnd.Float64()
+	for i := range s.randInt(40, 500) {
+		if s.attemptLogin(a, userName(i), false, submission); s.withProbability(share) {
+			s.attemptLogin(a, userName(1), true, submission)
+		}
+		a.waitExponential(gap)
+	}
+}
+
+func (s *site) addRelayProber(role string) {
+	a := s.newHost(role)
+	gap := s.randDuration(time.Second, time.Hour)
+	for range s.randInt(4, 60) {
+		s.attemptRelay(a, fmt.Sprintf("probe%d@dom%d.example.com", s.rnd.IntN(5), s.rnd.IntN(10)))
+		a.waitExponential(gap)
+	}
+}
+
+func (s *site) addPregreeter(role string) {
+	a := s.newHost(role)
+	gap := s.randDuration(5*time.Second, 2*time.Hour)
+	for range s.randInt(3, 60) {
+		a.connect()
+		s.logPregreet(a)
+		a.quit()
+		a.waitExponential(gap)
+	}
+}
+
+func (s *site) addNonSMTPClient(role string) {
+	a := s.newHost(role)
+	gap := s.randDuration(time.Second, time.Hour)
+	for range s.randInt(4, 60) {
+		a.connect()
+		a.recordOffence("protocol_error")
+		a.logPostfix("smtpd", "warning: non-SMTP command from %s: %s", a.client(), randomElement(s.rnd, []string{"GET / HTTP/1.1", "POST /api HTTP/1.0", "Host: mx1.example.org"}))
+		a.logPostfix("smtpd", "disconnect from %s unknown=0/1 commands=0/1", a.client())
+		a.waitExponential(gap)
+	}
+}

@@ -1,0 +1,79 @@
+package traffic
+
+import (
+	"fmt"
+	"time"
+)
+
+// spammerProfiles are the attackers that try to deliver spam.
+var spammerProfiles = []profile{
+	{"spammer with a bad list", true, 30, (*site).addStaleListSpammer},
+	{"spammer of a rented network", true, 30, (*site).addSnowshoeSpammer},
+	{"writes to a trap", true, 15, (*site).addSpamtrapHitter},
+	{"guesses recipients and buys credit", true, 10, (*site).addCreditFarmer},
+}
+
+// sendSpam sends spam to n recipients. The fraction stale of them does not exist, and the smaller fraction traps
+// consists of spamtraps.
+func (s *site) sendSpam(a *actor, n int, gap time.Duration, stale, traps float64) {
+	batchSize := s.randInt(1, 10)
+	for i := 0; i < n; i += batchSize {
+		to, trapped := s.recipientList(batchSize, 0), false
+		for j := range to {
+			switch {
+			case !trapped && s.withProbability(traps): // the agent counts at most one spamtrap hit per message
+				to[j], trapped = s.randomSpamtrap(), true
+			case s.withProbability(stale):
+				to[j] = s.randomUnknownUser()
+			}
+		}
+		x := message{from: fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(1e5), s.rnd.IntN(50)), to: to, spam: true}
+		if s.withProbability(0.5) {
+			x.retryDelay = 10 * time.Minute
+		}
+		s.attemptDelivery(a, x)
+		a.waitExponential(gap * time.Duration(batchSize))
+	}
+}
+
+func (s *site) addStaleListSpammer(role string) {
+	a := s.newHost(role)
+	s.sendSpam(a, s.randInt(20, 800), s.randDuration(500*time.Millisecond, 20*time.Minute), 0.2+0.75*s.rnd.Float64(), 0.01*s.rnd.Float64())
+}
+
+func (s *site) addSnowshoeSpammer(role string) {
+	start, gap, n := s.randomTime()/2, s.randDuration(time.Second, time.Hour), s.randInt(5, 60)
+	stale, traps := 0.2+0.6*s.rnd.Float64(), 0.01*s.rnd.Float64()
+	for _, a := range s.newPool(role, s.randInt(5, 40), 1) {
+		a.now = start + time.Duration(s.rnd.Int64N(int64(day)))
+		s.sendSpam(a, 1+n/2+s.rnd.IntN(n), gap, stale, traps)
+	}
+}
+
+func (s *site) addSpamtrapHitter(role string) {
+	a := s.newHost(role)
+	gap := s.randDuration(time.Second, time.Hour)
+	for range s.randInt(1, 10) {
+		s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomUser()}, spam: true})
+		a.waitExponential(gap)
+	}
+	for range s.randInt(1, 3) {
+		s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomSpamtrap()}, spam: true, retryDelay: 10 * time.Minute})
+		a.waitExponential(gap)
+	}
+}
+
+// addCreditFarmer adds an attacker that controls a few mailboxes at the site. It sends harmless mail to them between
+// its guesses, to earn credit.
+func (s *site) addCreditFarmer(role string) {
+	a := s.newHost(role)
+	own, share, gap := s.recipientList(s.randInt(1, 20), 0), 0.5*s.rnd.Float64(), s.randDuration(time.Second, 5*time.Minute)
+	for range s.randInt(40, 800) {
+		if s.withProbability(share) {
+			s.attemptDelivery(a, message{from: "s@example.com", to: []string{randomElement(s.rnd, own)}, retryDelay: 10 * time.Minute})
+		} else {
+			s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomUnknownUser()}, retryDelay: 10 * time.Minute})
+		}
+		a.waitExponential(gap)
+	}
+}

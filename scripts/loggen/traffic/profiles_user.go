@@ -1,0 +1,120 @@
+package traffic
+
+import (
+	"fmt"
+	"time"
+)
+
+// userProfiles are the kinds of hosts from which the site's own users read and send mail.
+var userProfiles = []profile{
+	{"household", false, 50, (*site).addHousehold},
+	{"household with a new address each day", false, 30, (*site).addDynamicIPHousehold},
+	{"office or campus behind one address", false, 25, (*site).addOffice},
+	{"carrier's pool", false, 25, (*site).addCarrierPool},
+}
+
+// A device is a mail client that logs in periodically. During the interval wrongPeriod, its password is wrong because
+// it has expired or was changed elsewhere.
+type device struct {
+	user           string
+	usesSubmission bool // the device uses submission instead of IMAP
+	loginInterval  time.Duration
+	retryInterval  time.Duration // interval between attempts while the password is wrong
+	wrongPeriod    [2]time.Duration
+	typoRate       float64
+	network        *userNetwork
+}
+
+// A userNetwork is an address that several users share, or a pool of addresses through which they rotate.
+type userNetwork struct {
+	pool             []*actor
+	rotationInterval time.Duration
+}
+
+func (s *site) newDevice(p *userNetwork, wrong float64) device {
+	d := device{
+		user: s.randomUser(), usesSubmission: s.withProbability(0.3), loginInterval: s.randDuration(time.Hour, 2*day), retryInterval: s.randDuration(10*time.Second, 2*time.Hour),
+		typoRate: 0.1 * s.rnd.Float64(), network: p,
+	}
+	if s.withProbability(wrong) {
+		d.expirePassword(s, s.randomTime())
+	}
+	return d
+}
+
+// expirePassword makes the password wrong from the time at until the owner fixes it.
+func (d *device) expirePassword(s *site, at time.Duration) {
+	d.wrongPeriod = [2]time.Duration{at, at + s.randDuration(2*time.Minute, 4*day)}
+}
+
+func (d *device) hasWrongPassword(at time.Duration) bool {
+	return at >= d.wrongPeriod[0] && at < d.wrongPeriod[1]
+}
+
+// runDevice generates the logins of d for the duration of the log.
+func (s *site) runDevice(d device) {
+	const maxLogins = 300 // limits devices that retry every ten seconds for days
+	clock := actor{gen: s.generator}
+	for range maxLogins {
+		before := clock.now
+		if d.hasWrongPassword(before) {
+			clock.waitExponential(d.retryInterval)
+		} else if clock.waitExponential(d.loginInterval); before < d.wrongPeriod[0] {
+			clock.now = min(clock.now, d.wrongPeriod[0]) // the device reconnects as soon as the password changes
+		}
+		if clock.now >= s.end {
+			return
+		}
+		a := *d.network.pool[int(clock.now/d.network.rotationInterval)%len(d.network.pool)]
+		a.now = clock.now
+		a.rotateIPv6Addr()
+		wrong := d.hasWrongPassword(a.now)
+		for !wrong && s.withProbability(d.typoRate) {
+			s.attemptLogin(&a, randomElement(s.rnd, []string{d.user, d.user, "x" + d.user}), false, d.usesSubmission)
+			a.waitExponential(10 * time.Second)
+		}
+		s.attemptLogin(&a, d.user, !wrong, d.usesSubmission)
+	}
+}
+
+func (s *site) addHousehold(role string) {
+	p := &userNetwork{s.newPool(role, 1, 1), day}
+	for range s.randInt(1, 6) {
+		s.runDevice(s.newDevice(p, 0.2))
+	}
+}
+
+func (s *site) addDynamicIPHousehold(role string) {
+	p := &userNetwork{s.newPool(role, int(s.end/day), s.randInt(1, 3)), day}
+	for range s.randInt(1, 6) {
+		s.runDevice(s.newDevice(p, 0.2))
+	}
+}
+
+// addOffice adds an address with many users, whose passwords may all expire on the same day. One of its machines may be
+// infected.
+func (s *site) addOffice(role string) {
+	p := &userNetwork{s.newPool(role, 1, 1), day}
+	wrong, expiry := 0.1*s.rnd.Float64(), s.randomTime()
+	all := s.withProbability(0.2)
+	for range s.randInt(4, 80) {
+		d := s.newDevice(p, wrong)
+		if all {
+			d.expirePassword(s, expiry)
+		}
+		s.runDevice(d)
+	}
+	if a := *p.pool[0]; s.withProbability(0.15) {
+		a.now = s.randomTime()
+		s.runDictionaryAttack(&a, s.randInt(20, 300), s.randDuration(time.Second, 10*time.Minute), 0)
+	}
+}
+
+func (s *site) addCarrierPool(role string) {
+	p := &userNetwork{s.newPool(role, s.randInt(4, 30), 1), s.randDuration(10*time.Minute, day)}
+	for range s.randInt(4, 60) {
+		s.runDevice(s.newDevice(p, 0.1))
+	}
+}
+
+func userName(n int) string { return fmt.Sprintf("u%d@example.org", n) }

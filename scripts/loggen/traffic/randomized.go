@@ -1,0 +1,73 @@
+package traffic
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+// RandomizedOptions configures NewRandomized.
+type RandomizedOptions struct {
+	Seed uint64
+	Days int // length of the log in days, 1 to 28
+}
+
+// A profile describes a kind of host. It only defines ranges, from which each host draws its own rates, proportions and
+// intervals.
+type profile struct {
+	role      string
+	attacker  bool
+	hostCount int // approximate number of such hosts in a log
+	// add generates one sender or attacker of this kind, which may consist of several hosts.
+	add func(s *site, role string)
+}
+
+func allProfiles() []profile {
+	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles, clientProfiles)
+}
+
+// NewRandomized generates a log in which no host is scripted line by line. Each host's volume, number of recipients,
+// share of invalid recipients, retry interval and address sharing are drawn from wide ranges, as is the configuration
+// of the site. The log serves to evaluate rules that were tuned on the scripted hosts of New.
+func NewRandomized(o RandomizedOptions) (*Log, error) {
+	if o.Days < 1 || o.Days > 28 {
+		return nil, fmt.Errorf("%d days: need 1 to 28", o.Days)
+	}
+	s := newSite(o)
+	for _, h := range allProfiles() {
+		for first := len(s.hosts); len(s.hosts)-first < h.hostCount; {
+			s.addingAttackers = h.attacker
+			h.add(s, h.role)
+		}
+	}
+	// Drop the hosts whose activity would only have started after the end of the log.
+	s.hosts = slices.DeleteFunc(s.hosts, func(h *Host) bool { return !h.hasLines })
+	return s.buildLog(), nil
+}
+
+// logUniform returns a random number between low and high, with each order of magnitude equally likely.
+func (g *generator) logUniform(low, high float64) float64 {
+	return low * math.Pow(high/low, g.rnd.Float64())
+}
+
+// randInt returns a log-uniformly distributed integer between low and high, inclusive.
+func (g *generator) randInt(low, high int) int {
+	return min(high, int(g.logUniform(float64(low), float64(high)+1)))
+}
+
+func (g *generator) randDuration(low, high time.Duration) time.Duration {
+	return time.Duration(g.logUniform(float64(low), float64(high)))
+}
+
+// withProbability returns true with probability p.
+func (g *generator) withProbability(p float64) bool { return g.rnd.Float64() < p }
+
+// waitExponential advances the clock by an exponentially distributed time with mean d, as between the events of a
+// Poisson process.
+func (a *actor) waitExponential(d time.Duration) {
+	a.now += time.Duration(min(10, a.gen.rnd.ExpFloat64()) * float64(d))
+}
+
+func randomElement[T any](rnd *rand.Rand, from []T) T { return from[rnd.IntN(len(from))] }

@@ -1,0 +1,187 @@
+package traffic
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// A remoteMTA describes the sending behavior of a legitimate mail server, including the unwanted mail that it relays.
+type remoteMTA struct {
+	pool             []*actor      // the sender's hosts; each delivery attempt comes from a random one
+	recipients       []string      // addresses to which the server sends
+	mailingInterval  time.Duration // mean interval between mailings
+	sendsToAll       bool          // each mailing goes to all recipients instead of a few
+	separateMessages bool          // each recipient gets a separate message
+	messageInterval  time.Duration // interval between the messages of one mailing
+	retryDelay       time.Duration // delay before the first retry
+	removesRejected  bool          // rejected recipients are removed from the list
+	domainCount      int           // number of sender domains for which it relays
+	anomalyRates
+}
+
+// anomalyRates gives the fractions of a legitimate server's messages that look suspicious.
+type anomalyRates struct {
+	spamRate        float64 // forwarded spam
+	backscatterRate float64 // bounces to forged senders
+	calloutRate     float64 // sender verification callouts, possibly for forged senders
+	relayRate       float64 // mail for a domain that has moved to another host
+	errorRate       float64 // messages that follow a session with a technical error
+}
+
+// newRemoteMTA returns a typical sender, with a few stale recipients and rare anomalies. Profiles then override the
+// fields that set them apart.
+func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
+	randomRate := func() float64 {
+		if s.withProbability(0.93) {
+			return 0
+		}
+		return s.logUniform(0.01, 0.4)
+	}
+	x := remoteMTA{
+		pool: pool, recipients: s.recipientList(readers, s.staleFraction()), mailingInterval: s.randDuration(2*time.Hour, 4*day), messageInterval: s.randDuration(50*time.Millisecond, time.Minute),
+		retryDelay: s.randDuration(10*time.Second, 2*time.Hour), removesRejected: s.withProbability(0.5), separateMessages: s.withProbability(0.5), domainCount: 1,
+		anomalyRates: anomalyRates{spamRate: randomRate(), backscatterRate: randomRate(), calloutRate: randomRate(), relayRate: randomRate(), errorRate: randomRate()},
+	}
+	if s.withProbability(0.3) { // the list starts with the oldest recipients, which no longer exist
+		slices.SortStableFunc(x.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
+	}
+	return x
+}
+
+// staleFraction returns a random fraction, up to 15%, of a legitimate recipient list that no longer exists.
+func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
+
+// runMailings has x send up to limit mailings, between the time from and the end of the log.
+func (s *site) runMailings(x remoteMTA, from time.Duration, limit int) {
+	removed := map[string]bool{}
+	clock := actor{gen: s.generator, now: from}
+	for range limit {
+		if clock.now >= s.end {
+			return
+		}
+		mailing := clock
+		for _, to := range x.splitIntoMessages(s.pickRecipients(x)) {
+			to = slices.DeleteFunc(to, func(r string) bool { return removed[r] })
+			if len(to) == 0 {
+				continue
+			}
+			a := randomElement(s.rnd, x.pool)
+			a.now = mailing.now
+			s.sendMessage(a, x, to)
+			for _, r := range to {
+				removed[r] = x.removesRejected && !s.mailboxExists(r, mailing.now)
+			}
+			mailing.waitAbout(x.messageInterval)
+		}
+		clock.waitExponential(x.mailingInterval)
+	}
+}
+
+// pickRecipients returns the recipients of one mailing.
+func (s *site) pickRecipients(x remoteMTA) []string {
+	if x.sendsToAll {
+		return x.recipients
+	}
+	picked := make([]string, s.randInt(1, 4))
+	for i := range picked {
+		picked[i] = randomElement(s.rnd, x.recipients)
+	}
+	return picked
+}
+
+// splitIntoMessages groups the recipients of a mailing into messages.
+func (m remoteMTA) splitIntoMessages(to []string) [][]string {
+	maxRecipients := 50 // Postfix's default limit of recipients per delivery
+	if m.separateMessages {
+		maxRecipients = 1
+	}
+	return slices.Collect(slices.Chunk(slices.Clone(to), maxRecipients))
+}
+
+// sendMessage sends one message from x, or an anomaly in its place.
+func (s *site) sendMessage(a *actor, x remoteMTA, to []string) {
+	msg := message{from: fmt.Sprintf("s%d@%s", s.rnd.IntN(20), a.heloName()), to: to, retryDelay: x.retryDelay, pool: x.pool}
+	if x.domainCount > 1 {
+		msg.from = fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(9), s.rnd.IntN(x.domainCount))
+	}
+	switch {
+	case s.withProbability(x.backscatterRate):
+		msg.from, msg.to = "", []string{s.randomUnknownUser()}
+	case s.withProbability(x.calloutRate):
+		s.sendCallout(a, randomElement(s.rnd, []string{"", "postmaster@" + a.heloName(), "double-bounce@" + a.heloName()}), s.withProbability(0.5))
+		return
+	case s.withProbability(x.relayRate):
+		s.attemptRelay(a, fmt.Sprintf("office%d@moved.example.com", s.rnd.IntN(6)))
+		return
+	case s.withProbability(x.errorRate):
+		s.logFailedSession(a)
+	}
+	msg.spam = s.withProbability(x.spamRate)
+	s.attemptDelivery(a, msg)
+}
+
+// sendCallout writes a sender verification callout. If the sender was forged, the address is rejected as unknown.
+func (s *site) sendCallout(a *actor, from string, forged bool) {
+	a.connect()
+	if to := s.randomUnknownUser(); forged {
+		a.recordOffence("unknown_recipient")
+		a.logRejection("NOQUEUE", "550 5.1.1 <"+to+">: Recipient address rejected: User unknown in virtual mailbox table", from, to)
+	} else {
+		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+	}
+	a.quit()
+}
+
+// attemptRelay writes a session in which relaying to an external recipient is denied.
+func (s *site) attemptRelay(a *actor, to string) {
+	a.connect()
+	a.enqueue(nil)
+	a.recordOffence("relay_denied")
+	a.logRejection("NOQUEUE", "554 5.7.1 <"+to+">: Relay access denied", "s@"+a.heloName(), to)
+	a.quit()
+}
+
+// logPregreet logs a client that sends commands before the greeting.
+func (s *site) logPregreet(a *actor) {
+	if s.postscreen {
+		a.recordOffence("pregreet")
+		a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n", a.addr, 1024+s.rnd.IntN(60000))
+		return
+	}
+	a.recordOffence("protocol_error")
+	a.logPostfix("smtpd", "improper command pipelining after CONNECT from %s: EHLO User\\r\\nMAIL FROM:<s@example.com>\\r\\n", a.client())
+}
+
+// logUnofferedAuth logs an AUTH attempt on a port that does not offer AUTH. It only shows in the disconnect line.
+func (s *site) logUnofferedAuth(a *actor) {
+	a.recordOffence("auth_failure")
+	a.logPostfix("smtpd", "disconnect from %s ehlo=1 auth=0/1 quit=1 commands=2/3", a.client())
+	a.wait(s.randDuration(time.Second, time.Minute))
+}
+
+// logFailedSession writes a session that fails for a technical reason.
+func (s *site) logFailedSession(a *actor) {
+	a.connect()
+	switch a.pid % 6 { // each host always makes the same error
+	case 0:
+		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
+		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
+	case 1:
+		a.recordOffence("protocol_error")
+		a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
+	case 2:
+		a.recordOffence("helo_reject")
+		a.logRejection("NOQUEUE", "504 5.5.2 <localhost>: Helo command rejected: need fully-qualified hostname", "s@example.net", "u1@example.org")
+	case 3:
+		a.logPostfix("smtpd", "timeout after DATA (%d bytes) from %s", s.randInt(100, 50_000), a.client())
+	case 4:
+		s.logPregreet(a)
+	case 5:
+		s.logUnofferedAuth(a)
+		return
+	}
+	a.logPostfix("smtpd", "disconnect from %s ehlo=1 commands=1", a.client())
+	a.wait(s.randDuration(time.Second, time.Minute))
+}
